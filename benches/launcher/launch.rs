@@ -9,19 +9,30 @@ use std::process::{Command, ExitCode};
 
 /// Each benchmark's name, and the Cargo arguments that run it.
 const BENCHMARKS: [(&str, &[&str]); 3] = [
-    ("table", &["run", "--release", "--package=thane-bench", "--bin=table"]),
-    ("kv", &["run", "--release", "--package=thane-bench", "--bin=kv"]),
+    (
+        "table",
+        &["run", "--release", "--package=thane-bench", "--bin=table"],
+    ),
+    (
+        "kv",
+        &["run", "--release", "--package=thane-bench", "--bin=kv"],
+    ),
     ("peers", &["xtask", "bench", "peers"]),
 ];
 
 fn main() -> ExitCode {
-    let (flags, filters): (Vec<_>, Vec<_>) = env::args().skip(1).partition(|word| word.starts_with('-'));
+    let (flags, filters): (Vec<_>, Vec<_>) =
+        env::args().skip(1).partition(|word| word.starts_with('-'));
     // `cargo test --all-targets` also runs this binary, but without `--bench`.
     if !flags.iter().any(|flag| flag == "--bench") {
         return ExitCode::SUCCESS;
     }
-    let is_selected = |name: &str| filters.is_empty() || filters.iter().any(|filter| name.contains(filter));
-    let selected: Vec<_> = BENCHMARKS.into_iter().filter(|(name, _)| is_selected(name)).collect();
+    let is_selected =
+        |name: &str| filters.is_empty() || filters.iter().any(|filter| name.contains(filter));
+    let selected: Vec<_> = BENCHMARKS
+        .into_iter()
+        .filter(|(name, _)| is_selected(name))
+        .collect();
     if selected.is_empty() {
         let names = BENCHMARKS.map(|(name, _)| name).join(", ");
         eprintln!("error: no benchmark matches {filters:?}; choose from {names}");

@@ -8,14 +8,23 @@ const COMMIT_CHARS: usize = 12;
 
 fn main() {
     println!("cargo::rerun-if-env-changed=THANE_COMMIT");
-    let commit = env::var("THANE_COMMIT").ok().or_else(packaged_commit).or_else(checked_out_commit);
-    println!("cargo::rustc-env=THANE_BUILD_COMMIT={:.COMMIT_CHARS$}", commit.unwrap_or_default());
+    let commit = env::var("THANE_COMMIT")
+        .ok()
+        .or_else(packaged_commit)
+        .or_else(checked_out_commit);
+    println!(
+        "cargo::rustc-env=THANE_BUILD_COMMIT={:.COMMIT_CHARS$}",
+        commit.unwrap_or_default()
+    );
 }
 
 /// Reads the file that `cargo package` adds to a crate.
 fn packaged_commit() -> Option<String> {
     let json = fs::read_to_string(".cargo_vcs_info.json").ok()?;
-    json.split('"').skip_while(|word| *word != "sha1").nth(2).map(str::to_owned)
+    json.split('"')
+        .skip_while(|word| *word != "sha1")
+        .nth(2)
+        .map(str::to_owned)
 }
 
 fn checked_out_commit() -> Option<String> {
@@ -24,7 +33,11 @@ fn checked_out_commit() -> Option<String> {
     if env::var("PROFILE").ok()? == "debug" || !Path::new("../../.git").exists() {
         return None;
     }
-    for name in ["HEAD", "logs/HEAD", &git(&["rev-parse", "--symbolic-full-name", "HEAD"])?] {
+    for name in [
+        "HEAD",
+        "logs/HEAD",
+        &git(&["rev-parse", "--symbolic-full-name", "HEAD"])?,
+    ] {
         let path = git(&["rev-parse", "--git-path", name])?;
         // Cargo treats a missing file as changed in every build.
         if Path::new(&path).exists() {
@@ -36,5 +49,8 @@ fn checked_out_commit() -> Option<String> {
 
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    output
+        .status
+        .success()
+        .then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -19,7 +19,11 @@ pub(crate) fn config_toml(data: &[u8]) {
 pub(crate) fn tags_file(data: &[u8]) {
     if let Ok(tags) = decoders::tags_file(data) {
         let text = decoders::tags_text(&tags);
-        assert_eq!(decoders::tags_file(text.as_bytes()), Ok(tags), "written as {text}");
+        assert_eq!(
+            decoders::tags_file(text.as_bytes()),
+            Ok(tags),
+            "written as {text}"
+        );
     }
 }
 

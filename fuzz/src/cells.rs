@@ -40,17 +40,32 @@ impl Saboteur for Damage {
 /// No member may panic or spin. Guarantees are not checked, since a corrupted message may be a valid forgery.
 pub(crate) fn cells(data: &[u8]) {
     drop(Notification::decode(&Bytes::copy_from_slice(data)));
-    let mut fleet = Fleet::new(1, Shape { cells: 2, members: 2 }, |config, place| {
-        config.compression = false;
-        if let Some(cell) = &mut config.cell {
-            cell.is_gateway = place == 0 && data.len().is_multiple_of(2);
-        }
-    });
+    let mut fleet = Fleet::new(
+        1,
+        Shape {
+            cells: 2,
+            members: 2,
+        },
+        |config, place| {
+            config.compression = false;
+            if let Some(cell) = &mut config.cell {
+                cell.is_gateway = place == 0 && data.len().is_multiple_of(2);
+            }
+        },
+    );
     fleet.start_warm(|_| ());
     for host in fleet.world.hosts() {
-        fleet.world.sabotage(host, Damage { input: data.into(), at: host.index() });
+        fleet.world.sabotage(
+            host,
+            Damage {
+                input: data.into(),
+                at: host.index(),
+            },
+        );
     }
-    fleet.world.command(HostId::numbered(0), |node, now| node.command_layer(now, NUMBER, data));
+    fleet.world.command(HostId::numbered(0), |node, now| {
+        node.command_layer(now, NUMBER, data)
+    });
     for host in fleet.world.hosts() {
         fleet.edit_shared(host, "color", Action::Put(Bytes::copy_from_slice(data)));
         fleet.broadcast(host);
@@ -104,31 +119,55 @@ impl Saboteur for Forger {
 /// No frame may make a member panic or spin, or leave a canceled call behind.
 pub(crate) fn links(data: &[u8]) {
     drop(Transfer::decode(&Bytes::copy_from_slice(data)));
-    let mut fleet = Fleet::new(1, Shape { cells: 2, members: 2 }, |config, place| {
-        config.compression = false;
-        if let Some(cell) = &mut config.cell {
-            cell.is_gateway = place == 0;
-        }
-    });
+    let mut fleet = Fleet::new(
+        1,
+        Shape {
+            cells: 2,
+            members: 2,
+        },
+        |config, place| {
+            config.compression = false;
+            if let Some(cell) = &mut config.cell {
+                cell.is_gateway = place == 0;
+            }
+        },
+    );
     fleet.start_warm(|_| ());
     for host in fleet.world.hosts() {
-        fleet.world.sabotage(host, Forger { input: data.into(), at: host.index() });
+        fleet.world.sabotage(
+            host,
+            Forger {
+                input: data.into(),
+                at: host.index(),
+            },
+        );
     }
     let calls = (0..8).map(|id| (HostId::numbered(id as usize % 2), id));
     for (host, id) in calls.clone() {
         // The fleet's application looks the body up as a member's name.
         let body = vec![b'n'; 8000 * id as usize].into();
-        let request =
-            Request { cell: "cell-2".into(), service: 2, body, retry_for: Duration::from_secs(id % 3) };
-        let call = Command::Stream { id, request, is_repeatable: id % 4 < 2 }.encode();
-        fleet.world.command(host, |node, now| node.command_layer(now, NUMBER, &call));
+        let request = Request {
+            cell: "cell-2".into(),
+            service: 2,
+            body,
+            retry_for: Duration::from_secs(id % 3),
+        };
+        let call = Command::Stream {
+            id,
+            request,
+            is_repeatable: id % 4 < 2,
+        }
+        .encode();
+        fleet
+            .world
+            .command(host, |node, now| node.command_layer(now, NUMBER, &call));
         fleet.run_for(Duration::from_millis(300));
     }
     fleet.run_for(Duration::from_secs(5));
     for (host, id) in calls {
-        fleet
-            .world
-            .command(host, |node, now| node.command_layer(now, NUMBER, &Command::Cancel { id }.encode()));
+        fleet.world.command(host, |node, now| {
+            node.command_layer(now, NUMBER, &Command::Cancel { id }.encode())
+        });
     }
     let member = fleet.world.node(HostId::numbered(1));
     assert_eq!(member.map(|node| Links::of(node).calls_outgoing), Some(0));

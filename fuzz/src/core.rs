@@ -9,13 +9,14 @@ use bytes::Bytes;
 use thane_core::layer::Layer;
 use thane_core::recording::{End, Header, Recorder, Replay};
 use thane_core::{
-    Answer, Config, Detector, Entropy, Event, Input, Key, KeyCommand, Keyring, Node, Output, Prune, QueryEnd,
-    QueryId, QueryParams, QueryToken, Replay as History, Seed, StreamFailure, StreamId, Time,
+    Answer, Config, Detector, Entropy, Event, Input, Key, KeyCommand, Keyring, Node, Output, Prune,
+    QueryEnd, QueryId, QueryParams, QueryToken, Replay as History, Seed, StreamFailure, StreamId,
+    Time,
 };
 use thane_wire::exchange::{Body, Digest, MemberDigest, Turn};
 use thane_wire::gossip::{
-    self, Ack, Alive, Dead, Finding, Heartbeat, IndirectPing, LayerMessage, Message, Nack, NodeState,
-    NodeStateKind, Ping, Report, ShortAck, ShortPing, Suspect,
+    self, Ack, Alive, Dead, Finding, Heartbeat, IndirectPing, LayerMessage, Message, Nack,
+    NodeState, NodeStateKind, Ping, Report, ShortAck, ShortPing, Suspect,
 };
 use thane_wire::packet::{Checksum, Codec, CodecConfig};
 use thane_wire::serf::{
@@ -54,13 +55,25 @@ pub(crate) fn node(data: &[u8]) {
 fn config(cursor: &mut Cursor<'_>) -> Config {
     let how = cursor.byte();
     let mut config = Config::local("a", addr(0));
-    config.keyring = if how & 1 != 0 { Keyring::new([key(1), key(2)]) } else { Keyring::default() };
+    config.keyring = if how & 1 != 0 {
+        Keyring::new([key(1), key(2)])
+    } else {
+        Keyring::default()
+    };
     config.persist_keyring = how & 2 != 0;
-    config.detector = if how & 4 != 0 { Detector::swim() } else { Detector::steady() };
+    config.detector = if how & 4 != 0 {
+        Detector::swim()
+    } else {
+        Detector::steady()
+    };
     config.coordinates = how & 8 == 0;
     config.protocol = if how & 16 != 0 { 2 } else { 5 };
     config.compression = how & 32 != 0;
-    config.label = if how & 64 != 0 { "l".to_owned() } else { String::new() };
+    config.label = if how & 64 != 0 {
+        "l".to_owned()
+    } else {
+        String::new()
+    };
     config.push_pull_interval = Duration::from_secs(u64::from(how & 128 != 0));
     config.event_buffer_size = 8;
     config.topics = true;
@@ -175,7 +188,10 @@ impl Run {
         while let Some(output) = self.node.poll_output() {
             self.recorder.output(&output);
             count += 1;
-            assert!(count <= OUTPUTS_MAX, "one input produced at least {count} outputs");
+            assert!(
+                count <= OUTPUTS_MAX,
+                "one input produced at least {count} outputs"
+            );
             match output {
                 Output::Send { to, packet } => self.sent(to, packet),
                 Output::Dial { stream, .. } => remember(&mut self.streams, stream),
@@ -189,7 +205,9 @@ impl Run {
 
     fn sent(&mut self, to: SocketAddr, packet: Vec<u8>) {
         // If the keys have changed, we cannot decrypt the packet, just like a real peer.
-        let Ok(opened) = self.codec.open_packet(packet.into()) else { return };
+        let Ok(opened) = self.codec.open_packet(packet.into()) else {
+            return;
+        };
         for message in &opened.messages {
             if let Ok(Message::Ping(ping)) = Message::decode(message) {
                 remember(&mut self.pings, (to, ping.seq));
@@ -202,7 +220,10 @@ impl Run {
             0 => self.wait(cursor),
             1..=3 => self.wake(cursor),
             4 => {
-                let input = Input::Packet { from: addr(cursor.byte()), packet: bytes(cursor.long_bytes()) };
+                let input = Input::Packet {
+                    from: addr(cursor.byte()),
+                    packet: bytes(cursor.long_bytes()),
+                };
                 self.tell(input);
             }
             5..=8 => self.packet(cursor),
@@ -236,7 +257,10 @@ impl Run {
                     break;
                 }
             }
-            assert!(self.node.poll_timeout() > self.now, "the node keeps requesting a wake-up in the past");
+            assert!(
+                self.node.poll_timeout() > self.now,
+                "the node keeps requesting a wake-up in the past"
+            );
         }
     }
 
@@ -251,20 +275,37 @@ impl Run {
     }
 
     fn send(&mut self, from: SocketAddr, messages: &[Vec<u8>], cursor: &mut Cursor<'_>) {
-        let checksum = if cursor.flag() { Checksum::Add } else { Checksum::Omit };
+        let checksum = if cursor.flag() {
+            Checksum::Add
+        } else {
+            Checksum::Omit
+        };
         let packet = self.codec.seal_packet(messages, checksum, [0; 12]);
-        self.tell(Input::Packet { from, packet: packet.into() });
+        self.tell(Input::Packet {
+            from,
+            packet: packet.into(),
+        });
     }
 
     /// Responds to a ping that the node sent.
     fn ack(&mut self, cursor: &mut Cursor<'_>) {
-        let Some((to, seq)) = recall(&self.pings, cursor) else { return };
-        let from = if cursor.byte() == 7 { addr(cursor.byte()) } else { to };
+        let Some((to, seq)) = recall(&self.pings, cursor) else {
+            return;
+        };
+        let from = if cursor.byte() == 7 {
+            addr(cursor.byte())
+        } else {
+            to
+        };
         let mut message = Vec::new();
         if cursor.byte() % 8 == 7 {
             Message::Nack(Nack { seq }).encode(&mut message);
         } else {
-            Message::Ack(Ack { seq, payload: Some(cursor.bytes()) }).encode(&mut message);
+            Message::Ack(Ack {
+                seq,
+                payload: Some(cursor.bytes()),
+            })
+            .encode(&mut message);
         }
         self.send(from, &[message], cursor);
     }
@@ -272,9 +313,13 @@ impl Run {
     fn stream(&mut self, cursor: &mut Cursor<'_>) {
         let what = cursor.byte() % 8;
         if what == 0 {
-            return self.tell(Input::StreamAccepted { from: addr(cursor.byte()) });
+            return self.tell(Input::StreamAccepted {
+                from: addr(cursor.byte()),
+            });
         }
-        let Some(stream) = recall(&self.streams, cursor) else { return };
+        let Some(stream) = recall(&self.streams, cursor) else {
+            return;
+        };
         let input = match what {
             1 => Input::StreamConnected { stream },
             2 => Input::StreamEnded { stream },
@@ -287,7 +332,10 @@ impl Run {
                 };
                 Input::StreamFailed { stream, failure }
             }
-            4 => Input::StreamData { stream, bytes: bytes(cursor.long_bytes()) },
+            4 => Input::StreamData {
+                stream,
+                bytes: bytes(cursor.long_bytes()),
+            },
             _ => {
                 let mut message = Vec::new();
                 match cursor.byte() % 4 {
@@ -300,9 +348,16 @@ impl Run {
                     _ => exchange(cursor, &mut message),
                 }
                 // The node may have dialed or accepted. The peer writes a label only if it dialed.
-                let role = if cursor.flag() { Role::Dialer } else { Role::Acceptor };
+                let role = if cursor.flag() {
+                    Role::Dialer
+                } else {
+                    Role::Acceptor
+                };
                 let sealed = self.codec.seal_stream(role, &message, [0; 12]);
-                Input::StreamData { stream, bytes: sealed.into() }
+                Input::StreamData {
+                    stream,
+                    bytes: sealed.into(),
+                }
             }
         };
         self.tell(input);
@@ -311,14 +366,27 @@ impl Run {
     fn command(&mut self, cursor: &mut Cursor<'_>) {
         let input = match cursor.byte() % 10 {
             0 => {
-                let replay = if cursor.flag() { History::Old } else { History::Ignore };
-                let addrs = (0..cursor.byte() % 12).map(|_| addr(cursor.byte())).collect();
+                let replay = if cursor.flag() {
+                    History::Old
+                } else {
+                    History::Ignore
+                };
+                let addrs = (0..cursor.byte() % 12)
+                    .map(|_| addr(cursor.byte()))
+                    .collect();
                 Input::Join { addrs, replay }
             }
             1 if cursor.byte().is_multiple_of(4) => Input::Leave,
             1 | 2 => {
-                let prune = if cursor.flag() { Prune::Erase } else { Prune::Keep };
-                Input::ForceLeave { name: cursor.pick(&NAMES).to_owned(), prune }
+                let prune = if cursor.flag() {
+                    Prune::Erase
+                } else {
+                    Prune::Keep
+                };
+                Input::ForceLeave {
+                    name: cursor.pick(&NAMES).to_owned(),
+                    prune,
+                }
             }
             3 => Input::UserEvent {
                 name: cursor.text().to_owned(),
@@ -326,8 +394,12 @@ impl Run {
                 coalesce: cursor.flag(),
             },
             4 => {
-                let tags = (0..cursor.byte() % 4)
-                    .map(|_| (cursor.pick(&["role", "dc", ""]).to_owned(), cursor.text().to_owned()));
+                let tags = (0..cursor.byte() % 4).map(|_| {
+                    (
+                        cursor.pick(&["role", "dc", ""]).to_owned(),
+                        cursor.text().to_owned(),
+                    )
+                });
                 Input::SetTags(tags.collect())
             }
             5 => {
@@ -337,59 +409,107 @@ impl Run {
                     2 => KeyCommand::Remove(key(cursor.byte() % 4)),
                     _ => KeyCommand::List,
                 };
-                Input::Keys { command, relay_factor: cursor.byte() }
+                Input::Keys {
+                    command,
+                    relay_factor: cursor.byte(),
+                }
             }
             6 => {
-                let Some(query) = recall(&self.asked, cursor) else { return };
-                Input::Respond { query, payload: bytes(cursor.long_bytes()) }
+                let Some(query) = recall(&self.asked, cursor) else {
+                    return;
+                };
+                Input::Respond {
+                    query,
+                    payload: bytes(cursor.long_bytes()),
+                }
             }
             7 => {
-                let Some(query) = recall(&self.asking, cursor) else { return };
+                let Some(query) = recall(&self.asking, cursor) else {
+                    return;
+                };
                 Input::CancelQuery(query)
             }
-            8 => Input::Layer { layer: cursor.pick(&[LAYER, 33]), command: bytes(cursor.bytes()) },
-            _ => Input::SeedsChanged { count: usize::from(cursor.byte() % 3) },
+            8 => Input::Layer {
+                layer: cursor.pick(&[LAYER, 33]),
+                command: bytes(cursor.bytes()),
+            },
+            _ => Input::SeedsChanged {
+                count: usize::from(cursor.byte() % 3),
+            },
         };
         self.tell(input);
     }
 
     fn query(&mut self, cursor: &mut Cursor<'_>) {
         let params = QueryParams {
-            filter_nodes: (0..cursor.byte() % 3).map(|_| cursor.pick(&NAMES).to_owned()).collect(),
+            filter_nodes: (0..cursor.byte() % 3)
+                .map(|_| cursor.pick(&NAMES).to_owned())
+                .collect(),
             filter_tags: (0..cursor.byte() % 2)
                 .map(|_| ("role".to_owned(), cursor.text().to_owned()))
                 .collect(),
             request_ack: cursor.flag(),
             relay_factor: cursor.byte(),
-            timeout: cursor.flag().then(|| Duration::from_millis(cursor.number())),
-            end: if cursor.flag() { QueryEnd::AtDeadline } else { QueryEnd::WhenAnswered },
+            timeout: cursor
+                .flag()
+                .then(|| Duration::from_millis(cursor.number())),
+            end: if cursor.flag() {
+                QueryEnd::AtDeadline
+            } else {
+                QueryEnd::WhenAnswered
+            },
         };
         let name = cursor.text().to_owned();
         let payload = bytes(cursor.bytes());
-        self.tell(Input::Query { name, payload, params });
+        self.tell(Input::Query {
+            name,
+            payload,
+            params,
+        });
     }
 
     /// Injects an input from the underlying machine, such as an I/O error.
     fn trouble(&mut self, cursor: &mut Cursor<'_>) {
         let input = match cursor.byte() % 7 {
-            0 => Input::SendFailed { to: addr(cursor.byte()), error: "network is unreachable".to_owned() },
+            0 => Input::SendFailed {
+                to: addr(cursor.byte()),
+                error: "network is unreachable".to_owned(),
+            },
             1 => Input::SendsHeld,
             2 if cursor.flag() => Input::Stopping,
             2 if cursor.flag() => Input::VisitSeeds,
             2 => Input::SendsResumed,
             3 => {
-                let Some(token) = recall(&self.persisting, cursor) else { return };
-                let result = if cursor.flag() { Ok(()) } else { Err("no space left on device".to_owned()) };
+                let Some(token) = recall(&self.persisting, cursor) else {
+                    return;
+                };
+                let result = if cursor.flag() {
+                    Ok(())
+                } else {
+                    Err("no space left on device".to_owned())
+                };
                 Input::KeyringPersisted { token, result }
             }
             4 => {
-                let Some(record) = recall(&self.keeping, cursor) else { return };
-                let result = if cursor.flag() { Ok(()) } else { Err("no space left on device".to_owned()) };
-                Input::Kept { layer: LAYER, record, result }
+                let Some(record) = recall(&self.keeping, cursor) else {
+                    return;
+                };
+                let result = if cursor.flag() {
+                    Ok(())
+                } else {
+                    Err("no space left on device".to_owned())
+                };
+                Input::Kept {
+                    layer: LAYER,
+                    record,
+                    result,
+                }
             }
-            5 => {
-                Input::SeedsLookedUp { addrs: (0..cursor.byte() % 4).map(|_| addr(cursor.byte())).collect() }
-            }
+            5 => Input::SeedsLookedUp {
+                addrs: (0..cursor.byte() % 4)
+                    .map(|_| addr(cursor.byte()))
+                    .collect(),
+            },
             _ => {
                 // A timeout without any time passing.
                 self.now = Time::ZERO.max(self.now);
@@ -450,8 +570,18 @@ fn message(cursor: &mut Cursor<'_>) -> Vec<u8> {
             },
         })
         .encode(&mut out),
-        3 => Message::Suspect(Suspect { incarnation, node: name, from }).encode(&mut out),
-        4 => Message::Dead(Dead { incarnation, node: name, from }).encode(&mut out),
+        3 => Message::Suspect(Suspect {
+            incarnation,
+            node: name,
+            from,
+        })
+        .encode(&mut out),
+        4 => Message::Dead(Dead {
+            incarnation,
+            node: name,
+            from,
+        })
+        .encode(&mut out),
         5 => {
             let ping = Ping {
                 seq: incarnation,
@@ -491,11 +621,30 @@ fn message(cursor: &mut Cursor<'_>) -> Vec<u8> {
                     sender: gossip::fingerprint(name.as_bytes()),
                     next_ms: coordinate,
                 }),
-                4 => Message::Report(Report { finding, incarnation, node: name, from }),
-                5 => Message::Crashed(Dead { incarnation, node: name, from }),
-                0 => Message::ShortPing(ShortPing { seq: incarnation, target, coordinate }),
-                1 => Message::ShortAck(ShortAck { seq: incarnation, payload: Some(cursor.bytes()) }),
-                _ => Message::Layer(LayerMessage { layer: LAYER, message: cursor.long_bytes() }),
+                4 => Message::Report(Report {
+                    finding,
+                    incarnation,
+                    node: name,
+                    from,
+                }),
+                5 => Message::Crashed(Dead {
+                    incarnation,
+                    node: name,
+                    from,
+                }),
+                0 => Message::ShortPing(ShortPing {
+                    seq: incarnation,
+                    target,
+                    coordinate,
+                }),
+                1 => Message::ShortAck(ShortAck {
+                    seq: incarnation,
+                    payload: Some(cursor.bytes()),
+                }),
+                _ => Message::Layer(LayerMessage {
+                    layer: LAYER,
+                    message: cursor.long_bytes(),
+                }),
             }
             .encode(&mut out);
         }
@@ -512,15 +661,30 @@ fn serf(cursor: &mut Cursor<'_>, name: &str, ip: &[u8], out: &mut Vec<u8>) {
     let ltime = cursor.number();
     let id = cursor.small();
     match cursor.byte() % 8 {
-        0 => SerfMessage::Leave(Leave { ltime, node: name, prune: cursor.flag() }).encode(out),
+        0 => SerfMessage::Leave(Leave {
+            ltime,
+            node: name,
+            prune: cursor.flag(),
+        })
+        .encode(out),
         1 => SerfMessage::Join(Join { ltime, node: name }).encode(out),
         2 | 3 => {
-            let event = UserEvent { ltime, name: cursor.text(), payload: None, coalesce: cursor.flag() };
+            let event = UserEvent {
+                ltime,
+                name: cursor.text(),
+                payload: None,
+                coalesce: cursor.flag(),
+            };
             SerfMessage::UserEvent(event).encode(out);
         }
         4 | 5 => {
-            let internal =
-                ["_serf_ping", "_serf_conflict", "_serf_install-key", "_serf_use-key", "_serf_list-keys"];
+            let internal = [
+                "_serf_ping",
+                "_serf_conflict",
+                "_serf_install-key",
+                "_serf_use-key",
+                "_serf_list-keys",
+            ];
             let query = Query {
                 ltime,
                 id,
@@ -531,7 +695,11 @@ fn serf(cursor: &mut Cursor<'_>, name: &str, ip: &[u8], out: &mut Vec<u8>) {
                 flags: u32::from(cursor.byte() % 4),
                 relay_factor: cursor.byte(),
                 timeout_ns: cursor.number() as i64,
-                name: if cursor.flag() { cursor.text() } else { cursor.pick(&internal) },
+                name: if cursor.flag() {
+                    cursor.text()
+                } else {
+                    cursor.pick(&internal)
+                },
                 payload: Some(cursor.bytes()),
             };
             SerfMessage::Query(query).encode(out);
@@ -547,7 +715,11 @@ fn serf(cursor: &mut Cursor<'_>, name: &str, ip: &[u8], out: &mut Vec<u8>) {
             SerfMessage::QueryResponse(response).encode(out);
         }
         _ => {
-            let relay = Relay { dest: Some(addr(cursor.byte())), dest_name: name, inner: cursor.bytes() };
+            let relay = Relay {
+                dest: Some(addr(cursor.byte())),
+                dest_name: name,
+                inner: cursor.bytes(),
+            };
             SerfMessage::Relay(relay).encode(out);
         }
     }
@@ -573,15 +745,29 @@ fn turn(cursor: &mut Cursor<'_>) -> Vec<u8> {
         0 => Body::Ask(digest),
         1 => Body::Same(digest),
         2 => {
-            let member = |name: &u32| MemberDigest { name: *name, state: 7 };
-            Body::List { digest, members: wanted.iter().map(member).collect() }
+            let member = |name: &u32| MemberDigest {
+                name: *name,
+                state: 7,
+            };
+            Body::List {
+                digest,
+                members: wanted.iter().map(member).collect(),
+            }
         }
-        3 => Body::Differ { state, wanted, events: digest.event_times },
+        3 => Body::Differ {
+            state,
+            wanted,
+            events: digest.event_times,
+        },
         4 => Body::State(state),
         5 => Body::Whole,
         _ => Body::Nothing,
     };
-    let sections = if cursor.flag() { vec![(LAYER, bytes(cursor.bytes()))] } else { Vec::new() };
+    let sections = if cursor.flag() {
+        vec![(LAYER, bytes(cursor.bytes()))]
+    } else {
+        Vec::new()
+    };
     let mut out = Vec::new();
     Turn { body, sections }.encode(&mut out);
     out
@@ -594,7 +780,12 @@ fn exchange(cursor: &mut Cursor<'_>, out: &mut Vec<u8>) {
     for _ in 0..count {
         let at = addr(cursor.byte());
         let (ip, len) = gossip::ip_bytes(at.ip());
-        let states = [NodeStateKind::Alive, NodeStateKind::Suspect, NodeStateKind::Dead, NodeStateKind::Left];
+        let states = [
+            NodeStateKind::Alive,
+            NodeStateKind::Suspect,
+            NodeStateKind::Dead,
+            NodeStateKind::Left,
+        ];
         let record = NodeState {
             name: cursor.pick(&NAMES),
             addr: &ip[..len],
@@ -608,8 +799,13 @@ fn exchange(cursor: &mut Cursor<'_>, out: &mut Vec<u8>) {
     }
     let mut state = Vec::new();
     if cursor.flag() {
-        let names = (0..cursor.byte() % 4).map(|_| cursor.pick(&NAMES)).collect::<Vec<&str>>();
-        let user = UserEvents { ltime: cursor.number(), events: vec![(cursor.text(), Some(cursor.bytes()))] };
+        let names = (0..cursor.byte() % 4)
+            .map(|_| cursor.pick(&NAMES))
+            .collect::<Vec<&str>>();
+        let user = UserEvents {
+            ltime: cursor.number(),
+            events: vec![(cursor.text(), Some(cursor.bytes()))],
+        };
         SerfMessage::PushPull(PushPullState {
             ltime: cursor.number(),
             status_ltimes: names.iter().map(|name| (*name, cursor.number())).collect(),

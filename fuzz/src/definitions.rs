@@ -6,17 +6,26 @@ use thane_services::definition::{CheckSpec, files, request};
 use thane_services::document::{self, Format};
 
 pub(crate) fn definition_hcl(data: &[u8]) {
-    let Ok(text) = str::from_utf8(data) else { return };
-    let Ok(tree) = document::parse(text, Format::Hcl) else { return };
+    let Ok(text) = str::from_utf8(data) else {
+        return;
+    };
+    let Ok(tree) = document::parse(text, Format::Hcl) else {
+        return;
+    };
     match files::read_specs("a.hcl", text, &tree, Format::Hcl) {
         Ok(found) => {
             for service in &found.services {
                 assert!(!service.definition.service.id.is_empty());
                 service.definition.checks.iter().for_each(makes_sense);
             }
-            found.checks.iter().for_each(|check| makes_sense(&check.definition));
+            found
+                .checks
+                .iter()
+                .for_each(|check| makes_sense(&check.definition));
         }
-        Err(problems) => assert!(problems.iter().all(|problem| problem.is_error) && !problems.is_empty()),
+        Err(problems) => {
+            assert!(problems.iter().all(|problem| problem.is_error) && !problems.is_empty())
+        }
     }
 }
 
@@ -35,7 +44,17 @@ pub(crate) fn definition_request(data: &[u8]) {
     drop(request::report(data));
 }
 
-fn makes_sense(CheckSpec { definition: check, .. }: &CheckSpec) {
-    assert!(check.interval >= Duration::from_secs(1) && !check.timeout.is_zero(), "{check:?}");
-    assert!(check.success_before_passing > 0 && check.failures_before_critical > 0, "{check:?}");
+fn makes_sense(
+    CheckSpec {
+        definition: check, ..
+    }: &CheckSpec,
+) {
+    assert!(
+        check.interval >= Duration::from_secs(1) && !check.timeout.is_zero(),
+        "{check:?}"
+    );
+    assert!(
+        check.success_before_passing > 0 && check.failures_before_critical > 0,
+        "{check:?}"
+    );
 }

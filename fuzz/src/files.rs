@@ -16,13 +16,19 @@ const STEPS_MAX: usize = 200;
 pub(crate) fn keyring(data: &[u8]) {
     if let Ok(ring) = keyring_file::parse(data) {
         let text = keyring_file::encode(&ring);
-        assert_eq!(keyring_file::parse(text.as_bytes()).as_ref(), Ok(&ring), "written as {text}");
+        assert_eq!(
+            keyring_file::parse(text.as_bytes()).as_ref(),
+            Ok(&ring),
+            "written as {text}"
+        );
     }
 }
 
 pub(crate) fn snapshot(data: &[u8]) {
     for line in data.split(|byte| *byte == b'\n') {
-        let Ok(read) = Line::parse(line) else { continue };
+        let Ok(read) = Line::parse(line) else {
+            continue;
+        };
         let mut written = Vec::new();
         if read.encode(&mut written).is_ok() {
             let line = written.strip_suffix(b"\n").unwrap_or(&written);
@@ -33,23 +39,35 @@ pub(crate) fn snapshot(data: &[u8]) {
         let log = SnapshotLog::replay(data, rejoin_after_leave).log;
         let before = log.restored("a");
         let compacted = log.compacted();
-        let after = SnapshotLog::replay(&compacted, rejoin_after_leave).log.restored("a");
-        assert_eq!(before, after, "written as {:?}", String::from_utf8_lossy(&compacted));
+        let after = SnapshotLog::replay(&compacted, rejoin_after_leave)
+            .log
+            .restored("a");
+        assert_eq!(
+            before,
+            after,
+            "written as {:?}",
+            String::from_utf8_lossy(&compacted)
+        );
     }
 }
 
 pub(crate) fn scenario(data: &[u8]) {
-    let Ok(text) = str::from_utf8(data) else { return };
+    let Ok(text) = str::from_utf8(data) else {
+        return;
+    };
     if let Ok(scenario) = Scenario::from_json(text) {
         let written = scenario.to_json();
-        let again = Scenario::from_json(&written).unwrap_or_else(|error| panic!("{error}: {written}"));
+        let again =
+            Scenario::from_json(&written).unwrap_or_else(|error| panic!("{error}: {written}"));
         assert_eq!(again.to_json(), written);
     }
 }
 
 /// A simulator setup, in TOML and in its one-line form.
 pub(crate) fn setup(data: &[u8]) {
-    let Ok(text) = str::from_utf8(data) else { return };
+    let Ok(text) = str::from_utf8(data) else {
+        return;
+    };
     if let Ok(setup) = Setup::default().with_toml(text) {
         drop(setup.complete());
     }
@@ -68,7 +86,8 @@ pub(crate) fn recording(data: &[u8]) {
         file.truncate(thane_core::recording::MAGIC.len());
     }
     let mut chain = if file.len() > thane_core::recording::MAGIC.len() {
-        file.last_chunk().map_or(0, |last| u32::from_le_bytes(*last))
+        file.last_chunk()
+            .map_or(0, |last| u32::from_le_bytes(*last))
     } else {
         crc32fast::hash(&file)
     };
@@ -89,7 +108,9 @@ pub(crate) fn recording(data: &[u8]) {
     }
     // Also try the raw input, whose checksums will not match.
     drop(Replay::new(data));
-    let Ok(mut replay) = Replay::new(&file) else { return };
+    let Ok(mut replay) = Replay::new(&file) else {
+        return;
+    };
     for _ in 0..STEPS_MAX {
         if !matches!(replay.step(), Ok(Some(_))) {
             break;

@@ -22,24 +22,39 @@ fn operator_key() -> SigningKey {
 pub(crate) fn formats(data: &[u8]) {
     if let Ok(hello) = Hello::decode(&Bytes::copy_from_slice(data)) {
         let frame = hello.frame();
-        assert_eq!(secure::hello_length([frame[0], frame[1]]), Ok(frame.len() - 2));
+        assert_eq!(
+            secure::hello_length([frame[0], frame[1]]),
+            Ok(frame.len() - 2)
+        );
         assert_eq!(Hello::decode(&frame.slice(2..)), Ok(hello));
     }
     if let Ok(check) = thane_wire::wire::decode::<SpotCheck>(&Bytes::copy_from_slice(data)) {
-        assert_eq!(thane_wire::wire::decode(&thane_wire::wire::encode(&check).into()), Ok(check));
+        assert_eq!(
+            thane_wire::wire::decode(&thane_wire::wire::encode(&check).into()),
+            Ok(check)
+        );
     }
     if let Ok((header, sealed)) = DatagramHeader::decode(data) {
         assert_eq!([&header.encode()[..], sealed].concat(), data);
     }
-    _ = (secure::uses_gossip_key(data), secure::says_identities_required(data));
+    _ = (
+        secure::uses_gossip_key(data),
+        secure::says_identities_required(data),
+    );
     if let Ok(token) = JoinToken::decode(data) {
-        assert_eq!(JoinToken::decode(&token.encode()).map(|again| again.id()), Ok(token.id()));
+        assert_eq!(
+            JoinToken::decode(&token.encode()).map(|again| again.id()),
+            Ok(token.id())
+        );
     }
     if let Ok(identity) = Identity::decode(data) {
         assert_eq!(Identity::decode(&identity.encode()), Ok(identity));
     }
-    if let Some(grant) =
-        operator_key().sign(kind::JOIN_TOKEN, &[7; 32], 1, data).ok().as_ref().and_then(Grant::of)
+    if let Some(grant) = operator_key()
+        .sign(kind::JOIN_TOKEN, &[7; 32], 1, data)
+        .ok()
+        .as_ref()
+        .and_then(Grant::of)
     {
         assert_eq!(Grant::new(grant.names(), grant.role()), Ok(grant));
     }
@@ -51,17 +66,30 @@ fn addr(number: u8) -> SocketAddr {
 
 fn member(name: &str, number: u8) -> (Node, Identity) {
     let grant = Grant::new(name, Role::Member).expect("the name is valid");
-    let token = JoinToken::new(&operator_key(), [number + 10; 32], &grant, 1).expect("any seed is a key");
-    let identity = token.admit(name, [number + 20; 32]).expect("the token covers the name");
-    let mut config = Config { compression: false, ..Config::lan(name, addr(number)) };
+    let token =
+        JoinToken::new(&operator_key(), [number + 10; 32], &grant, 1).expect("any seed is a key");
+    let identity = token
+        .admit(name, [number + 20; 32])
+        .expect("the token covers the name");
+    let mut config = Config {
+        compression: false,
+        ..Config::lan(name, addr(number))
+    };
     config.abilities = config.abilities | Capabilities::layer(operator::NUMBER);
-    let mut node =
-        Node::new(config, Seed::from(u64::from(number)), Time::ZERO).expect("the settings are valid");
-    let trust = OperatorCommand::Trust { keys: vec![operator_key().public_key()] }.encode();
-    node.command_layer(Time::ZERO, operator::NUMBER, &trust).expect("the layer is running");
+    let mut node = Node::new(config, Seed::from(u64::from(number)), Time::ZERO)
+        .expect("the settings are valid");
+    let trust = OperatorCommand::Trust {
+        keys: vec![operator_key().public_key()],
+    }
+    .encode();
+    node.command_layer(Time::ZERO, operator::NUMBER, &trust)
+        .expect("the layer is running");
     node.handle_identity(
         Time::ZERO,
-        IdentityInput::Start { identity: identity.clone(), mode: Mode::Required },
+        IdentityInput::Start {
+            identity: identity.clone(),
+            mode: Mode::Required,
+        },
     );
     (node, identity)
 }
@@ -96,36 +124,64 @@ pub(crate) fn handshake(data: &[u8]) {
     let (mut b, of_b) = member("b", 2);
     let from = addr(2);
     let key = of_b.credential().key();
-    b.join(now, &[addr(1)], Replay::Ignore).expect("the node is running");
-    let Some(Output::DialSecure { stream: dialed, hello, .. }) = drain(&mut b).pop() else {
+    b.join(now, &[addr(1)], Replay::Ignore)
+        .expect("the node is running");
+    let Some(Output::DialSecure {
+        stream: dialed,
+        hello,
+        ..
+    }) = drain(&mut b).pop()
+    else {
         panic!("b does not dial")
     };
     let hello = hello.slice(2..);
     drain(&mut a);
-    let Answer::Stream(Some(keys)) =
-        a.handle_identity(now, IdentityInput::Accepted { from, key, hello: hello.clone() })
-    else {
+    let Answer::Stream(Some(keys)) = a.handle_identity(
+        now,
+        IdentityInput::Accepted {
+            from,
+            key,
+            hello: hello.clone(),
+        },
+    ) else {
         panic!("a does not accept")
     };
     let reply = Bytes::from(written(&mut a)).slice(2..);
     b.handle_identity(
         now,
-        IdentityInput::Connected { stream: dialed, key: of_a.credential().key(), hello: reply },
+        IdentityInput::Connected {
+            stream: dialed,
+            key: of_a.credential().key(),
+            hello: reply,
+        },
     );
     let state = written(&mut b);
     let mut stream = keys;
     for _ in 0..STEPS_MAX {
         let input = match cursor.byte() % 6 {
             _ if cursor.is_over() => break,
-            0 => IdentityInput::Accepted { from, key, hello: damaged(&hello, &mut cursor) },
+            0 => IdentityInput::Accepted {
+                from,
+                key,
+                hello: damaged(&hello, &mut cursor),
+            },
             1 => IdentityInput::Connected {
                 stream: StreamId(cursor.number()),
                 key,
                 hello: damaged(&hello, &mut cursor),
             },
-            2 => IdentityInput::Packet { from, keys, packet: Bytes::copy_from_slice(cursor.bytes()) },
-            3 => IdentityInput::NotTls { stream: StreamId(cursor.number()) },
-            4 => IdentityInput::BadPacket { from, fault: PacketFault::UnknownKey },
+            2 => IdentityInput::Packet {
+                from,
+                keys,
+                packet: Bytes::copy_from_slice(cursor.bytes()),
+            },
+            3 => IdentityInput::NotTls {
+                stream: StreamId(cursor.number()),
+            },
+            4 => IdentityInput::BadPacket {
+                from,
+                fault: PacketFault::UnknownKey,
+            },
             _ => {
                 a.handle_stream_data(now, stream, &damaged(&state, &mut cursor));
                 continue;
@@ -138,7 +194,10 @@ pub(crate) fn handshake(data: &[u8]) {
     }
     a.check_invariants();
     for member in a.members().filter(|member| &*member.name != "a") {
-        assert_eq!((&*member.name, member.addr, member.incarnation), ("b", from, b.local().incarnation));
+        assert_eq!(
+            (&*member.name, member.addr, member.incarnation),
+            ("b", from, b.local().incarnation)
+        );
         assert_eq!(member.meta, b.local().meta);
     }
 }

@@ -38,16 +38,26 @@ fn run(data: &[u8]) {
     let is_over: Arc<AtomicBool> = Arc::default();
     let hosts: [HostId; 3] = ["a", "b", "c"].map(|name: &str| {
         let config: Config = Config::lan(name, world.next_addr());
-        let host: HostId = world.add_host(Config { kv: true, compression: false, ..config });
+        let host: HostId = world.add_host(Config {
+            kv: true,
+            compression: false,
+            ..config
+        });
         let bytes: Arc<[u8]> = data.into();
         let is_over: Arc<AtomicBool> = Arc::clone(&is_over);
-        world.set_layers(host, move |_| vec![Box::new(Mishearing::new(Kv::default(), &bytes, &is_over))]);
+        world.set_layers(host, move |_| {
+            vec![Box::new(Mishearing::new(Kv::default(), &bytes, &is_over))]
+        });
         host
     });
     for host in hosts {
         world.start(host);
         world.command(host, |node: &mut Node, now: Time| {
-            node.join(now, &[SocketAddr::from(([10, 0, 0, 1], 7946))], Replay::Ignore)
+            node.join(
+                now,
+                &[SocketAddr::from(([10, 0, 0, 1], 7946))],
+                Replay::Ignore,
+            )
         });
     }
     for _ in 0..STEPS_MAX {
@@ -58,12 +68,20 @@ fn run(data: &[u8]) {
         let command: Bytes = if cursor.byte() == 255 {
             Bytes::copy_from_slice(cursor.bytes())
         } else {
-            KvCommand::Write { now: cursor.number(), edits: vec![edit(&mut cursor)] }.encode()
+            KvCommand::Write {
+                now: cursor.number(),
+                edits: vec![edit(&mut cursor)],
+            }
+            .encode()
         };
-        let answer =
-            world.command(host, |node: &mut Node, now: Time| node.command_layer(now, NUMBER, &command));
+        let answer = world.command(host, |node: &mut Node, now: Time| {
+            node.command_layer(now, NUMBER, &command)
+        });
         if let Some(Ok(answer)) = answer {
-            assert!(KvAnswer::decode(&answer).is_ok(), "the result can be decoded");
+            assert!(
+                KvAnswer::decode(&answer).is_ok(),
+                "the result can be decoded"
+            );
         }
         world.run_for(Duration::from_millis(u64::from(cursor.byte()) * 8));
     }
@@ -99,7 +117,14 @@ fn edit(cursor: &mut Cursor<'_>) -> Edit {
         6 => Action::PutField(name, Bytes::copy_from_slice(cursor.bytes())),
         _ => Action::RemoveField(name),
     };
-    let lasts: Option<Duration> = cursor.flag().then(|| Duration::from_millis(cursor.number() % 100_000));
+    let lasts: Option<Duration> = cursor
+        .flag()
+        .then(|| Duration::from_millis(cursor.number() % 100_000));
     let expects: Option<u64> = (cursor.byte() == 0).then(|| cursor.number());
-    Edit { key, action, expects, lasts }
+    Edit {
+        key,
+        action,
+        expects,
+        lasts,
+    }
 }

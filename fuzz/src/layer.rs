@@ -33,7 +33,10 @@ impl Obeying {
                 0 => drop(cx.spread(cursor.long_bytes())),
                 1 => drop(cx.send(cursor.pick(&NAMES), cursor.bytes())),
                 2 => {
-                    drop(cx.set_timer(cursor.number() % 4, Duration::from_millis(cursor.number() % 100_000)));
+                    drop(cx.set_timer(
+                        cursor.number() % 4,
+                        Duration::from_millis(cursor.number() % 100_000),
+                    ));
                 }
                 3 => cx.cancel_timer(cursor.number() % 4),
                 4 => drop(cx.keep(cursor.bytes())),
@@ -59,7 +62,12 @@ impl Layer for Obeying {
         LAYER
     }
 
-    fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
+    fn on_message(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        _from: SocketAddr,
+        message: &[u8],
+    ) -> Heard {
         self.heard += 1;
         self.obey(cx, message);
         match self.heard % 4 {
@@ -74,14 +82,24 @@ impl Layer for Obeying {
         self.heard.is_multiple_of(3)
     }
 
-    fn piggyback(&mut self, cx: &mut LayerContext<'_>, _to: &Member, room: usize) -> Option<Vec<u8>> {
+    fn piggyback(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        _to: &Member,
+        room: usize,
+    ) -> Option<Vec<u8>> {
         self.heard += 1;
-        Some(vec![7; usize::try_from(cx.random()).unwrap_or(0) % (room + 1)])
+        Some(vec![
+            7;
+            usize::try_from(cx.random()).unwrap_or(0) % (room + 1)
+        ])
     }
 
     fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
         self.obey(cx, heard.unwrap_or_default());
-        heard.is_none_or(|said| !said.is_empty()).then(|| vec![1; heard.map_or(5, |said| said.len() / 2)])
+        heard
+            .is_none_or(|said| !said.is_empty())
+            .then(|| vec![1; heard.map_or(5, |said| said.len() / 2)])
     }
 
     fn timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
@@ -93,7 +111,12 @@ impl Layer for Obeying {
         Ok(Bytes::new())
     }
 
-    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, record: u64, _result: Result<(), String>) {
+    fn on_persisted(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        record: u64,
+        _result: Result<(), String>,
+    ) {
         self.obey(cx, &record.to_le_bytes());
     }
 

@@ -7,7 +7,9 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     static TARGET: std::sync::OnceLock<fn(&[u8])> = std::sync::OnceLock::new();
     let run = TARGET.get_or_init(|| {
         let name = std::env::var("THANE_FUZZ_TARGET").unwrap_or_default();
-        thane_fuzz::target(&name).unwrap_or_else(|| panic!("there is no target {name:?}")).run
+        thane_fuzz::target(&name)
+            .unwrap_or_else(|| panic!("there is no target {name:?}"))
+            .run
     });
     run(data);
 });

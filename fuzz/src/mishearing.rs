@@ -19,17 +19,30 @@ pub(crate) struct Mishearing<L> {
 
 impl<L: Layer> Mishearing<L> {
     pub(crate) fn new(layer: L, bytes: &Arc<[u8]>, is_over: &Arc<AtomicBool>) -> Self {
-        Self { layer, bytes: Arc::clone(bytes), at: 0, is_over: Arc::clone(is_over) }
+        Self {
+            layer,
+            bytes: Arc::clone(bytes),
+            at: 0,
+            is_over: Arc::clone(is_over),
+        }
     }
 
     fn next(&mut self) -> usize {
         self.at += 1;
-        self.bytes.get(self.at % self.bytes.len().max(1)).copied().unwrap_or_default().into()
+        self.bytes
+            .get(self.at % self.bytes.len().max(1))
+            .copied()
+            .unwrap_or_default()
+            .into()
     }
 
     fn mishear(&mut self, said: &[u8]) -> Vec<u8> {
         let mut heard = said.to_vec();
-        let what = if self.is_over.load(Ordering::Relaxed) { 1 } else { self.next() };
+        let what = if self.is_over.load(Ordering::Relaxed) {
+            1
+        } else {
+            self.next()
+        };
         if what.is_multiple_of(32) {
             let at = self.next().min(self.bytes.len());
             heard = self.bytes[at..].to_vec();

@@ -31,15 +31,20 @@ pub(crate) fn record(data: &[u8]) {
         assert_eq!(Rules::decode(&rules.encode()), Ok(rules));
     }
     let key = key();
-    let mut records: Vec<_> =
-        KINDS.iter().filter_map(|kind| key.sign(kind, &[7; 32], 1, data).ok()).collect();
+    let mut records: Vec<_> = KINDS
+        .iter()
+        .filter_map(|kind| key.sign(kind, &[7; 32], 1, data).ok())
+        .collect();
     if let Ok(record) = Record::decode(data) {
         assert_eq!(record.as_bytes(), data);
         _ = record.has_valid_signature();
         records.push(record);
     }
     let snapshot = Snapshot::new(vec![OperatorPublicKey(key.public_key())], records);
-    assert!(snapshot.tokens().all(|token| token.id.0 != [7; 32]), "a revoked token is in effect");
+    assert!(
+        snapshot.tokens().all(|token| token.id.0 != [7; 32]),
+        "a revoked token is in effect"
+    );
 }
 
 pub(crate) fn members(data: &[u8]) {
@@ -52,19 +57,29 @@ pub(crate) fn members(data: &[u8]) {
     let hosts = ["a", "b", "c"].map(|name| {
         let config = Config::lan(name, world.next_addr());
         let abilities = config.abilities | Capabilities::layer(NUMBER);
-        let host = world.add_host(Config { abilities, compression: false, ..config });
+        let host = world.add_host(Config {
+            abilities,
+            compression: false,
+            ..config
+        });
         let bytes = Arc::clone(&bytes);
         let is_over = Arc::clone(&is_over);
         let views = Arc::clone(&views);
         world.set_layers(host, move |_| {
             let layer = Operator::default();
-            views.lock().expect("nothing panics with it").push(layer.view());
+            views
+                .lock()
+                .expect("nothing panics with it")
+                .push(layer.view());
             vec![Box::new(Mishearing::new(layer, &bytes, &is_over))]
         });
         host
     });
     let seed = world.addr(hosts[0]);
-    let trust = OperatorCommand::Trust { keys: vec![key.public_key()] }.encode();
+    let trust = OperatorCommand::Trust {
+        keys: vec![key.public_key()],
+    }
+    .encode();
     for host in hosts {
         world.start(host);
         _ = world.command(host, |node, now| node.command_layer(now, NUMBER, &trust));
@@ -77,26 +92,48 @@ pub(crate) fn members(data: &[u8]) {
         }
         let host = cursor.pick(&hosts);
         let command = if cursor.byte() >= 224 {
-            OperatorCommand::Serve { request: Bytes::copy_from_slice(cursor.bytes()) }
+            OperatorCommand::Serve {
+                request: Bytes::copy_from_slice(cursor.bytes()),
+            }
         } else {
             let kind = cursor.pick(&KINDS);
             let id = [cursor.byte() % 3];
             let serial = cursor.number();
-            let record = key.sign(kind, &id, serial, &vec![0; cursor.pick(&[0, 2000])]).expect("it is small");
+            let record = key
+                .sign(kind, &id, serial, &vec![0; cursor.pick(&[0, 2000])])
+                .expect("it is small");
             signed.push(record.clone());
-            OperatorCommand::Merge { records: vec![record] }
+            OperatorCommand::Merge {
+                records: vec![record],
+            }
         };
         // A rejected command has no effect.
-        _ = world.command(host, |node, now| node.command_layer(now, NUMBER, &command.encode()));
+        _ = world.command(host, |node, now| {
+            node.command_layer(now, NUMBER, &command.encode())
+        });
         world.run_for(Duration::from_millis(u64::from(cursor.byte()) * 8));
     }
     is_over.store(true, Ordering::Relaxed);
     let views = views.lock().expect("nothing panics with it").clone();
-    let agree = || views.iter().all(|view| view.keys_and_records() == views[0].keys_and_records());
-    assert!(world.run_until(SETTLED_MAX, |_| agree()), "members do not agree");
+    let agree = || {
+        views
+            .iter()
+            .all(|view| view.keys_and_records() == views[0].keys_and_records())
+    };
+    assert!(
+        world.run_until(SETTLED_MAX, |_| agree()),
+        "members do not agree"
+    );
     let (_, stored) = views[0].keys_and_records();
-    assert!(stored.iter().all(|record| signed.contains(record)), "a forged record was accepted");
+    assert!(
+        stored.iter().all(|record| signed.contains(record)),
+        "a forged record was accepted"
+    );
     for revocation in signed.iter().filter(|record| record.is_revocation()) {
-        assert!(stored.iter().any(|record| record.is_revocation() && record.id() == revocation.id()));
+        assert!(
+            stored
+                .iter()
+                .any(|record| record.is_revocation() && record.id() == revocation.id())
+        );
     }
 }

@@ -30,13 +30,20 @@ pub(crate) fn services(data: &[u8]) {
     let views: Arc<Mutex<Vec<View>>> = Arc::default();
     let hosts = NAMES.map(|name| {
         let config = Config::lan(name, world.next_addr());
-        let host = world.add_host(Config { services: true, compression: false, ..config });
+        let host = world.add_host(Config {
+            services: true,
+            compression: false,
+            ..config
+        });
         let bytes = Arc::clone(&bytes);
         let is_over = Arc::clone(&is_over);
         let views = Arc::clone(&views);
         world.set_layers(host, move |_| {
             let services = Services::default();
-            views.lock().expect("nothing panics with it").push(services.view());
+            views
+                .lock()
+                .expect("nothing panics with it")
+                .push(services.view());
             vec![Box::new(Mishearing::new(services, &bytes, &is_over))]
         });
         host
@@ -44,7 +51,11 @@ pub(crate) fn services(data: &[u8]) {
     for host in hosts {
         world.start(host);
         world.command(host, |node, now| {
-            node.join(now, &[SocketAddr::from(([10, 0, 0, 1], 7946))], Replay::Ignore)
+            node.join(
+                now,
+                &[SocketAddr::from(([10, 0, 0, 1], 7946))],
+                Replay::Ignore,
+            )
         });
     }
     for _ in 0..STEPS_MAX {
@@ -58,7 +69,14 @@ pub(crate) fn services(data: &[u8]) {
             let id = cursor.pick(&IDS).into();
             let is_written = !cursor.byte().is_multiple_of(4);
             let record = is_written.then(|| Bytes::copy_from_slice(cursor.long_bytes()));
-            ServicesCommand::Write { records: vec![OwnRecord { id, record, private: Bytes::new() }] }.encode()
+            ServicesCommand::Write {
+                records: vec![OwnRecord {
+                    id,
+                    record,
+                    private: Bytes::new(),
+                }],
+            }
+            .encode()
         };
         // A rejected command has no effect.
         _ = world.command(host, |node, now| node.command_layer(now, NUMBER, &command));
@@ -68,10 +86,17 @@ pub(crate) fn services(data: &[u8]) {
     let views = views.lock().expect("nothing panics with it").clone();
     let agree = || {
         NAMES.iter().zip(&views).all(|(name, owner)| {
-            let own: Vec<_> = owner.own().into_iter().filter_map(|own| Some((own.id, own.record?))).collect();
+            let own: Vec<_> = owner
+                .own()
+                .into_iter()
+                .filter_map(|own| Some((own.id, own.record?)))
+                .collect();
             views.iter().all(|view| view.of(name) == own)
         })
     };
     // Once corruption stops, the members must converge regardless of what they received.
-    assert!(world.run_until(MENDING, |_| agree()), "the members did not converge");
+    assert!(
+        world.run_until(MENDING, |_| agree()),
+        "the members did not converge"
+    );
 }

@@ -36,12 +36,22 @@ struct Damaging {
 impl Damaging {
     fn next(&mut self) -> usize {
         self.at += 1;
-        self.bytes.get(self.at % self.bytes.len().max(1)).copied().unwrap_or_default().into()
+        self.bytes
+            .get(self.at % self.bytes.len().max(1))
+            .copied()
+            .unwrap_or_default()
+            .into()
     }
 }
 
 impl Saboteur for Damaging {
-    fn hears(&mut self, _at: Time, _process: ProcessId, _from: SocketAddr, packet: &mut Bytes) -> bool {
+    fn hears(
+        &mut self,
+        _at: Time,
+        _process: ProcessId,
+        _from: SocketAddr,
+        packet: &mut Bytes,
+    ) -> bool {
         let what: usize = self.next();
         if !what.is_multiple_of(4) || packet.len() <= CHECKSUM.1 {
             return what % 16 != 1;
@@ -75,17 +85,31 @@ pub(crate) fn topics(data: &[u8]) {
     let mut world: World = World::new(1, Quality::good());
     let hosts: [HostId; 3] = ["a", "b", "c"].map(|name: &str| {
         let config: Config = Config::lan(name, world.next_addr());
-        world.add_host(Config { topics: true, compression: false, ..config })
+        world.add_host(Config {
+            topics: true,
+            compression: false,
+            ..config
+        })
     });
     for host in hosts {
         world.start(host);
         world.command(host, |node: &mut Node, now: Time| {
-            node.join(now, &[SocketAddr::from(([10, 0, 0, 1], 7946))], Replay::Ignore)
+            node.join(
+                now,
+                &[SocketAddr::from(([10, 0, 0, 1], 7946))],
+                Replay::Ignore,
+            )
         });
     }
     world.run_for(Duration::from_secs(1));
     for host in hosts {
-        world.sabotage(host, Damaging { bytes: data.to_vec(), at: 0 });
+        world.sabotage(
+            host,
+            Damaging {
+                bytes: data.to_vec(),
+                at: 0,
+            },
+        );
     }
     for _ in 0..STEPS_MAX {
         if cursor.is_over() {
@@ -97,10 +121,14 @@ pub(crate) fn topics(data: &[u8]) {
         } else {
             command(&mut cursor).encode()
         };
-        let answer = world
-            .command(host, |node: &mut Node, now: Time| node.command_layer(now, topics::NUMBER, &command));
+        let answer = world.command(host, |node: &mut Node, now: Time| {
+            node.command_layer(now, topics::NUMBER, &command)
+        });
         if let Some(Ok(answer)) = answer {
-            assert!(TopicAnswer::decode(&answer).is_ok(), "the result can be decoded");
+            assert!(
+                TopicAnswer::decode(&answer).is_ok(),
+                "the result can be decoded"
+            );
         }
         world.run_for(Duration::from_millis(u64::from(cursor.byte()) * 8));
     }
@@ -138,9 +166,14 @@ fn command(cursor: &mut Cursor<'_>) -> TopicCommand {
             }
         }
         _ => {
-            let payloads: Vec<Bytes> =
-                (0..cursor.byte() % 5).map(|_| Bytes::copy_from_slice(cursor.long_bytes())).collect();
-            TopicCommand::Publish { topic: name, time: cursor.number(), payloads }
+            let payloads: Vec<Bytes> = (0..cursor.byte() % 5)
+                .map(|_| Bytes::copy_from_slice(cursor.long_bytes()))
+                .collect();
+            TopicCommand::Publish {
+                topic: name,
+                time: cursor.number(),
+                payloads,
+            }
         }
     }
 }

@@ -17,7 +17,8 @@ use crate::cursor::Cursor;
 
 /// Builds a codec with or without a label and keys.
 fn codec(label: bool, keys: bool, verify_incoming: bool) -> Codec {
-    let keys = keys.then(|| [1, 2].map(|byte| Key::new(&[byte; 16]).expect("16 bytes are a valid key")));
+    let keys =
+        keys.then(|| [1, 2].map(|byte| Key::new(&[byte; 16]).expect("16 bytes are a valid key")));
     let config = CodecConfig {
         label: if label { "l".to_owned() } else { String::new() },
         keyring: Keyring::new(keys.into_iter().flatten()),
@@ -46,7 +47,11 @@ pub(crate) fn packet(data: &[u8]) {
 
 /// Checks that packets with arbitrary payloads round-trip through the codec.
 fn there_and_back(codec: &Codec, mut cursor: Cursor<'_>) {
-    let checksum = if cursor.flag() { Checksum::Add } else { Checksum::Omit };
+    let checksum = if cursor.flag() {
+        Checksum::Add
+    } else {
+        Checksum::Omit
+    };
     let mut messages = Vec::new();
     while !cursor.is_over() && messages.len() < COMPOUND_PARTS_MAX {
         let mut one = Vec::new();
@@ -57,13 +62,17 @@ fn there_and_back(codec: &Codec, mut cursor: Cursor<'_>) {
         return;
     }
     let sealed = codec.seal_packet(&messages, checksum, [3; 12]);
-    let opened = codec.open_packet(sealed.into()).expect("the recording can be read back");
+    let opened = codec
+        .open_packet(sealed.into())
+        .expect("the recording can be read back");
     assert!(opened.dropped.is_empty(), "{:?}", opened.dropped);
     assert_eq!(opened.messages, messages);
 }
 
 fn message(bytes: &[u8]) {
-    let Ok(read) = Message::decode(bytes) else { return };
+    let Ok(read) = Message::decode(bytes) else {
+        return;
+    };
     let mut written = Vec::new();
     read.encode(&mut written);
     assert_eq!(Message::decode(&written).as_ref(), Ok(&read));
@@ -73,7 +82,9 @@ fn message(bytes: &[u8]) {
 }
 
 pub(crate) fn serf(data: &[u8]) {
-    let Ok(read) = SerfMessage::decode(data) else { return };
+    let Ok(read) = SerfMessage::decode(data) else {
+        return;
+    };
     let mut written = Vec::new();
     read.encode(&mut written);
     assert_eq!(SerfMessage::decode(&written).as_ref(), Ok(&read));
@@ -89,7 +100,9 @@ pub(crate) fn serf(data: &[u8]) {
 }
 
 pub(crate) fn exchange(data: &[u8]) {
-    let Ok(read) = Turn::decode(&Bytes::copy_from_slice(data)) else { return };
+    let Ok(read) = Turn::decode(&Bytes::copy_from_slice(data)) else {
+        return;
+    };
     let mut written = Vec::new();
     read.encode(&mut written);
     assert_eq!(Turn::decode(&written.into()), Ok(read));
@@ -102,17 +115,25 @@ pub(crate) fn filter(data: &[u8]) {
         Ok(Filter::Tag { expr, .. }) => expr,
         _ => str::from_utf8(cursor.0).unwrap_or(""),
     };
-    for pattern in [Pattern::new(expression), Pattern::anchored(expression)].into_iter().flatten() {
+    for pattern in [Pattern::new(expression), Pattern::anchored(expression)]
+        .into_iter()
+        .flatten()
+    {
         pattern.is_match(text);
     }
 }
 
 pub(crate) fn coordinate(data: &[u8]) {
-    let Ok(Some(read)) = Coordinate::decode_ack(data) else { return };
+    let Ok(Some(read)) = Coordinate::decode_ack(data) else {
+        return;
+    };
     let mut once = Vec::new();
     let mut twice = Vec::new();
     read.encode_ack(&mut once);
-    let again = Coordinate::decode_ack(&once).ok().flatten().expect("the recording can be read back");
+    let again = Coordinate::decode_ack(&once)
+        .ok()
+        .flatten()
+        .expect("the recording can be read back");
     // Compare the encodings, because NaN is not equal to itself.
     again.encode_ack(&mut twice);
     assert_eq!(once, twice);
@@ -130,7 +151,11 @@ pub(crate) fn stream(data: &[u8]) {
     let mut cursor = Cursor(data);
     let how = cursor.byte();
     let codec = codec(how & 1 != 0, how & 2 != 0, how & 4 != 0);
-    let role = if how & 8 != 0 { Role::Dialer } else { Role::Acceptor };
+    let role = if how & 8 != 0 {
+        Role::Dialer
+    } else {
+        Role::Acceptor
+    };
     let piece = usize::from(cursor.byte()) + 1;
     let bytes = cursor.0;
     let whole = StreamDecoder::new(role).push(&codec, bytes);
@@ -138,7 +163,10 @@ pub(crate) fn stream(data: &[u8]) {
     assert_eq!(whole, in_pieces, "in pieces of {piece} bytes");
     match whole {
         Ok(Some(StreamMessage::PushPull(exchange))) => {
-            assert!(exchange.nodes().count() <= bytes.len() * 200, "more records than bytes can hold");
+            assert!(
+                exchange.nodes().count() <= bytes.len() * 200,
+                "more records than bytes can hold"
+            );
             serf(&exchange.user_state);
         }
         Ok(Some(StreamMessage::User(payload))) => serf(&payload),
@@ -173,7 +201,10 @@ fn sealed_and_opened(codec: &Codec, payload: &[u8], piece: usize) {
     thane_wire::stream::encode_user(payload, &mut message);
     let sealed = codec.seal_stream(Role::Dialer, &message, [5; 12]);
     let opened = pieces(Role::Acceptor, codec, &sealed, piece);
-    assert_eq!(opened, Ok(Some(StreamMessage::User(Bytes::copy_from_slice(payload)))));
+    assert_eq!(
+        opened,
+        Ok(Some(StreamMessage::User(Bytes::copy_from_slice(payload))))
+    );
 }
 
 pub(crate) fn rpc_request(data: &[u8]) {

@@ -1,6 +1,9 @@
 //! Runs each target on its corpus, which includes every input that has ever failed.
 
-#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "tests should panic on unexpected results"
+)]
 
 use std::fs;
 use std::path::Path;
@@ -22,7 +25,10 @@ fn every_target_takes_its_corpus() {
     let mut bytes = 0;
     for target in TARGETS {
         let folder = corpus().join(target.name);
-        let mut files: Vec<_> = fs::read_dir(&folder).unwrap().map(|file| file.unwrap().path()).collect();
+        let mut files: Vec<_> = fs::read_dir(&folder)
+            .unwrap()
+            .map(|file| file.unwrap().path())
+            .collect();
         files.sort();
         assert!(!files.is_empty(), "{} is empty", folder.display());
         for file in files {
@@ -30,7 +36,11 @@ fn every_target_takes_its_corpus() {
             bytes += input.len() as u64;
             let begun = Instant::now();
             let run = std::panic::catch_unwind(|| (target.run)(&input));
-            assert!(run.is_ok(), "{} failed; see the panic above", file.display());
+            assert!(
+                run.is_ok(),
+                "{} failed; see the panic above",
+                file.display()
+            );
             let took = begun.elapsed();
             assert!(took < INPUT_TIME_MAX, "{} took {took:?}", file.display());
         }
@@ -45,6 +55,9 @@ fn every_target_takes_its_corpus() {
 fn each_corpus_directory_has_a_target() {
     for folder in fs::read_dir(corpus()).unwrap() {
         let name = folder.unwrap().file_name().into_string().unwrap();
-        assert!(thane_fuzz::target(&name).is_some(), "corpus/{name} belongs to no target");
+        assert!(
+            thane_fuzz::target(&name).is_some(),
+            "corpus/{name} belongs to no target"
+        );
     }
 }

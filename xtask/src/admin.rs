@@ -18,22 +18,38 @@ pub(crate) struct Admin {
 impl Admin {
     /// Runs `thane init`, which creates the directory `files` or adds hosts to it.
     pub(crate) fn init(program: &Path, flags: &str, files: &Path) -> Result<Self> {
-        output_of(Command::new(program).arg("init").args(flags.split(' ')).arg(files))?;
+        output_of(
+            Command::new(program)
+                .arg("init")
+                .args(flags.split(' '))
+                .arg(files),
+        )?;
         let env = fs::read_to_string(files.join("env"))?;
-        let token = env.lines().find_map(|line| line.strip_prefix("export THANE_TOKEN="));
+        let token = env
+            .lines()
+            .find_map(|line| line.strip_prefix("export THANE_TOKEN="));
         let token = token.context("`thane init` wrote no token")?.to_owned();
-        Ok(Self { program: program.to_owned(), files: files.to_owned(), token })
+        Ok(Self {
+            program: program.to_owned(),
+            files: files.to_owned(),
+            token,
+        })
     }
 
     /// A command for the agent at an RPC address. Spaces separate the arguments in `line`.
     pub(crate) fn command(&self, address: &str, line: &str) -> Command {
         let mut command = Command::new(&self.program);
-        command.args(line.split(' ')).env("SERF_RPC_ADDR", address).env("SERF_RPC_AUTH", &self.token);
+        command
+            .args(line.split(' '))
+            .env("SERF_RPC_ADDR", address)
+            .env("SERF_RPC_AUTH", &self.token);
         command
     }
 
     pub(crate) fn run(&self, address: &str, line: &str) -> Result<String> {
-        Ok(output_of(&mut self.command(address, line))?.trim().to_owned())
+        Ok(output_of(&mut self.command(address, line))?
+            .trim()
+            .to_owned())
     }
 
     /// Checks that a command's output contains a string.
@@ -48,7 +64,10 @@ impl Admin {
 
     pub(crate) fn expect_alive(&self, address: &str, count: usize) -> Result<()> {
         let members = self.run(address, "members -status=alive")?;
-        ensure!(members.lines().count() == count, "expected {count} live members at {address}:\n{members}");
+        ensure!(
+            members.lines().count() == count,
+            "expected {count} live members at {address}:\n{members}"
+        );
         Ok(())
     }
 }

@@ -25,7 +25,10 @@ impl Arguments {
 
     /// Takes the next positional argument. Take all option values first.
     pub fn word(&mut self) -> Option<String> {
-        let at = self.0.iter().position(|argument| !argument.starts_with('-'))?;
+        let at = self
+            .0
+            .iter()
+            .position(|argument| !argument.starts_with('-'))?;
         self.0.remove(at)
     }
 
@@ -40,13 +43,22 @@ impl Arguments {
     pub fn value<T: FromStr<Err: Display>>(&mut self, name: &str, default: T) -> Result<T> {
         let text = if let Some(at) = self.0.iter().position(|argument| argument == name) {
             self.0.remove(at);
-            self.0.remove(at).with_context(|| format!("{name} needs a value"))?
+            self.0
+                .remove(at)
+                .with_context(|| format!("{name} needs a value"))?
         } else {
             let prefix = format!("{name}=");
-            let Some(at) = self.0.iter().position(|argument| argument.starts_with(&prefix)) else {
+            let Some(at) = self
+                .0
+                .iter()
+                .position(|argument| argument.starts_with(&prefix))
+            else {
                 return Ok(default);
             };
-            self.0.remove(at).unwrap_or_default().split_off(prefix.len())
+            self.0
+                .remove(at)
+                .unwrap_or_default()
+                .split_off(prefix.len())
         };
         match text.parse() {
             Ok(value) => Ok(value),

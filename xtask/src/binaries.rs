@@ -39,7 +39,9 @@ impl TestBinary {
     /// A command that runs the binary where its tests expect it.
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(&self.executable);
-        command.current_dir(&self.folder).env("CARGO_MANIFEST_DIR", &self.folder);
+        command
+            .current_dir(&self.folder)
+            .env("CARGO_MANIFEST_DIR", &self.folder);
         command
     }
 
@@ -53,10 +55,21 @@ impl TestBinary {
         if !["lib", "main"].contains(&self.root.file_stem()?.to_str()?) {
             return None;
         }
-        let inside = file.strip_prefix(self.root.parent()?).ok()?.with_extension("");
-        let mut segments = inside.iter().filter_map(|part| part.to_str()).collect::<Vec<_>>();
+        let inside = file
+            .strip_prefix(self.root.parent()?)
+            .ok()?
+            .with_extension("");
+        let mut segments = inside
+            .iter()
+            .filter_map(|part| part.to_str())
+            .collect::<Vec<_>>();
         segments.pop_if(|last| *last == "mod");
-        Some(segments.into_iter().flat_map(|segment| [segment, "::"]).collect())
+        Some(
+            segments
+                .into_iter()
+                .flat_map(|segment| [segment, "::"])
+                .collect(),
+        )
     }
 }
 
@@ -65,9 +78,17 @@ pub(crate) fn build(arguments: &[&str]) -> Result<Vec<TestBinary>> {
     let mut command = cargo();
     // Show the compiler's diagnostics and progress to the user.
     command
-        .args(["test", "--workspace", "--no-run", "--message-format=json-render-diagnostics"])
+        .args([
+            "test",
+            "--workspace",
+            "--no-run",
+            "--message-format=json-render-diagnostics",
+        ])
         .args(arguments);
-    let output = command.stderr(Stdio::inherit()).output().context("cannot start cargo")?;
+    let output = command
+        .stderr(Stdio::inherit())
+        .output()
+        .context("cannot start cargo")?;
     if !output.status.success() {
         bail!("`{}` failed: the tests do not build", line_of(&command));
     }
@@ -89,13 +110,19 @@ fn artifacts(messages: &str) -> Vec<TestBinary> {
 /// Parses one line of Cargo's output, if it describes a test binary.
 fn artifact(line: &str) -> Option<TestBinary> {
     let message: Value = serde_json::from_str(line).ok()?;
-    let executable = message["executable"].as_str().filter(|_| message["profile"]["test"] == true)?;
+    let executable = message["executable"]
+        .as_str()
+        .filter(|_| message["profile"]["test"] == true)?;
     let folder = Path::new(message["manifest_path"].as_str()?).parent()?;
     let target = &message["target"];
     let of_library = target["kind"].as_array()?.iter().any(|kind| kind == "lib");
     Some(TestBinary {
         package: folder.file_name()?.to_str()?.to_owned(),
-        target: if of_library { "lib".to_owned() } else { target["name"].as_str()?.to_owned() },
+        target: if of_library {
+            "lib".to_owned()
+        } else {
+            target["name"].as_str()?.to_owned()
+        },
         folder: folder.to_owned(),
         root: target["src_path"].as_str()?.into(),
         executable: executable.into(),
@@ -106,7 +133,11 @@ fn artifact(line: &str) -> Option<TestBinary> {
 
 /// Extracts the test names from a test binary's `--list` output.
 fn listed(listing: &str) -> Vec<String> {
-    listing.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect()
+    listing
+        .lines()
+        .filter_map(|line| line.strip_suffix(": test"))
+        .map(str::to_owned)
+        .collect()
 }
 
 #[cfg(test)]
@@ -125,15 +156,24 @@ mod tests {
 
     #[test]
     fn test_artifacts_are_distinguished_from_other_artifacts() {
-        let line = r#"{"reason":"compiler-artifact","manifest_path":"/r/crates/thane-core/Cargo.toml",
+        let line =
+            r#"{"reason":"compiler-artifact","manifest_path":"/r/crates/thane-core/Cargo.toml",
             "target":{"kind":["KIND"],"name":"NAME","src_path":"/r/crates/thane-core/src/lib.rs"},
             "profile":{"test":true},"executable":"/r/target/x"}"#
-            .replace('\n', "");
-        let of =
-            |kind: &str, name: &str| artifact(&line.replace("KIND", kind).replace("NAME", name)).unwrap();
-        assert_eq!(of("lib", "thane_core").full_name("a::b"), "thane-core/lib::a::b");
+                .replace('\n', "");
+        let of = |kind: &str, name: &str| {
+            artifact(&line.replace("KIND", kind).replace("NAME", name)).unwrap()
+        };
+        assert_eq!(
+            of("lib", "thane_core").full_name("a::b"),
+            "thane-core/lib::a::b"
+        );
         assert_eq!(of("test", "node").full_name("a"), "thane-core/node::a");
-        assert_eq!(artifact(&line.replace("true", "false")), None, "an ordinary build");
+        assert_eq!(
+            artifact(&line.replace("true", "false")),
+            None,
+            "an ordinary build"
+        );
         assert_eq!(artifact("{\"reason\":\"build-finished\"}"), None);
     }
 
@@ -142,16 +182,33 @@ mod tests {
         let library = binary("/r/crates/thane/src/lib.rs");
         let module = |file: &str| library.module_of(Path::new(file));
         assert_eq!(module("/r/crates/thane/src/lib.rs").as_deref(), Some(""));
-        assert_eq!(module("/r/crates/thane/src/a/b.rs").as_deref(), Some("a::b::"));
-        assert_eq!(module("/r/crates/thane/src/a/mod.rs").as_deref(), Some("a::"));
+        assert_eq!(
+            module("/r/crates/thane/src/a/b.rs").as_deref(),
+            Some("a::b::")
+        );
+        assert_eq!(
+            module("/r/crates/thane/src/a/mod.rs").as_deref(),
+            Some("a::")
+        );
         assert_eq!(module("/r/crates/thane/tests/a.rs"), None);
         let alone = binary("/r/crates/thane/tests/a.rs");
-        assert_eq!(alone.module_of(Path::new("/r/crates/thane/tests/a.rs")).as_deref(), Some(""));
-        assert_eq!(alone.module_of(Path::new("/r/crates/thane/tests/b.rs")), None);
+        assert_eq!(
+            alone
+                .module_of(Path::new("/r/crates/thane/tests/a.rs"))
+                .as_deref(),
+            Some("")
+        );
+        assert_eq!(
+            alone.module_of(Path::new("/r/crates/thane/tests/b.rs")),
+            None
+        );
     }
 
     #[test]
     fn a_listing_has_tests_and_a_sum() {
-        assert_eq!(listed("a::b: test\nc: test\nd: benchmark\n\n2 tests, 1 benchmark\n"), ["a::b", "c"]);
+        assert_eq!(
+            listed("a::b: test\nc: test\nd: benchmark\n\n2 tests, 1 benchmark\n"),
+            ["a::b", "c"]
+        );
     }
 }

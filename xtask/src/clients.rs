@@ -49,7 +49,10 @@ const CLIENTS: [Client; 13] = [
     Client {
         name: "serfclient",
         source: Source::Python(&["serfclient==1.2.0", "msgpack==1.2.0"]),
-        tests: &["the_python_package_serfclient_works_unmodified", "the_python_programs_of_the_manual_work"],
+        tests: &[
+            "the_python_package_serfclient_works_unmodified",
+            "the_python_programs_of_the_manual_work",
+        ],
     },
     Client {
         name: "serf-rpc",
@@ -118,8 +121,16 @@ const CLIENTS: [Client; 13] = [
         source: Source::Debian("haproxy"),
         tests: &["balancers::haproxy_keeps_serving_when_an_instance_dies"],
     },
-    Client { name: "nginx", source: Source::Debian("nginx"), tests: &["nginx::nginx_follows_a_service"] },
-    Client { name: "chromium", source: Source::Debian("chromium"), tests: PAGE },
+    Client {
+        name: "nginx",
+        source: Source::Debian("nginx"),
+        tests: &["nginx::nginx_follows_a_service"],
+    },
+    Client {
+        name: "chromium",
+        source: Source::Debian("chromium"),
+        tests: PAGE,
+    },
     // It includes axe-core, which finds accessibility problems in pages.
     Client {
         name: "axe",
@@ -161,8 +172,16 @@ const MORE: [Client; 9] = [
         source: Source::InDebian("systemd"),
         tests: &["systemd::systemd_accepts_the_unit_of_a_subscriber"],
     },
-    Client { name: "caddy", source: Source::Conda("caddy=2.11.2"), tests: &[THROUGH_COREDNS] },
-    Client { name: "coredns", source: Source::Conda("coredns=1.8.4"), tests: &[THROUGH_COREDNS] },
+    Client {
+        name: "caddy",
+        source: Source::Conda("caddy=2.11.2"),
+        tests: &[THROUGH_COREDNS],
+    },
+    Client {
+        name: "coredns",
+        source: Source::Conda("coredns=1.8.4"),
+        tests: &[THROUGH_COREDNS],
+    },
     Client {
         name: "patroni",
         source: Source::Python(&[
@@ -189,7 +208,11 @@ const MORE: [Client; 9] = [
         ]),
         tests: WITH_PATRONI,
     },
-    Client { name: "postgresql", source: Source::Debian("postgres"), tests: WITH_PATRONI },
+    Client {
+        name: "postgresql",
+        source: Source::Debian("postgres"),
+        tests: WITH_PATRONI,
+    },
     Client {
         name: "etcd",
         source: Source::Conda("etcd"),
@@ -224,35 +247,65 @@ pub fn run(mut arguments: Arguments) -> Result<Outcome> {
     }
     missing.extend(install_some(&MORE)?);
     let is_missing = |client: &&str| missing.iter().any(|one| one.client == *client);
-    let (without, with): (Vec<&str>, Vec<&str>) =
-        CLIENTS.iter().chain(&MORE).map(|client| client.name).partition(is_missing);
+    let (without, with): (Vec<&str>, Vec<&str>) = CLIENTS
+        .iter()
+        .chain(&MORE)
+        .map(|client| client.name)
+        .partition(is_missing);
     let mut tests = cargo();
-    tests.args(["test", "--workspace", "--test", "clients", "--", "--include-ignored"]);
+    tests.args([
+        "test",
+        "--workspace",
+        "--test",
+        "clients",
+        "--",
+        "--include-ignored",
+    ]);
     let passed = process::succeeds(tests.env(WITHOUT_CLIENTS, without.join(",")))?;
-    println!("{} with {}", if passed { "passed" } else { "FAILED" }, with.join(", "));
+    println!(
+        "{} with {}",
+        if passed { "passed" } else { "FAILED" },
+        with.join(", ")
+    );
     if !without.is_empty() {
-        println!("NOT RUN, because they could not be installed: {}", without.join(", "));
+        println!(
+            "NOT RUN, because they could not be installed: {}",
+            without.join(", ")
+        );
     }
     Ok(Outcome::held_if(passed && without.is_empty()))
 }
 
 /// Returns a third-party binary that Thane is compared with. If it cannot be installed, prints the reason and returns `None`.
 pub fn program(name: &str) -> Result<Option<PathBuf>> {
-    let client = CLIENTS.iter().find(|client| client.name == name).context("there is no such client")?;
+    let client = CLIENTS
+        .iter()
+        .find(|client| client.name == name)
+        .context("there is no such client")?;
     let folder = std::path::absolute(client.folder())?;
-    Ok(client.install(&folder)?.then(|| folder.join("bin").join(name)))
+    Ok(client
+        .install(&folder)?
+        .then(|| folder.join("bin").join(name)))
 }
 
 /// Installs a development tool like a client, and returns its directory. If that fails, prints the reason and returns `None`.
 pub fn tool(name: &'static str, source: Source) -> Result<Option<PathBuf>> {
-    let tool = Client { name, source, tests: &[] };
+    let tool = Client {
+        name,
+        source,
+        tests: &[],
+    };
     let folder = std::path::absolute(tool.folder())?;
     Ok(tool.install(&folder)?.then_some(folder))
 }
 
 /// The tests of `cargo xtask test --all` whose clients are not in the target directory.
 pub fn missing() -> Vec<Missing> {
-    CLIENTS.iter().filter(|client| !client.folder().is_dir()).flat_map(Client::missing).collect()
+    CLIENTS
+        .iter()
+        .filter(|client| !client.folder().is_dir())
+        .flat_map(Client::missing)
+        .collect()
 }
 
 /// Installs the clients that are not installed yet. Returns the tests of those that failed, and prints the reason.
@@ -261,7 +314,11 @@ fn install_some(clients: &[Client]) -> Result<Vec<Missing>> {
     for client in clients {
         let started = Instant::now();
         if client.install(&client.folder())? {
-            println!("    {} was installed in {:.1?}", client.name, started.elapsed());
+            println!(
+                "    {} was installed in {:.1?}",
+                client.name,
+                started.elapsed()
+            );
         } else {
             missing.extend(client.missing());
         }
@@ -275,7 +332,10 @@ impl Client {
     }
 
     fn missing(&self) -> impl Iterator<Item = Missing> {
-        self.tests.iter().map(|test| Missing { client: self.name, test })
+        self.tests.iter().map(|test| Missing {
+            client: self.name,
+            test,
+        })
     }
 
     fn install(&self, folder: &Path) -> Result<bool> {
@@ -299,7 +359,8 @@ impl Client {
             Source::Crate(_) => false,
         };
         if is_installed {
-            fs::rename(&partial, folder).with_context(|| format!("cannot rename {}", partial.display()))?;
+            fs::rename(&partial, folder)
+                .with_context(|| format!("cannot rename {}", partial.display()))?;
         }
         Ok(is_installed)
     }
@@ -307,18 +368,38 @@ impl Client {
 
 fn install_python(packages: &[&str], folder: &Path) -> Result<bool> {
     let mut pip = Command::new("python3");
-    pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-deps", "--target"]);
+    pip.args([
+        "-m",
+        "pip",
+        "install",
+        "--quiet",
+        "--disable-pip-version-check",
+        "--no-deps",
+        "--target",
+    ]);
     pip.arg(folder).args(packages);
     let is_installed = process::find("python3").is_some() && process::succeeds(&mut pip)?;
     if !is_installed {
-        println!("    the Python package {} could not be installed with pip", packages[0]);
+        println!(
+            "    the Python package {} could not be installed with pip",
+            packages[0]
+        );
     }
     Ok(is_installed)
 }
 
 fn install_crate(manifest: &str, folder: &Path) -> Result<bool> {
     let mut build = cargo();
-    build.args(["build", "--quiet", "--locked", "--manifest-path", manifest, "--target-dir"]).arg(folder);
+    build
+        .args([
+            "build",
+            "--quiet",
+            "--locked",
+            "--manifest-path",
+            manifest,
+            "--target-dir",
+        ])
+        .arg(folder);
     let is_built = process::succeeds(&mut build)?;
     if !is_built {
         println!("    {manifest} could not be built; the first build needs access to crates.io");
@@ -330,7 +411,14 @@ fn install_crate(manifest: &str, folder: &Path) -> Result<bool> {
 
 fn install_conda(package: &str, folder: &Path) -> Result<bool> {
     let mut micromamba = Command::new("micromamba");
-    micromamba.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
+    micromamba.args([
+        "create",
+        "--yes",
+        "--quiet",
+        "--channel",
+        "conda-forge",
+        "--prefix",
+    ]);
     micromamba.arg(folder).args(package.split(' '));
     let is_installed = process::find("micromamba").is_some() && process::succeeds(&mut micromamba)?;
     if !is_installed {
@@ -352,7 +440,8 @@ fn install_debian(package: &str, program: &str, folder: &Path) -> Result<bool> {
     };
     let bin = folder.join("bin");
     fs::create_dir_all(&bin).with_context(|| format!("cannot create {}", bin.display()))?;
-    std::os::unix::fs::symlink(&path, bin.join(program)).context("cannot create a link to the binary")?;
+    std::os::unix::fs::symlink(&path, bin.join(program))
+        .context("cannot create a link to the binary")?;
     Ok(true)
 }
 
@@ -362,19 +451,29 @@ fn unpack_debian(packages: &[&str], folder: &Path) -> Result<bool> {
 
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let mut shell = Command::new("sh");
-    shell.args(["-c", SCRIPT, "sh"]).args(packages).current_dir(folder);
+    shell
+        .args(["-c", SCRIPT, "sh"])
+        .args(packages)
+        .current_dir(folder);
     let is_unpacked = process::find("apt-get").is_some() && process::succeeds(&mut shell)?;
     if !is_unpacked {
-        println!("    the package `{}` could not be downloaded; try `apt-get update` as root", packages[0]);
+        println!(
+            "    the package `{}` could not be downloaded; try `apt-get update` as root",
+            packages[0]
+        );
     }
     Ok(is_unpacked)
 }
 
 /// Finds a binary from a Debian package. Some are in directories that are not on every user's PATH.
 fn find_debian(program: &str) -> Option<PathBuf> {
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let versions = fs::read_dir("/usr/lib/postgresql")
+        .into_iter()
+        .flatten()
+        .flatten();
     let of_postgresql = versions.map(|version| version.path().join("bin"));
     let mut folders = of_postgresql.chain([PathBuf::from("/usr/sbin")]);
-    process::find(program)
-        .or_else(|| folders.find_map(|folder| Some(folder.join(program)).filter(|path| path.is_file())))
+    process::find(program).or_else(|| {
+        folders.find_map(|folder| Some(folder.join(program)).filter(|path| path.is_file()))
+    })
 }

@@ -37,7 +37,11 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         sets = found;
         complaints.extend(wrong);
     }
-    let report = Report { sets, areas, complaints };
+    let report = Report {
+        sets,
+        areas,
+        complaints,
+    };
     match (format.as_str(), list) {
         ("json", _) => println!("{:#}", report.json()),
         (_, true) => print!("{}", report.list()),
@@ -57,7 +61,9 @@ pub(crate) fn check_topics_in_source() -> Result<Vec<String>> {
 }
 
 fn is_test_of(binaries: &[TestBinary]) -> impl Fn(&str) -> bool {
-    let names = binaries.iter().flat_map(|binary| binary.tests.iter().map(|test| binary.full_name(test)));
+    let names = binaries
+        .iter()
+        .flat_map(|binary| binary.tests.iter().map(|test| binary.full_name(test)));
     let names: BTreeSet<_> = names.collect();
     move |name| names.contains(name)
 }

@@ -50,17 +50,24 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
         }
         return Ok(Outcome::Held);
     }
-    let chosen: Vec<Target> =
-        all.into_iter().filter(|target| only.is_empty() || target.name == only).collect();
+    let chosen: Vec<Target> = all
+        .into_iter()
+        .filter(|target| only.is_empty() || target.name == only)
+        .collect();
     if chosen.is_empty() {
         bail!("unknown target `{only}`; --list shows the targets");
     }
     let program = build()?;
     if !reproduce.is_empty() {
-        let [target] = &chosen[..] else { bail!("--input requires --target") };
+        let [target] = &chosen[..] else {
+            bail!("--input requires --target")
+        };
         return run::reproduce(&program, &target.name, Path::new(&reproduce));
     }
-    println!("{} targets, {seconds} s each, {AT_ONCE} at a time\n", chosen.len());
+    println!(
+        "{} targets, {seconds} s each, {AT_ONCE} at a time\n",
+        chosen.len()
+    );
     println!(
         "{:<14} {:>10} {:>8} {:>9} {:>9} {:>6}  found",
         "target", "runs", "runs/s", "coverage", "features", "new"
@@ -72,7 +79,9 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
         }
     }
     tell(&findings);
-    Ok(Outcome::held_if(findings.iter().all(|findings| findings.artifacts.is_empty() && findings.ended_well)))
+    Ok(Outcome::held_if(findings.iter().all(|findings| {
+        findings.artifacts.is_empty() && findings.ended_well
+    })))
 }
 
 /// A target's entry in the table in `fuzz/src/lib.rs`.
@@ -86,8 +95,12 @@ struct Target {
 /// Reads the targets from the source, which avoids building the crate.
 fn targets() -> Result<Vec<Target>> {
     let source = fs::read_to_string("fuzz/src/lib.rs").context("cannot read fuzz/src/lib.rs")?;
-    let (_, table) = source.split_once("pub const TARGETS").context("fuzz/src/lib.rs has no TARGETS")?;
-    let (table, _) = table.split_once("];").context("cannot find the end of TARGETS")?;
+    let (_, table) = source
+        .split_once("pub const TARGETS")
+        .context("fuzz/src/lib.rs has no TARGETS")?;
+    let (table, _) = table
+        .split_once("];")
+        .context("cannot find the end of TARGETS")?;
     let entries = table.split("Target {").skip(1);
     let targets: Option<Vec<Target>> = entries.map(target_of).collect();
     let targets = targets.context("TARGETS in fuzz/src/lib.rs cannot be read")?;
@@ -103,20 +116,39 @@ fn target_of(entry: &str) -> Option<Target> {
         rest.split_once('"').map(|(text, _)| text.to_owned())
     };
     let (_, number) = entry.split_once("bytes_max: ")?;
-    let bytes_max = number.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()?;
-    Some(Target { name: text("name")?, about: text("about")?, bytes_max })
+    let bytes_max = number
+        .split(|c: char| !c.is_ascii_digit())
+        .next()?
+        .parse()
+        .ok()?;
+    Some(Target {
+        name: text("name")?,
+        about: text("about")?,
+        bytes_max,
+    })
 }
 
 /// Builds the fuzz binary, and returns its path.
 fn build() -> Result<PathBuf> {
-    let version = Command::new("rustc").arg("-vV").output().context("cannot run `rustc -vV`")?;
-    let version = String::from_utf8(version.stdout).context("the output of `rustc -vV` is not UTF-8")?;
+    let version = Command::new("rustc")
+        .arg("-vV")
+        .output()
+        .context("cannot run `rustc -vV`")?;
+    let version =
+        String::from_utf8(version.stdout).context("the output of `rustc -vV` is not UTF-8")?;
     let host = version
         .lines()
         .find_map(|line| line.strip_prefix("host: "))
         .context("the output of `rustc -vV` has no host line")?;
     // An explicit target keeps the flags away from build scripts, which would fail to link with them.
-    let arguments = ["build", "--package=thane-fuzz", "--bin=fuzz", "--profile=fuzz", "--target", host];
+    let arguments = [
+        "build",
+        "--package=thane-fuzz",
+        "--bin=fuzz",
+        "--profile=fuzz",
+        "--target",
+        host,
+    ];
     let built = cargo()
         .args(arguments)
         .args(["--target-dir", FOLDER])
@@ -143,17 +175,27 @@ fn job(program: &Path, target: &Target, seconds: u32) -> Result<Job> {
         corpus: folder("corpus")?,
         kept,
         artifacts: folder("findings")?,
-        limits: Limits { seconds, bytes_max: target.bytes_max },
+        limits: Limits {
+            seconds,
+            bytes_max: target.bytes_max,
+        },
     })
 }
 
 /// Runs all targets, a few at a time, and prints a line as each finishes.
 fn run_all(program: &Path, targets: &[Target], seconds: u32) -> Result<Vec<Findings>> {
-    let jobs: VecDeque<Job> =
-        targets.iter().map(|target| job(program, target, seconds)).collect::<Result<_>>()?;
+    let jobs: VecDeque<Job> = targets
+        .iter()
+        .map(|target| job(program, target, seconds))
+        .collect::<Result<_>>()?;
     let waiting = Mutex::new(jobs);
     let done = Mutex::new(Vec::new());
-    let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+    let next = || {
+        waiting
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .pop_front()
+    };
     thread::scope(|scope| {
         for _ in 0..AT_ONCE {
             scope.spawn(|| {
@@ -162,12 +204,17 @@ fn run_all(program: &Path, targets: &[Target], seconds: u32) -> Result<Vec<Findi
                     if let Ok(findings) = &findings {
                         println!("{findings}");
                     }
-                    done.lock().unwrap_or_else(PoisonError::into_inner).push(findings);
+                    done.lock()
+                        .unwrap_or_else(PoisonError::into_inner)
+                        .push(findings);
                 }
             });
         }
     });
-    done.into_inner().unwrap_or_else(PoisonError::into_inner).into_iter().collect()
+    done.into_inner()
+        .unwrap_or_else(PoisonError::into_inner)
+        .into_iter()
+        .collect()
 }
 
 /// Replaces the checked-in corpus with a minimal set of inputs that has the same coverage, including that of earlier
@@ -178,7 +225,8 @@ fn minimise(program: &Path, target: &Target) -> Result<()> {
     drop(fs::remove_dir_all(&fresh));
     fs::create_dir_all(&fresh).with_context(|| format!("cannot create {}", fresh.display()))?;
     job.merge_into(&fresh)?;
-    fs::remove_dir_all(&job.kept).with_context(|| format!("cannot remove {}", job.kept.display()))?;
+    fs::remove_dir_all(&job.kept)
+        .with_context(|| format!("cannot remove {}", job.kept.display()))?;
     fs::rename(&fresh, &job.kept).with_context(|| format!("cannot rename {}", fresh.display()))?;
     let count = fs::read_dir(&job.kept)?.count();
     println!("{}: kept {count} inputs", target.name);
@@ -186,8 +234,10 @@ fn minimise(program: &Path, target: &Target) -> Result<()> {
 }
 
 fn tell(findings: &[Findings]) {
-    let failed: Vec<&Findings> =
-        findings.iter().filter(|one| !one.artifacts.is_empty() || !one.ended_well).collect();
+    let failed: Vec<&Findings> = findings
+        .iter()
+        .filter(|one| !one.artifacts.is_empty() || !one.ended_well)
+        .collect();
     if failed.is_empty() {
         println!(
             "\nno failures; inputs that reached new code are in {FOLDER}/corpus, and --keep adds them to {CORPUS}"
@@ -199,7 +249,10 @@ fn tell(findings: &[Findings]) {
         for artifact in &one.artifacts {
             let path = artifact.display();
             println!("  {path}");
-            println!("  reproduce it: cargo xtask fuzz --target {} --input {path}", one.target);
+            println!(
+                "  reproduce it: cargo xtask fuzz --target {} --input {path}",
+                one.target
+            );
             println!("  keep it as a regression test for `cargo test -p thane-fuzz`:");
             println!("                cp {path} {CORPUS}/{}/", one.target);
         }
@@ -214,9 +267,18 @@ mod tests {
     fn the_table_of_targets_is_read() {
         std::env::set_current_dir(crate::root()).expect("the repository root exists");
         let targets = targets().expect("the list of targets is readable");
-        let packet = targets.iter().find(|target| target.name == "packet").expect("packets are fuzzed");
+        let packet = targets
+            .iter()
+            .find(|target| target.name == "packet")
+            .expect("packets are fuzzed");
         assert_eq!(packet.bytes_max, 4096);
-        let folders = fs::read_dir(CORPUS).expect("the corpus directory exists").count();
-        assert_eq!(folders, targets.len(), "each target has one corpus directory");
+        let folders = fs::read_dir(CORPUS)
+            .expect("the corpus directory exists")
+            .count();
+        assert_eq!(
+            folders,
+            targets.len(),
+            "each target has one corpus directory"
+        );
     }
 }

@@ -37,8 +37,16 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         bail!("{missing}");
     }
     // Do the step that fails fastest first.
-    let base = if base.is_empty() { find_or_make_base()? } else { base };
-    let program = if program.is_empty() { process::build_agent("dist")? } else { program.into() };
+    let base = if base.is_empty() {
+        find_or_make_base()?
+    } else {
+        base
+    };
+    let program = if program.is_empty() {
+        process::build_agent("dist")?
+    } else {
+        program.into()
+    };
     println!("==> building the image {TAG}");
     build(TAG, &base, &program)?;
     println!(
@@ -55,7 +63,8 @@ pub(crate) fn engine() -> Result<(), String> {
                 .to_owned(),
         );
     }
-    let version = output_of(Command::new("docker").args(["version", "--format={{.Server.Version}}"]));
+    let version =
+        output_of(Command::new("docker").args(["version", "--format={{.Server.Version}}"]));
     version.map(drop).map_err(|failure| {
         format!(
             "the Docker daemon is not responding; start it, or run this as a user with access to it: {failure:#}"
@@ -66,11 +75,21 @@ pub(crate) fn engine() -> Result<(), String> {
 /// Builds an image from a prebuilt binary, and checks that the binary runs in it.
 pub(crate) fn build(tag: &str, base: &str, program: &Path) -> Result<()> {
     // A minimal build context, since all of it is sent to the engine.
-    let context = target_folder().join("image").join(tag.replace([':', '/'], "-"));
+    let context = target_folder()
+        .join("image")
+        .join(tag.replace([':', '/'], "-"));
     fs::create_dir_all(&context).with_context(|| format!("cannot create {}", context.display()))?;
-    fs::copy(program, context.join("thane")).with_context(|| format!("cannot copy {}", program.display()))?;
+    fs::copy(program, context.join("thane"))
+        .with_context(|| format!("cannot copy {}", program.display()))?;
     let mut docker = Command::new("docker");
-    docker.args(["build", "--quiet", "--target=prebuilt", "--file=Dockerfile", "--tag", tag]);
+    docker.args([
+        "build",
+        "--quiet",
+        "--target=prebuilt",
+        "--file=Dockerfile",
+        "--tag",
+        tag,
+    ]);
     docker.arg(format!("--build-arg=BASE={base}")).arg(&context);
     let built = output_of(&mut docker);
     fs::remove_dir_all(&context).with_context(|| format!("cannot remove {}", context.display()))?;
@@ -109,13 +128,17 @@ pub(crate) fn find_or_make_base() -> Result<String> {
         println!("    `debootstrap` is missing; installing the Debian package");
         install("debootstrap")?;
     }
-    let debootstrap =
-        find_debootstrap().with_context(|| format!("`debootstrap` could not be installed; {otherwise}"))?;
+    let debootstrap = find_debootstrap()
+        .with_context(|| format!("`debootstrap` could not be installed; {otherwise}"))?;
     println!("    building it from Debian packages, which takes a minute or two");
     let folder = target_folder().join("image/base");
     let made = bootstrap(&debootstrap, &suite, &folder).and_then(|()| import(&folder, &tag));
     // Its files belong to root.
-    succeeds(as_root()?.args(["rm", "-rf", "--one-file-system"]).arg(&folder))?;
+    succeeds(
+        as_root()?
+            .args(["rm", "-rf", "--one-file-system"])
+            .arg(&folder),
+    )?;
     made.with_context(|| format!("cannot build a base image; {otherwise}"))?;
     Ok(tag)
 }
@@ -128,32 +151,52 @@ fn find_debootstrap() -> Option<PathBuf> {
 /// The codename of this machine's release, or `stable` if it has none.
 fn suite() -> String {
     let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
-    let name = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
-    name.map_or("stable", |name| name.trim_matches('"')).to_owned()
+    let name = release
+        .lines()
+        .find_map(|line| line.strip_prefix("VERSION_CODENAME="));
+    name.map_or("stable", |name| name.trim_matches('"'))
+        .to_owned()
 }
 
 fn bootstrap(debootstrap: &Path, suite: &str, folder: &Path) -> Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    let folder = fs::canonicalize(folder).with_context(|| format!("cannot find {}", folder.display()))?;
+    let folder =
+        fs::canonicalize(folder).with_context(|| format!("cannot find {}", folder.display()))?;
     let log = target_folder().join("image/debootstrap.log");
-    let output = fs::File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
+    let output =
+        fs::File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
     let mut command = as_root()?;
     command
         .arg(debootstrap)
         .args(["--variant=minbase", "--include=adduser", suite])
         .arg(folder)
         .stdout(output);
-    ensure!(succeeds(&mut command)?, "debootstrap failed; see {}", log.display());
+    ensure!(
+        succeeds(&mut command)?,
+        "debootstrap failed; see {}",
+        log.display()
+    );
     Ok(())
 }
 
 fn import(folder: &Path, tag: &str) -> Result<()> {
     let mut tar = as_root()?;
-    tar.args(["tar", "--create", "--one-file-system", "--directory"]).arg(folder);
-    tar.args(LEFT_OUT.map(|pattern| format!("--exclude={pattern}"))).arg(".").stdout(Stdio::piped());
+    tar.args(["tar", "--create", "--one-file-system", "--directory"])
+        .arg(folder);
+    tar.args(LEFT_OUT.map(|pattern| format!("--exclude={pattern}")))
+        .arg(".")
+        .stdout(Stdio::piped());
     let mut packing = tar.spawn().context("cannot start tar")?;
     let packed = packing.stdout.take().context("cannot read tar's output")?;
-    let imported = output_of(Command::new("docker").args(["import", "-", tag]).stdin(packed));
-    ensure!(packing.wait()?.success(), "tar could not read all of {}", folder.display());
+    let imported = output_of(
+        Command::new("docker")
+            .args(["import", "-", tag])
+            .stdin(packed),
+    );
+    ensure!(
+        packing.wait()?.success(),
+        "tar could not read all of {}",
+        folder.display()
+    );
     imported.map(drop)
 }

@@ -33,7 +33,10 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let selected = steps::select(&scenarios::ALL, arguments)?;
     if let Some(program) = env::var_os(INSIDE) {
         println!("==> installing the chart");
-        return Ok(steps::run(&selected, &scenarios::Cluster::install(program.into(), pause_max)?));
+        return Ok(steps::run(
+            &selected,
+            &scenarios::Cluster::install(program.into(), pause_max)?,
+        ));
     }
     if !cfg!(target_os = "linux") || !serf::is_root()? {
         println!("NOT RUN: the kubelet requires root on Linux");
@@ -45,11 +48,22 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     // The cluster has no route to the outside, so install everything first.
     tools::helm()?;
     let path = tools::path_with(tools::conda("kubernetes", PACKAGES)?)?;
-    let program = if program.is_empty() { process::build_agent("release")? } else { root().join(program) };
-    ensure!(program.is_file(), "there is no agent binary at {}", program.display());
+    let program = if program.is_empty() {
+        process::build_agent("release")?
+    } else {
+        root().join(program)
+    };
+    ensure!(
+        program.is_file(),
+        "there is no agent binary at {}",
+        program.display()
+    );
 
     let directory = steps::empty_directory("kubernetes")?;
-    println!("==> starting Kubernetes, with its logs in {}", directory.display());
+    println!(
+        "==> starting Kubernetes, with its logs in {}",
+        directory.display()
+    );
     let mut cluster = process::tied_to_us(Path::new("unshare"));
     cluster.args([
         "--net",
@@ -59,10 +73,19 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         "--mount-proc",
         "xtask/support/kubernetes.sh",
     ]);
-    cluster.args([&directory, &program, &env::current_exe()?]).args(env::args_os().skip(1));
+    cluster
+        .args([&directory, &program, &env::current_exe()?])
+        .args(env::args_os().skip(1));
     let status = cluster.env("PATH", path).env(INSIDE, &program).status()?;
     // Control groups outlive the namespaces.
-    let empty_groups = ["/sys/fs/cgroup", "-type", "d", "-path", "*/thane-test*", "-delete"];
+    let empty_groups = [
+        "/sys/fs/cgroup",
+        "-type",
+        "d",
+        "-path",
+        "*/thane-test*",
+        "-delete",
+    ];
     steps::eventually(|| process::succeeds_quietly(Command::new("find").args(empty_groups)))?;
     Ok(Outcome::held_if(status.success()))
 }

@@ -1,6 +1,9 @@
 //! The code that `xtask` and `xtask-lab` share: option parsing, child processes, and installing third-party software.
 
-#![allow(clippy::print_stdout, reason = "development tasks print their progress")]
+#![allow(
+    clippy::print_stdout,
+    reason = "development tasks print their progress"
+)]
 #![allow(
     clippy::missing_errors_doc,
     clippy::missing_panics_doc,
@@ -59,5 +62,8 @@ pub fn main(run: fn(Arguments) -> Result<Outcome>) -> ExitCode {
 
 /// The root directory of the repository.
 pub fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is inside the repository").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("xtask is inside the repository")
+        .to_owned()
 }

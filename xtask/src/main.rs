@@ -3,7 +3,10 @@
 //! This binary compiles in seconds, so that the first checks of `cargo xtask test` do not wait for a build. The tasks that
 //! link against Thane are in the package `xtask-lab`, which is built when one of them is requested.
 
-#![allow(clippy::print_stdout, reason = "development tasks print their progress")]
+#![allow(
+    clippy::print_stdout,
+    reason = "development tasks print their progress"
+)]
 
 mod admin;
 mod binaries;

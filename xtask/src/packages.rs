@@ -38,26 +38,40 @@ const PROGRAM: &str = "THANE_PROGRAM";
 pub fn run(mut arguments: Arguments) -> Result<Outcome> {
     let program = arguments.value("--program", String::new())?;
     arguments.finish()?;
-    let program = path::absolute(if program.is_empty() { build_agent()? } else { program.into() })?;
-    ensure!(program.is_file(), "there is no agent binary at {}", program.display());
+    let program = path::absolute(if program.is_empty() {
+        build_agent()?
+    } else {
+        program.into()
+    })?;
+    ensure!(
+        program.is_file(),
+        "there is no agent binary at {}",
+        program.display()
+    );
 
     let scratch = Scratch::create()?;
     let mut suites = Vec::new();
     let mut missing = Vec::new();
     match tool("python-tools", Source::Python(PYTHON_TOOLS))? {
         Some(tools) => suites.push(python_steps(&tools, &scratch.0, &program)),
-        None => missing.push("the Python client needs `python3` 3.10 or later, `pip` and access to PyPI"),
+        None => missing
+            .push("the Python client needs `python3` 3.10 or later, `pip` and access to PyPI"),
     }
     match find_go()? {
         Some(root) => suites.push(go_steps(&root, &program)?),
         None => {
-            missing.push("the Go client needs `go` 1.19 or later on the PATH, or `micromamba` to install it");
+            missing.push(
+                "the Go client needs `go` 1.19 or later on the PATH, or `micromamba` to install it",
+            );
         }
     }
 
     // The tests mostly wait for leases and elections, so the suites run concurrently.
     let passed = thread::scope(|scope| {
-        let threads: Vec<_> = suites.into_iter().map(|steps| scope.spawn(|| run_steps(steps))).collect();
+        let threads: Vec<_> = suites
+            .into_iter()
+            .map(|steps| scope.spawn(|| run_steps(steps)))
+            .collect();
         threads
             .into_iter()
             .map(|thread| thread.join().expect("a suite does not panic"))
@@ -76,7 +90,10 @@ pub fn run(mut arguments: Arguments) -> Result<Outcome> {
 }
 
 fn build_agent() -> Result<PathBuf> {
-    ensure!(process::succeeds(cargo().arg("build"))?, "the agent does not compile");
+    ensure!(
+        process::succeeds(cargo().arg("build"))?,
+        "the agent does not compile"
+    );
     Ok(target_folder().join("debug/thane"))
 }
 
@@ -86,8 +103,14 @@ pub fn find_go() -> Result<Option<PathBuf>> {
         Some(folder) => Some(folder),
         None => tool("go", Source::InDebian("golang-go"))?,
     };
-    let Some(folder) = installed else { return Ok(None) };
-    let root = output_of(Command::new(folder.join("bin/go")).args(["env", "GOROOT"]).env_remove("GOROOT"))?;
+    let Some(folder) = installed else {
+        return Ok(None);
+    };
+    let root = output_of(
+        Command::new(folder.join("bin/go"))
+            .args(["env", "GOROOT"])
+            .env_remove("GOROOT"),
+    )?;
     Ok(Some(root.trim().into()))
 }
 
@@ -95,22 +118,36 @@ pub fn find_go() -> Result<Option<PathBuf>> {
 fn python_steps(tools: &Path, scratch: &Path, program: &Path) -> Vec<Command> {
     let step = |executable: &Path, arguments: &str, imports: &Path| {
         let mut command = Command::new(executable);
-        command.args(arguments.split(' ')).current_dir("clients/python");
-        command.env("PYTHONPATH", imports).env("PYTHONDONTWRITEBYTECODE", "1").env(PROGRAM, program);
-        command.env("MYPY_CACHE_DIR", tools.join("cache")).env("PIP_DISABLE_PIP_VERSION_CHECK", "1");
+        command
+            .args(arguments.split(' '))
+            .current_dir("clients/python");
+        command
+            .env("PYTHONPATH", imports)
+            .env("PYTHONDONTWRITEBYTECODE", "1")
+            .env(PROGRAM, program);
+        command
+            .env("MYPY_CACHE_DIR", tools.join("cache"))
+            .env("PIP_DISABLE_PIP_VERSION_CHECK", "1");
         command
     };
     let python = Path::new("python3");
     let ruff = tools.join("bin/ruff");
-    let mut install =
-        step(python, "-m pip install --quiet --no-index --no-build-isolation . --target", tools);
+    let mut install = step(
+        python,
+        "-m pip install --quiet --no-index --no-build-isolation . --target",
+        tools,
+    );
     install.arg(scratch);
     vec![
         step(&ruff, "format --no-cache --diff", tools),
         step(&ruff, "check --no-cache", tools),
         step(python, "-m mypy --strict", tools),
         install,
-        step(python, "-m unittest discover --start-directory tests", scratch),
+        step(
+            python,
+            "-m unittest discover --start-directory tests",
+            scratch,
+        ),
     ]
 }
 
@@ -120,7 +157,11 @@ fn go_steps(root: &Path, program: &Path) -> Result<Vec<Command>> {
     let search = env::join_paths(iter::once(root.join("bin")).chain(env::split_paths(&inherited)))?;
     let step = |executable: &str, arguments: &[&str]| {
         let mut command = Command::new(executable);
-        command.args(arguments).current_dir("clients/go").env("PATH", &search).env(PROGRAM, program);
+        command
+            .args(arguments)
+            .current_dir("clients/go")
+            .env("PATH", &search)
+            .env(PROGRAM, program);
         command
             .env("GOROOT", root)
             .env("GOCACHE", &cache)
@@ -130,7 +171,13 @@ fn go_steps(root: &Path, program: &Path) -> Result<Vec<Command>> {
     };
     Ok(vec![
         // gofmt exits with status 0 even if it lists files.
-        step("sh", &["-ec", r#"files=$(gofmt -l .); echo "$files"; test -z "$files""#]),
+        step(
+            "sh",
+            &[
+                "-ec",
+                r#"files=$(gofmt -l .); echo "$files"; test -z "$files""#,
+            ],
+        ),
         step("go", &["vet", "./..."]),
         step("go", &["test", "-vet=off", "-count=1"]),
     ])
@@ -142,7 +189,9 @@ fn run_steps(steps: Vec<Command>) -> Result<bool> {
     for mut step in steps {
         let line = line_of(&step);
         let started = Instant::now();
-        let output = step.output().with_context(|| format!("cannot start `{line}`"))?;
+        let output = step
+            .output()
+            .with_context(|| format!("cannot start `{line}`"))?;
         if output.status.success() {
             println!("    passed in {:.1?}: {line}", started.elapsed());
         } else {

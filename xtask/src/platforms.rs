@@ -42,7 +42,10 @@ impl Options {
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let profile = arguments.value("--profile", "dev".to_owned())?;
     let program = arguments.value("--program", String::new())?;
-    Ok(steps::run(&steps::select(&STEPS, arguments)?, &Options { profile, program }))
+    Ok(steps::run(
+        &steps::select(&STEPS, arguments)?,
+        &Options { profile, program },
+    ))
 }
 
 fn oldest_rust() -> Result<()> {
@@ -67,7 +70,10 @@ fn windows() -> Result<()> {
 fn cross(subcommand: &str, triple: &str) -> Result<Command> {
     let stub = root().join("xtask/support/stub-cc");
     let mut cargo = Toolchain::for_target(triple)?.cargo(subcommand)?;
-    cargo.args(["--target", triple]).env("TARGET_CC", &stub).env("TARGET_AR", &stub);
+    cargo
+        .args(["--target", triple])
+        .env("TARGET_CC", &stub)
+        .env("TARGET_AR", &stub);
     Ok(cargo)
 }
 
@@ -78,5 +84,9 @@ fn demo(options: &Options) -> Result<()> {
 }
 
 fn emulate(architecture: Architecture, options: &Options) -> Result<()> {
-    emulated::check(architecture, &architecture.build(&options.profile)?, &options.native_agent()?)
+    emulated::check(
+        architecture,
+        &architecture.build(&options.profile)?,
+        &options.native_agent()?,
+    )
 }

@@ -27,16 +27,27 @@ pub const OPTIMIZED: &str = "--config=.cargo/optimized.toml";
 /// Selecting only the agent's package keeps test-only features out of the build, which `cargo xtask tidy` checks.
 pub fn build_agent(profile: &str) -> Result<PathBuf> {
     println!("==> building the agent with the `{profile}` profile");
-    if !succeeds(cargo().args(["build", "--locked", "--profile", profile, "--package=thane-agent"]))? {
+    if !succeeds(cargo().args([
+        "build",
+        "--locked",
+        "--profile",
+        profile,
+        "--package=thane-agent",
+    ]))? {
         bail!("the agent does not compile");
     }
-    Ok(crate::root().join(target_folder()).join(profile).join("thane"))
+    Ok(crate::root()
+        .join(target_folder())
+        .join(profile)
+        .join("thane"))
 }
 
 /// Runs a command with inherited output, and returns whether it succeeded.
 pub fn succeeds(command: &mut Command) -> Result<bool> {
     println!("    {}", line_of(command));
-    let status = command.status().with_context(|| format!("cannot start `{}`", line_of(command)))?;
+    let status = command
+        .status()
+        .with_context(|| format!("cannot start `{}`", line_of(command)))?;
     Ok(status.success())
 }
 
@@ -53,12 +64,19 @@ pub fn succeeds_quietly(command: &mut Command) -> Result<()> {
 
 /// Runs a command to completion, and returns its standard output.
 pub fn output_of(command: &mut Command) -> Result<String> {
-    let output = command.output().with_context(|| format!("cannot start `{}`", line_of(command)))?;
+    let output = command
+        .output()
+        .with_context(|| format!("cannot start `{}`", line_of(command)))?;
     if !output.status.success() {
         // Serf's commands print their errors on standard output.
         let both = [output.stdout, output.stderr].concat();
         let errors = String::from_utf8_lossy(&both);
-        bail!("`{}` failed with {}: {}", line_of(command), output.status, errors.trim());
+        bail!(
+            "`{}` failed with {}: {}",
+            line_of(command),
+            output.status,
+            errors.trim()
+        );
     }
     String::from_utf8(output.stdout)
         .with_context(|| format!("the output of `{}` is not UTF-8", line_of(command)))
@@ -66,9 +84,14 @@ pub fn output_of(command: &mut Command) -> Result<String> {
 
 /// Formats a command as it would be typed.
 pub fn line_of(command: &Command) -> String {
-    let program = Path::new(command.get_program()).file_name().unwrap_or(command.get_program());
+    let program = Path::new(command.get_program())
+        .file_name()
+        .unwrap_or(command.get_program());
     let words = [program].into_iter().chain(command.get_args());
-    words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
+    words
+        .map(|word| word.to_string_lossy())
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// The file that the shell would run for `program`.
@@ -114,14 +137,22 @@ impl Signals {
     /// Starts the shell.
     pub fn start() -> Result<Self> {
         let mut shell = Command::new("sh");
-        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        shell
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
         Ok(Self(Killed(shell.spawn().context("cannot start a shell")?)))
     }
 
     /// Sends a signal, such as STOP. Does not report whether the processes exist.
     pub fn send(&mut self, signal: &str, to: impl Iterator<Item = u32>) -> Result<()> {
         let to: Vec<String> = to.map(|pid| pid.to_string()).collect();
-        let shell = self.0.0.stdin.as_mut().context("cannot write to the shell")?;
+        let shell = self
+            .0
+            .0
+            .stdin
+            .as_mut()
+            .context("cannot write to the shell")?;
         writeln!(shell, "kill -{signal} {}", to.join(" ")).context("cannot send a signal")
     }
 }

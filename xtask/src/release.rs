@@ -54,10 +54,17 @@ impl Release {
     fn archive(&self, parent: &Path, name: &str) -> Result<PathBuf> {
         let archive = self.out.join(format!("{name}.tar.gz"));
         let mut tar = Command::new("tar");
-        tar.args(["--sort=name", "--owner=0", "--group=0", "-czf"]).arg(&archive).arg(name);
+        tar.args(["--sort=name", "--owner=0", "--group=0", "-czf"])
+            .arg(&archive)
+            .arg(name);
         output_of(tar.current_dir(parent))?;
         let unpacked = scratch("unpacked")?;
-        output_of(Command::new("tar").arg("-xf").arg(&archive).current_dir(&unpacked))?;
+        output_of(
+            Command::new("tar")
+                .arg("-xf")
+                .arg(&archive)
+                .current_dir(&unpacked),
+        )?;
         Ok(unpacked.join(name))
     }
 
@@ -75,9 +82,15 @@ impl Release {
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let targets = arguments.value("--targets", "x86_64,arm64,armv7".to_owned())?;
     let tag = arguments.value("--tag", format!("v{VERSION}"))?;
-    ensure!(tag == format!("v{VERSION}"), "the tag is {tag}, but Cargo.toml has version {VERSION}");
+    ensure!(
+        tag == format!("v{VERSION}"),
+        "the tag is {tag}, but Cargo.toml has version {VERSION}"
+    );
     let release = Release {
-        architectures: targets.split(',').map(Architecture::named).collect::<Result<_>>()?,
+        architectures: targets
+            .split(',')
+            .map(Architecture::named)
+            .collect::<Result<_>>()?,
         profile: arguments.value("--profile", "dist".to_owned())?,
         program: arguments.value("--program", String::new())?,
         out: root().join(target_folder()).join("artifacts").join(VERSION),
@@ -102,11 +115,18 @@ pub(crate) fn check_versions() -> Result<Vec<String>> {
         ("CHANGELOG.md", format!("## {VERSION}")),
         ("charts/thane/Chart.yaml", format!("version: {VERSION}")),
         ("charts/thane/Chart.yaml", format!("appVersion: {VERSION}")),
-        ("clients/python/pyproject.toml", format!("version = \"{VERSION}\"")),
+        (
+            "clients/python/pyproject.toml",
+            format!("version = \"{VERSION}\""),
+        ),
     ] {
-        if !fs::read_to_string(path)?.lines().any(|line| line == expected) {
-            complaints
-                .push(format!("{path}: the version differs from Cargo.toml; expected the line `{expected}`"));
+        if !fs::read_to_string(path)?
+            .lines()
+            .any(|line| line == expected)
+        {
+            complaints.push(format!(
+                "{path}: the version differs from Cargo.toml; expected the line `{expected}`"
+            ));
         }
     }
     Ok(complaints)

@@ -21,7 +21,11 @@ pub fn find_or_install() -> Result<Option<PathBuf>> {
         println!("    apt-get is not available; install Serf 0.9 or newer manually");
         return Ok(None);
     }
-    let found = if install(PACKAGE)? { process::find("serf") } else { None };
+    let found = if install(PACKAGE)? {
+        process::find("serf")
+    } else {
+        None
+    };
     if found.is_none() {
         println!(
             "    the package `{PACKAGE}` could not be installed; try `apt-get install {PACKAGE}` as root"
@@ -35,7 +39,9 @@ pub fn find_or_install() -> Result<Option<PathBuf>> {
 
 /// Stops the service that a Debian package has started, if it has one.
 pub fn stop_service(package: &str) -> Result<()> {
-    let has_service = Path::new("/lib/systemd/system").join(format!("{package}.service")).exists();
+    let has_service = Path::new("/lib/systemd/system")
+        .join(format!("{package}.service"))
+        .exists();
     if has_service && Path::new("/run/systemd/system").exists() {
         println!("    stopping the service that the package has started");
         process::succeeds(as_root()?.args(["systemctl", "disable", "--now", package]))?;
@@ -55,7 +61,9 @@ pub fn install(package: &str) -> Result<bool> {
 
 fn apt_get(arguments: &[&str]) -> Result<bool> {
     let mut command = as_root()?;
-    command.args(["DEBIAN_FRONTEND=noninteractive", "apt-get", "-q"]).args(arguments);
+    command
+        .args(["DEBIAN_FRONTEND=noninteractive", "apt-get", "-q"])
+        .args(arguments);
     process::succeeds(&mut command)
 }
 

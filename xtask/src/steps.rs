@@ -21,7 +21,11 @@ pub(crate) fn select<C>(all: &[Step<C>], mut arguments: Arguments) -> Result<Vec
     arguments.finish()?;
     let names: Vec<_> = all.iter().map(|(name, _)| *name).collect();
     for name in &wanted {
-        ensure!(names.contains(&name.as_str()), "unknown step `{name}`; choose from {}", names.join(", "));
+        ensure!(
+            names.contains(&name.as_str()),
+            "unknown step `{name}`; choose from {}",
+            names.join(", ")
+        );
     }
     Ok(all
         .iter()
@@ -44,7 +48,11 @@ pub(crate) fn run<C>(steps: &[Step<C>], context: &C) -> Outcome {
             }
         }
     }
-    println!("\n{} of {} steps passed", steps.len() - failed.len(), steps.len());
+    println!(
+        "\n{} of {} steps passed",
+        steps.len() - failed.len(),
+        steps.len()
+    );
     if !failed.is_empty() {
         println!("FAILED: {}", failed.join(", "));
     }
@@ -66,8 +74,10 @@ pub(crate) fn eventually<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T>
 pub(crate) fn empty_directory(name: &str) -> Result<PathBuf> {
     let directory = path::absolute(target_folder().join(name))?;
     if directory.exists() {
-        fs::remove_dir_all(&directory).with_context(|| format!("cannot remove {}", directory.display()))?;
+        fs::remove_dir_all(&directory)
+            .with_context(|| format!("cannot remove {}", directory.display()))?;
     }
-    fs::create_dir_all(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
+    fs::create_dir_all(&directory)
+        .with_context(|| format!("cannot create {}", directory.display()))?;
     Ok(directory)
 }

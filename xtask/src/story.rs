@@ -39,7 +39,10 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         return Ok(Outcome::Held);
     }
     let program = if program.is_empty() {
-        ensure!(succeeds(cargo().arg("build"))?, "the binary could not be built");
+        ensure!(
+            succeeds(cargo().arg("build"))?,
+            "the binary could not be built"
+        );
         built_by_tests()
     } else {
         program.into()
@@ -55,7 +58,8 @@ pub(crate) fn built_by_tests() -> PathBuf {
 /// Finds Compose and the base image, which is created if necessary. The error says what this machine is missing.
 fn prepare() -> Result<(Compose, String), String> {
     image::engine()?;
-    let compose = Compose::find().ok_or("neither `docker compose` nor `docker-compose` is installed")?;
+    let compose =
+        Compose::find().ok_or("neither `docker compose` nor `docker-compose` is installed")?;
     let base = image::find_or_make_base().map_err(|missing| format!("{missing:#}"))?;
     Ok((compose, base))
 }
@@ -67,7 +71,12 @@ fn tell(compose: &Compose, base: &str, program: &Path) -> Result<()> {
     let told = compose.story();
     if told.is_err() {
         // The members' logs are the best clue to the failure.
-        println!("{}", compose.run(&["logs", "--no-color", "--tail=40"]).unwrap_or_default());
+        println!(
+            "{}",
+            compose
+                .run(&["logs", "--no-color", "--tail=40"])
+                .unwrap_or_default()
+        );
     }
     told
 }
@@ -89,7 +98,10 @@ impl Compose {
         let mut checkout = DefaultHasher::new();
         crate::root().hash(&mut checkout);
         let project = format!("thane-story-{:08x}", checkout.finish() as u32);
-        programs.into_iter().find(works).map(|program| Self { program, project })
+        programs
+            .into_iter()
+            .find(works)
+            .map(|program| Self { program, project })
     }
 
     fn image(&self) -> String {
@@ -103,7 +115,11 @@ impl Compose {
 
     fn run(&self, arguments: &[&str]) -> Result<String> {
         let mut command = Command::new(self.program[0]);
-        command.args(&self.program[1..]).args(["--file=compose.yaml", "--project-name", &self.project]);
+        command.args(&self.program[1..]).args([
+            "--file=compose.yaml",
+            "--project-name",
+            &self.project,
+        ]);
         output_of(command.args(arguments).env("THANE_IMAGE", self.image()))
     }
 
@@ -119,8 +135,13 @@ impl Compose {
     fn container(&self, service: &str) -> Result<String> {
         let mut docker = Command::new("docker");
         docker.args(["ps", "--all", "--quiet"]);
-        docker.arg(format!("--filter=label=com.docker.compose.project={}", self.project));
-        docker.arg(format!("--filter=label=com.docker.compose.service={service}"));
+        docker.arg(format!(
+            "--filter=label=com.docker.compose.project={}",
+            self.project
+        ));
+        docker.arg(format!(
+            "--filter=label=com.docker.compose.service={service}"
+        ));
         let id = output_of(&mut docker)?.trim().to_owned();
         ensure!(!id.is_empty(), "{service} has no container");
         Ok(id)
@@ -129,7 +150,11 @@ impl Compose {
     /// Runs a `thane` command in a service's container, and returns its output.
     fn ask(&self, service: &str, command: &[&str]) -> Result<String> {
         let container = self.container(service)?;
-        output_of(Command::new("docker").args(["exec", &container, "thane"]).args(command))
+        output_of(
+            Command::new("docker")
+                .args(["exec", &container, "thane"])
+                .args(command),
+        )
     }
 
     /// Waits until `thane members` on each of these services shows a line with these words, the first of which is the
@@ -139,9 +164,12 @@ impl Compose {
         let mut address = String::new();
         for service in at {
             loop {
-                let members =
-                    self.ask(service, &["members"]).unwrap_or_else(|failure| format!("{failure:#}"));
-                let mut lines = members.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+                let members = self
+                    .ask(service, &["members"])
+                    .unwrap_or_else(|failure| format!("{failure:#}"));
+                let mut lines = members
+                    .lines()
+                    .map(|line| line.split_whitespace().collect::<Vec<_>>());
                 let found = lines.find(|words| {
                     words.first() == line.first() && line.iter().all(|word| words.contains(word))
                 });
@@ -157,7 +185,12 @@ impl Compose {
                 thread::sleep(Duration::from_millis(200));
             }
         }
-        println!("    {} at {} after {:.1?}", line.join(" "), at.join(", "), started.elapsed());
+        println!(
+            "    {} at {} after {:.1?}",
+            line.join(" "),
+            at.join(", "),
+            started.elapsed()
+        );
         Ok(address)
     }
 
@@ -176,7 +209,10 @@ impl Compose {
         ensure!(code.trim() != KILLED, "`docker stop` had to kill the agent");
         let address = self.wait_for(&["node2", "failed"], &others)?;
         let explained = self.ask("node1", &["explain", "node2"])?;
-        ensure!(explained.contains("suspect"), "no member suspected node2 first:\n{explained}");
+        ensure!(
+            explained.contains("suspect"),
+            "no member suspected node2 first:\n{explained}"
+        );
 
         self.run(&["start", "node2"])?;
         self.wait_for(&["node2", "alive"], &others)?;
@@ -185,7 +221,10 @@ impl Compose {
         self.take_address()?;
         self.run(&["up", "--detach", "--no-build", "node2"])?;
         let moved = self.wait_for(&["node2", "alive"], &["node2"])?;
-        ensure!(moved != address, "node2 should have a new address, but still has {address}");
+        ensure!(
+            moved != address,
+            "node2 should have a new address, but still has {address}"
+        );
         self.wait_for(&["node2", &moved, "alive"], &others)?;
         Ok(())
     }
@@ -195,7 +234,15 @@ impl Compose {
         let name = self.squatter();
         let network = format!("{}_cluster", self.project);
         let mut docker = Command::new("docker");
-        docker.args(["run", "--detach", "--name", &name, "--network", &network, "--entrypoint=sleep"]);
+        docker.args([
+            "run",
+            "--detach",
+            "--name",
+            &name,
+            "--network",
+            &network,
+            "--entrypoint=sleep",
+        ]);
         succeeds_quietly(docker.args([&self.image(), "600"]))
     }
 }

@@ -41,8 +41,14 @@ const CARGO_CHECKS: [(&str, &str); 4] = [
     ("clippy", "clippy --workspace --all-targets -- -D warnings"),
     ("rustdoc", "doc --workspace --no-deps"),
     // Without dev-dependencies, which could hide a feature that only `domain` enabled.
-    ("no-dns clippy", "clippy --package=thane --no-default-features -- -D warnings"),
-    ("no-dns tests", "test --package=thane --no-default-features --lib resolve::"),
+    (
+        "no-dns clippy",
+        "clippy --package=thane --no-default-features -- -D warnings",
+    ),
+    (
+        "no-dns tests",
+        "test --package=thane --no-default-features --lib resolve::",
+    ),
 ];
 
 const CONTAINERS: &str = "containers";
@@ -81,16 +87,34 @@ impl Options {
 }
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
-    let tier = if arguments.flag("--all") { Tier::All } else { Tier::Quick };
-    let peers = if arguments.flag("--without-peers") { Peers::Skip } else { Peers::Run };
+    let tier = if arguments.flag("--all") {
+        Tier::All
+    } else {
+        Tier::Quick
+    };
+    let peers = if arguments.flag("--without-peers") {
+        Peers::Skip
+    } else {
+        Peers::Run
+    };
     let list_only = arguments.flag("--list");
     let cores = thread::available_parallelism().map_or(2, NonZeroUsize::get);
     // With `--all`, compiling takes longer than these tests anyway, so fewer of them compete for the CPU.
-    let jobs = arguments.value("--jobs", (cores * if tier == Tier::All { 2 } else { 3 }).min(16))?;
+    let jobs = arguments.value(
+        "--jobs",
+        (cores * if tier == Tier::All { 2 } else { 3 }).min(16),
+    )?;
     ensure!(jobs > 0, "--jobs is 0; it must be at least 1");
     let filters = iter::from_fn(|| arguments.word()).collect();
     arguments.finish()?;
-    let mut options = Options { tier, peers, jobs, cores, filters, xtask: env::current_exe()? };
+    let mut options = Options {
+        tier,
+        peers,
+        jobs,
+        cores,
+        filters,
+        xtask: env::current_exe()?,
+    };
     if list_only {
         return list(&options);
     }
@@ -123,7 +147,10 @@ fn check_source(options: &Options, runner: &Runner) {
     if options.selects("format") {
         let problem = || vec!["the source is not formatted; run `cargo fmt --all`".to_owned()];
         let is_formatted = succeeds(cargo().args(["fmt", "--all", "--check"]));
-        runner.record_check("format", is_formatted.map(|yes| if yes { Vec::new() } else { problem() }));
+        runner.record_check(
+            "format",
+            is_formatted.map(|yes| if yes { Vec::new() } else { problem() }),
+        );
     }
     if options.selects("tidy") {
         runner.record_check("tidy", tidy::check());
@@ -143,7 +170,8 @@ fn build_and_test(options: &Options, runner: &Runner) {
             runner.record_check("compat topics", compat::check_topics(&binaries));
         }
         let selected = plan::tests(&binaries).filter(|test| options.selects(&test.full_name()));
-        let (tests, left_out): (Vec<_>, Vec<_>) = selected.partition(|test| test.tier() <= options.tier);
+        let (tests, left_out): (Vec<_>, Vec<_>) =
+            selected.partition(|test| test.tier() <= options.tier);
         runner.expect(tests.iter().map(Test::full_name));
         runner.note(plan::describe_left_out(&left_out));
         if options.tier == Tier::Quick {
@@ -164,7 +192,9 @@ fn build_and_test(options: &Options, runner: &Runner) {
                 scope.spawn(|| {
                     runner.run_all(jobs(Lane::RealTime), options.jobs);
                     installer.join().expect("the installer does not panic");
-                    let jobs = chaos.into_iter().chain(client_jobs(options, in_lane(Lane::Clients)));
+                    let jobs = chaos
+                        .into_iter()
+                        .chain(client_jobs(options, in_lane(Lane::Clients)));
                     runner.run_all(jobs.collect(), options.cores + 1);
                 });
                 run_cargo_commands(options, runner);
@@ -180,18 +210,29 @@ fn install(options: &Options, runner: &Runner) {
         return;
     }
     // One after the other, because both may need the package manager's lock.
-    if options.filters.is_empty() || options.filters.iter().any(|filter| filter.contains("clients")) {
+    if options.filters.is_empty()
+        || options
+            .filters
+            .iter()
+            .any(|filter| filter.contains("clients"))
+    {
         runner.run(options.xtask("installing clients", Kind::Setup, &[&"clients"]));
     }
     if options.selects(CONTAINERS) {
-        runner.run(options.xtask("creating the base image", Kind::Setup, &[&"story", &"--prepare"]));
+        runner.run(options.xtask(
+            "creating the base image",
+            Kind::Setup,
+            &[&"story", &"--prepare"],
+        ));
     }
 }
 
 /// The job that runs one test.
 fn test_job(options: &Options, test: &Test<'_>) -> Job {
     let mut command = test.binary.command();
-    command.args(["--exact", test.name, "--include-ignored"]).env(EXAMPLES_BUILT, "1");
+    command
+        .args(["--exact", test.name, "--include-ignored"])
+        .env(EXAMPLES_BUILT, "1");
     if options.peers == Peers::Skip {
         command.env(WITHOUT_PEERS, "1");
     }
@@ -210,13 +251,21 @@ fn chaos_job(options: &Options, runner: &Runner) -> Option<Job> {
         return None;
     }
     // `cargo xtask chaos` would build optimized dependencies. Selecting the workspace reuses those of the tests.
-    let mut build = cargo_job("build of xtask-lab", Kind::Check, "build --workspace --bin xtask-lab");
+    let mut build = cargo_job(
+        "build of xtask-lab",
+        Kind::Check,
+        "build --workspace --bin xtask-lab",
+    );
     build.command.args(options.tier.build_arguments());
     let build = runner.run(build);
     let mut command = Command::new(target_folder().join("debug/xtask-lab"));
-    command.args(["chaos", "order", "--short", "--program"]).arg(story::built_by_tests());
-    (build.verdict == Verdict::Passed)
-        .then(|| Job { may_retry: true, ..Job::new(CHAOS, Kind::Check, command) })
+    command
+        .args(["chaos", "order", "--short", "--program"])
+        .arg(story::built_by_tests());
+    (build.verdict == Verdict::Passed).then(|| Job {
+        may_retry: true,
+        ..Job::new(CHAOS, Kind::Check, command)
+    })
 }
 
 /// The jobs that need third-party software: the container scenario, the Python and Go packages, and the client tests.
@@ -230,8 +279,15 @@ fn client_jobs<'a>(options: &Options, tests: impl Iterator<Item = &'a Test<'a>>)
         ));
     }
     if options.tier == Tier::All && options.selects(PACKAGES) {
-        let job = options.xtask(PACKAGES, Kind::Check, &[&PACKAGES, &"--program", &story::built_by_tests()]);
-        jobs.push(Job { may_retry: true, ..job });
+        let job = options.xtask(
+            PACKAGES,
+            Kind::Check,
+            &[&PACKAGES, &"--program", &story::built_by_tests()],
+        );
+        jobs.push(Job {
+            may_retry: true,
+            ..job
+        });
     }
     let missing = clients::missing();
     let names: Vec<_> = missing.iter().map(|missing| missing.client).collect();
@@ -239,7 +295,10 @@ fn client_jobs<'a>(options: &Options, tests: impl Iterator<Item = &'a Test<'a>>)
         let mut job = test_job(options, test);
         job.command.env(WITHOUT_CLIENTS, names.join(","));
         if let Some(missing) = missing.iter().find(|missing| missing.test == test.name) {
-            job.skip_reason = Some(format!("the client `{}` could not be installed", missing.client));
+            job.skip_reason = Some(format!(
+                "the client `{}` could not be installed",
+                missing.client
+            ));
         }
         jobs.push(job);
     }
@@ -249,7 +308,11 @@ fn client_jobs<'a>(options: &Options, tests: impl Iterator<Item = &'a Test<'a>>)
 /// Runs the Cargo commands in turn.
 fn run_cargo_commands(options: &Options, runner: &Runner) {
     if options.selects("doc tests") {
-        let mut job = cargo_job("doc tests", Kind::DocTests, "test --workspace --doc --no-fail-fast");
+        let mut job = cargo_job(
+            "doc tests",
+            Kind::DocTests,
+            "test --workspace --doc --no-fail-fast",
+        );
         job.command.args(options.tier.build_arguments());
         // Some examples start real nodes.
         job.is_background = false;
@@ -272,5 +335,8 @@ fn run_cargo_commands(options: &Options, runner: &Runner) {
 fn cargo_job(name: &str, kind: Kind, arguments: &str) -> Job {
     let mut command = cargo();
     command.args(arguments.split(' '));
-    Job { is_background: true, ..Job::new(name, kind, command) }
+    Job {
+        is_background: true,
+        ..Job::new(name, kind, command)
+    }
 }

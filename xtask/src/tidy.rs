@@ -48,8 +48,16 @@ pub(crate) fn check() -> Result<Vec<String>> {
     files_below(Path::new("."), &mut sources)?;
     for source in &sources {
         let lines = source.text.lines().count();
-        if lines > LONG_FILE_LINES && source.path.extension().is_some_and(|extension| extension == "rs") {
-            println!("    note: {} has {lines} lines; consider splitting it", source.path.display());
+        if lines > LONG_FILE_LINES
+            && source
+                .path
+                .extension()
+                .is_some_and(|extension| extension == "rs")
+        {
+            println!(
+                "    note: {} has {lines} lines; consider splitting it",
+                source.path.display()
+            );
         }
     }
     let mut complaints = crates::check()?;
@@ -68,7 +76,9 @@ pub(crate) fn check() -> Result<Vec<String>> {
 /// Collects the text files under `folder`, in sorted order.
 fn files_below(folder: &Path, sources: &mut Vec<Source>) -> Result<()> {
     let unreadable = || format!("cannot read the directory {}", folder.display());
-    let mut entries = fs::read_dir(folder).with_context(unreadable)?.collect::<Result<Vec<_>, _>>()?;
+    let mut entries = fs::read_dir(folder)
+        .with_context(unreadable)?
+        .collect::<Result<Vec<_>, _>>()?;
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
         let name = entry.file_name();

@@ -22,12 +22,18 @@ pub(crate) struct Toolchain {
 }
 
 impl Toolchain {
-    const ACTIVE: Self = Self { bin: None, builds_std: false };
+    const ACTIVE: Self = Self {
+        bin: None,
+        builds_std: false,
+    };
 
     /// The toolchain that `rust-version` names.
     pub(crate) fn oldest() -> Result<Self> {
         match output_of(Command::new("rustup").args(["run", OLDEST, "rustc", "--print=sysroot"])) {
-            Ok(sysroot) => Ok(Self { bin: Some(Path::new(sysroot.trim()).join("bin")), builds_std: false }),
+            Ok(sysroot) => Ok(Self {
+                bin: Some(Path::new(sysroot.trim()).join("bin")),
+                builds_std: false,
+            }),
             Err(_) => Self::from_conda().with_context(|| {
                 format!("Rust {OLDEST} is missing; run `rustup toolchain install {OLDEST}`")
             }),
@@ -41,7 +47,10 @@ impl Toolchain {
         }
         let conda = Self::from_conda()
             .with_context(|| format!("the target is missing; run `rustup target add {triple}`"))?;
-        Ok(Self { builds_std: !conda.has_std(triple)?, ..conda })
+        Ok(Self {
+            builds_std: !conda.has_std(triple)?,
+            ..conda
+        })
     }
 
     fn from_conda() -> Result<Self> {
@@ -56,19 +65,30 @@ impl Toolchain {
         let packages = packages.map(|name| format!("{name}={OLDEST}")).join(" ");
         // The dependencies would be a second C toolchain.
         let bin = tools::conda(OLDEST_NAME, format!("--no-deps {packages}").leak())?;
-        Ok(Self { bin: Some(bin), builds_std: false })
+        Ok(Self {
+            bin: Some(bin),
+            builds_std: false,
+        })
     }
 
     fn has_std(&self, triple: &str) -> Result<bool> {
         let rustc = self.bin.clone().unwrap_or_default().join("rustc");
-        let directory = output_of(Command::new(rustc).args(["--print=target-libdir", "--target", triple]))?;
+        let directory =
+            output_of(Command::new(rustc).args(["--print=target-libdir", "--target", triple]))?;
         Ok(Path::new(directory.trim()).is_dir())
     }
 
     pub(crate) fn target_directory(&self) -> PathBuf {
-        let directory = root().join(target_folder()).join(if self.bin.is_some() { OLDEST_NAME } else { "" });
+        let directory =
+            root()
+                .join(target_folder())
+                .join(if self.bin.is_some() { OLDEST_NAME } else { "" });
         // In a shared directory, each change of `RUSTC_BOOTSTRAP` would rebuild everything that uses a procedural macro.
-        if self.builds_std { directory.join("build-std") } else { directory }
+        if self.builds_std {
+            directory.join("build-std")
+        } else {
+            directory
+        }
     }
 
     pub(crate) fn cargo(&self, subcommand: &str) -> Result<Command> {
@@ -81,7 +101,9 @@ impl Toolchain {
                 .env_remove("CARGO");
             cargo.env("CARGO_TARGET_DIR", self.target_directory());
             // These builds are rarely repeated or debugged.
-            cargo.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "0");
+            cargo
+                .env("CARGO_INCREMENTAL", "0")
+                .env("CARGO_PROFILE_DEV_DEBUG", "0");
         }
         cargo.args([subcommand, "--locked"]);
         if self.builds_std {
@@ -125,7 +147,9 @@ impl Architecture {
     };
 
     pub(crate) fn named(name: &str) -> Result<Self> {
-        let found = [Self::X86_64, Self::ARM64, Self::ARMV7].into_iter().find(|known| known.name == name);
+        let found = [Self::X86_64, Self::ARM64, Self::ARMV7]
+            .into_iter()
+            .find(|known| known.name == name);
         found.with_context(|| format!("unknown target `{name}`; choose from x86_64, arm64, armv7"))
     }
 
@@ -135,19 +159,43 @@ impl Architecture {
 
     /// Builds a static agent, and returns its path. It uses glibc, whose allocator is much faster than musl's.
     pub(crate) fn build(self, profile: &str) -> Result<PathBuf> {
-        let Self { triple, debian, gcc, .. } = self;
+        let Self {
+            triple,
+            debian,
+            gcc,
+            ..
+        } = self;
         let toolchain = Toolchain::for_target(triple)?;
         let mut cargo = toolchain.cargo("rustc")?;
         // Unoptimized signatures are so slow in an emulator that TLS handshakes time out.
         cargo.arg("--config=profile.dev.package.aws-lc-sys.opt-level=2");
-        cargo.args(["--package=thane-agent", "--bin=thane", "--profile", profile, "--target", triple, "--"]);
-        cargo.args(["-Ctarget-feature=+crt-static", "-Clink-arg=xtask/support/static_resolver.c"]);
+        cargo.args([
+            "--package=thane-agent",
+            "--bin=thane",
+            "--profile",
+            profile,
+            "--target",
+            triple,
+            "--",
+        ]);
+        cargo.args([
+            "-Ctarget-feature=+crt-static",
+            "-Clink-arg=xtask/support/static_resolver.c",
+        ]);
         if !self.is_native() {
-            tools::debian(&format!("{gcc}-gcc"), &format!("gcc-{}", gcc.replace('_', "-")))?;
-            tools::debian(&format!("/usr/{gcc}/lib/libc.a"), &format!("libc6-dev-{debian}-cross"))?;
+            tools::debian(
+                &format!("{gcc}-gcc"),
+                &format!("gcc-{}", gcc.replace('_', "-")),
+            )?;
+            tools::debian(
+                &format!("/usr/{gcc}/lib/libc.a"),
+                &format!("libc6-dev-{debian}-cross"),
+            )?;
             // GNU ld needs many minutes for an ARMv7 debug build, so use the LLD that comes with Rust.
             let libraries = output_of(Command::new("rustc").arg("--print=target-libdir"))?;
-            cargo.arg(format!("-Clinker={gcc}-gcc")).arg("-Clink-arg=-fuse-ld=lld");
+            cargo
+                .arg(format!("-Clinker={gcc}-gcc"))
+                .arg("-Clink-arg=-fuse-ld=lld");
             cargo.arg(format!("-Clink-arg=-B{}/../bin/gcc-ld", libraries.trim()));
         }
         if !self.is_native() || self == Self::X86_64 {
@@ -156,7 +204,11 @@ impl Architecture {
         }
         process::run(&mut cargo)?;
         let directory = if profile == "dev" { "debug" } else { profile };
-        Ok(toolchain.target_directory().join(triple).join(directory).join("thane"))
+        Ok(toolchain
+            .target_directory()
+            .join(triple)
+            .join(directory)
+            .join("thane"))
     }
 
     /// A command that runs a binary of this architecture, in an emulator if necessary.
@@ -164,7 +216,8 @@ impl Architecture {
         if self.is_native() {
             return Ok(process::tied_to_us(program));
         }
-        let mut qemu = process::tied_to_us(&tools::debian(&format!("qemu-{}", self.qemu), "qemu-user")?);
+        let mut qemu =
+            process::tied_to_us(&tools::debian(&format!("qemu-{}", self.qemu), "qemu-user")?);
         if self == Self::ARM64 {
             // The default CPU has pointer authentication, which is very slow to emulate.
             qemu.args(["-cpu", "cortex-a72"]);

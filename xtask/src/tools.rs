@@ -29,12 +29,25 @@ pub(crate) fn helm() -> Result<PathBuf> {
 }
 
 pub(crate) fn cargo_deb() -> Result<Command> {
-    let prefix = crate::root().join(process::target_folder()).join("clients/cargo-deb");
+    let prefix = crate::root()
+        .join(process::target_folder())
+        .join("clients/cargo-deb");
     let program = process::find("cargo-deb").unwrap_or_else(|| prefix.join("bin/cargo-deb"));
     if !program.exists() {
         let mut install = process::cargo();
-        install.args(["install", "--debug", "--no-default-features", "cargo-deb@^3", "--root"]).arg(prefix);
-        ensure!(process::succeeds(&mut install)?, "`cargo-deb` is missing; run `cargo install cargo-deb`");
+        install
+            .args([
+                "install",
+                "--debug",
+                "--no-default-features",
+                "cargo-deb@^3",
+                "--root",
+            ])
+            .arg(prefix);
+        ensure!(
+            process::succeeds(&mut install)?,
+            "`cargo-deb` is missing; run `cargo install cargo-deb`"
+        );
     }
     Ok(Command::new(program))
 }
@@ -42,5 +55,7 @@ pub(crate) fn cargo_deb() -> Result<Command> {
 /// Returns a `PATH` that searches this directory first.
 pub(crate) fn path_with(directory: PathBuf) -> Result<OsString> {
     let inherited = env::var_os("PATH").unwrap_or_default();
-    Ok(env::join_paths(iter::once(directory).chain(env::split_paths(&inherited)))?)
+    Ok(env::join_paths(
+        iter::once(directory).chain(env::split_paths(&inherited)),
+    )?)
 }

@@ -13,10 +13,10 @@ mod validate;
 use std::ffi::OsString;
 
 use thane_cli::{
-    Command, Run, SERFS, acl, backup, cells, checks, doctor, event, explain, force_leave, gossip_keys,
-    identity, info, join, keygen, kv, leave, listed, lock, members, monitor, no_such_command, operator,
-    order, print_version, publish, query, reachability, ready, reload, rtt, services, subscribe, tags,
-    template, topics, ui, version, voters,
+    Command, Run, SERFS, acl, backup, cells, checks, doctor, event, explain, force_leave,
+    gossip_keys, identity, info, join, keygen, kv, leave, listed, lock, members, monitor,
+    no_such_command, operator, order, print_version, publish, query, reachability, ready, reload,
+    rtt, services, subscribe, tags, template, topics, ui, version, voters,
 };
 use thane_daemon::agent;
 use thane_term::exit::Exit;
@@ -28,73 +28,226 @@ const COMMIT: &str = env!("THANE_BUILD_COMMIT");
 
 /// The commands, sorted by name.
 const COMMANDS: &[Command] = &[
-    Command { flags: acl::flags, run: Run::Group(acl::run, acl::COMMANDS) },
-    Command { flags: agent::flags, run: Run::Raw(agent::run) },
-    Command { flags: backup::flags, run: Run::Group(backup::run, backup::COMMANDS) },
-    Command { flags: cells::flags, run: Run::Group(cells::run, cells::COMMANDS) },
-    Command { flags: checks::flags, run: Run::Parsed(checks::run) },
-    Command { flags: completion::flags, run: Run::Parsed(completion::run) },
+    Command {
+        flags: acl::flags,
+        run: Run::Group(acl::run, acl::COMMANDS),
+    },
+    Command {
+        flags: agent::flags,
+        run: Run::Raw(agent::run),
+    },
+    Command {
+        flags: backup::flags,
+        run: Run::Group(backup::run, backup::COMMANDS),
+    },
+    Command {
+        flags: cells::flags,
+        run: Run::Group(cells::run, cells::COMMANDS),
+    },
+    Command {
+        flags: checks::flags,
+        run: Run::Parsed(checks::run),
+    },
+    Command {
+        flags: completion::flags,
+        run: Run::Parsed(completion::run),
+    },
     Command {
         flags: demo::flags,
         run: Run::Group(
             demo::run,
             &[
-                Command { flags: demo::cells::flags, run: Run::Parsed(demo::cells::run) },
-                Command { flags: demo::kv::flags, run: Run::Parsed(demo::kv::run) },
-                Command { flags: demo::locks::flags, run: Run::Parsed(demo::locks::run) },
-                Command { flags: demo::services::flags, run: Run::Parsed(demo::services::run) },
+                Command {
+                    flags: demo::cells::flags,
+                    run: Run::Parsed(demo::cells::run),
+                },
+                Command {
+                    flags: demo::kv::flags,
+                    run: Run::Parsed(demo::kv::run),
+                },
+                Command {
+                    flags: demo::locks::flags,
+                    run: Run::Parsed(demo::locks::run),
+                },
+                Command {
+                    flags: demo::services::flags,
+                    run: Run::Parsed(demo::services::run),
+                },
             ],
         ),
     },
-    Command { flags: doctor::flags, run: Run::PerCell(doctor::run) },
-    Command { flags: event::flags, run: Run::Parsed(event::run) },
-    Command { flags: explain::flags, run: Run::Parsed(explain::run) },
-    Command { flags: force_leave::flags, run: Run::Parsed(force_leave::run) },
-    Command { flags: help::flags, run: Run::Parsed(help::run) },
-    Command { flags: identity::flags, run: Run::Group(identity::run, identity::COMMANDS) },
-    Command { flags: info::flags, run: Run::PerCell(info::run) },
-    Command { flags: init::flags, run: Run::Parsed(init::run) },
-    Command { flags: join::flags, run: Run::Parsed(join::run) },
-    Command { flags: keygen::flags, run: Run::Lenient(keygen::run) },
-    Command { flags: gossip_keys::flags, run: Run::Parsed(gossip_keys::run) },
-    Command { flags: kv::flags, run: Run::Group(kv::run, kv::COMMANDS) },
-    Command { flags: leave::flags, run: Run::Parsed(leave::run) },
-    Command { flags: lock::flags, run: Run::Parsed(lock::run) },
-    Command { flags: man::flags, run: Run::Parsed(man::run) },
-    Command { flags: members::flags, run: Run::Parsed(members::run) },
-    Command { flags: migrate::flags, run: Run::Group(migrate::run, migrate::COMMANDS) },
-    Command { flags: monitor::flags, run: Run::Parsed(monitor::run) },
-    Command { flags: operator::flags, run: Run::Group(operator::run, operator::COMMANDS) },
-    Command { flags: order::flags, run: Run::Group(order::run, order::COMMANDS) },
-    Command { flags: publish::flags, run: Run::PerCell(publish::run) },
-    Command { flags: query::flags, run: Run::Parsed(query::run) },
-    Command { flags: reachability::flags, run: Run::Parsed(reachability::run) },
-    Command { flags: ready::flags, run: Run::Parsed(ready::run) },
-    Command { flags: reload::flags, run: Run::Parsed(reload::run) },
-    Command { flags: rtt::flags, run: Run::Parsed(rtt::run) },
-    Command { flags: services::flags, run: Run::Group(services::run, SERVICES) },
-    Command { flags: sim::flags, run: Run::Group(sim::run, sim::COMMANDS) },
-    Command { flags: subscribe::flags, run: Run::Parsed(subscribe::run) },
-    Command { flags: tags::flags, run: Run::Parsed(tags::run) },
-    Command { flags: template::flags, run: Run::Parsed(template::run) },
-    Command { flags: topics::flags, run: Run::Group(topics::run, topics::COMMANDS) },
-    Command { flags: ui::flags, run: Run::Parsed(ui::run) },
-    Command { flags: validate::flags, run: Run::Parsed(validate::run) },
+    Command {
+        flags: doctor::flags,
+        run: Run::PerCell(doctor::run),
+    },
+    Command {
+        flags: event::flags,
+        run: Run::Parsed(event::run),
+    },
+    Command {
+        flags: explain::flags,
+        run: Run::Parsed(explain::run),
+    },
+    Command {
+        flags: force_leave::flags,
+        run: Run::Parsed(force_leave::run),
+    },
+    Command {
+        flags: help::flags,
+        run: Run::Parsed(help::run),
+    },
+    Command {
+        flags: identity::flags,
+        run: Run::Group(identity::run, identity::COMMANDS),
+    },
+    Command {
+        flags: info::flags,
+        run: Run::PerCell(info::run),
+    },
+    Command {
+        flags: init::flags,
+        run: Run::Parsed(init::run),
+    },
+    Command {
+        flags: join::flags,
+        run: Run::Parsed(join::run),
+    },
+    Command {
+        flags: keygen::flags,
+        run: Run::Lenient(keygen::run),
+    },
+    Command {
+        flags: gossip_keys::flags,
+        run: Run::Parsed(gossip_keys::run),
+    },
+    Command {
+        flags: kv::flags,
+        run: Run::Group(kv::run, kv::COMMANDS),
+    },
+    Command {
+        flags: leave::flags,
+        run: Run::Parsed(leave::run),
+    },
+    Command {
+        flags: lock::flags,
+        run: Run::Parsed(lock::run),
+    },
+    Command {
+        flags: man::flags,
+        run: Run::Parsed(man::run),
+    },
+    Command {
+        flags: members::flags,
+        run: Run::Parsed(members::run),
+    },
+    Command {
+        flags: migrate::flags,
+        run: Run::Group(migrate::run, migrate::COMMANDS),
+    },
+    Command {
+        flags: monitor::flags,
+        run: Run::Parsed(monitor::run),
+    },
+    Command {
+        flags: operator::flags,
+        run: Run::Group(operator::run, operator::COMMANDS),
+    },
+    Command {
+        flags: order::flags,
+        run: Run::Group(order::run, order::COMMANDS),
+    },
+    Command {
+        flags: publish::flags,
+        run: Run::PerCell(publish::run),
+    },
+    Command {
+        flags: query::flags,
+        run: Run::Parsed(query::run),
+    },
+    Command {
+        flags: reachability::flags,
+        run: Run::Parsed(reachability::run),
+    },
+    Command {
+        flags: ready::flags,
+        run: Run::Parsed(ready::run),
+    },
+    Command {
+        flags: reload::flags,
+        run: Run::Parsed(reload::run),
+    },
+    Command {
+        flags: rtt::flags,
+        run: Run::Parsed(rtt::run),
+    },
+    Command {
+        flags: services::flags,
+        run: Run::Group(services::run, SERVICES),
+    },
+    Command {
+        flags: sim::flags,
+        run: Run::Group(sim::run, sim::COMMANDS),
+    },
+    Command {
+        flags: subscribe::flags,
+        run: Run::Parsed(subscribe::run),
+    },
+    Command {
+        flags: tags::flags,
+        run: Run::Parsed(tags::run),
+    },
+    Command {
+        flags: template::flags,
+        run: Run::Parsed(template::run),
+    },
+    Command {
+        flags: topics::flags,
+        run: Run::Group(topics::run, topics::COMMANDS),
+    },
+    Command {
+        flags: ui::flags,
+        run: Run::Parsed(ui::run),
+    },
+    Command {
+        flags: validate::flags,
+        run: Run::Parsed(validate::run),
+    },
     Command {
         flags: version::flags,
         run: Run::Lenient(|parsed, output| version::run(COMMIT, parsed, output)),
     },
-    Command { flags: voters::flags, run: Run::Group(voters::run, voters::COMMANDS) },
+    Command {
+        flags: voters::flags,
+        run: Run::Group(voters::run, voters::COMMANDS),
+    },
 ];
 
 /// The subcommands of `services`, sorted by name.
 const SERVICES: &[Command] = &[
-    Command { flags: services::deregister_flags, run: Run::Parsed(services::deregister) },
-    Command { flags: services::list_flags, run: Run::Parsed(services::list) },
-    Command { flags: services::maint_flags, run: Run::Parsed(services::maint) },
-    Command { flags: services::register_flags, run: Run::Parsed(services::register) },
-    Command { flags: services::show_flags, run: Run::Parsed(services::show) },
-    Command { flags: validate::services_flags, run: Run::Parsed(validate::run_services) },
+    Command {
+        flags: services::deregister_flags,
+        run: Run::Parsed(services::deregister),
+    },
+    Command {
+        flags: services::list_flags,
+        run: Run::Parsed(services::list),
+    },
+    Command {
+        flags: services::maint_flags,
+        run: Run::Parsed(services::maint),
+    },
+    Command {
+        flags: services::register_flags,
+        run: Run::Parsed(services::register),
+    },
+    Command {
+        flags: services::show_flags,
+        run: Run::Parsed(services::show),
+    },
+    Command {
+        flags: validate::services_flags,
+        run: Run::Parsed(validate::run_services),
+    },
 ];
 
 /// The commands that handle SIGTERM themselves, because they must clean up.
@@ -107,15 +260,21 @@ const MISPLACED_FLAGS: &str = "Invalid flags before the subcommand. If these fla
 /// Runs the command given by `raw_arguments`, which excludes the name of the binary.
 pub(crate) fn run(raw_arguments: &[OsString]) -> Exit {
     // Commands, flags, names and tags are strings, so invalid UTF-8 becomes U+FFFD. Payloads keep their raw bytes.
-    let arguments: Vec<String> =
-        raw_arguments.iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
+    let arguments: Vec<String> = raw_arguments
+        .iter()
+        .map(|argument| argument.to_string_lossy().into_owned())
+        .collect();
     let invocation = Invocation::of(&arguments);
     if invocation.wants_version {
         return print_version();
     }
     let Some(name) = invocation.command else {
         complain(&usage(Width::of_stderr()));
-        return if invocation.wants_help { Exit::Success } else { Exit::NoSuchCommand };
+        return if invocation.wants_help {
+            Exit::Success
+        } else {
+            Exit::NoSuchCommand
+        };
     };
     let Some(command) = COMMANDS.iter().find(|command| command.name() == name) else {
         complain(&usage(Width::of_stderr()));
@@ -145,7 +304,10 @@ pub(crate) fn run(raw_arguments: &[OsString]) -> Exit {
         return Exit::Success;
     }
     if invocation.has_misplaced_flags {
-        complain(&format!("{MISPLACED_FLAGS}{}", command.help(Width::of_stderr())));
+        complain(&format!(
+            "{MISPLACED_FLAGS}{}",
+            command.help(Width::of_stderr())
+        ));
         return Exit::Failure;
     }
     command.run(&rest, &raw_rest)
@@ -194,11 +356,15 @@ impl<'a> Invocation<'a> {
             match argument.as_str() {
                 "--" => is_over = true,
                 help if asks_for_help(help) => found.wants_help = true,
-                flag if flag.starts_with('-') => found.has_misplaced_flags |= found.command.is_none(),
+                flag if flag.starts_with('-') => {
+                    found.has_misplaced_flags |= found.command.is_none()
+                }
                 name if found.command.is_none() && !name.is_empty() => {
                     found.command = Some(name);
                     found.rest = &arguments[index + 1..];
-                    if COMMANDS.iter().any(|command| command.name() == name) && !SERFS.contains(&name) {
+                    if COMMANDS.iter().any(|command| command.name() == name)
+                        && !SERFS.contains(&name)
+                    {
                         break;
                     }
                 }
@@ -231,7 +397,16 @@ mod tests {
         for (arguments, expected) in [
             (&[][..], (false, false, false, None, none.clone())),
             (&[""], (false, false, false, None, none.clone())),
-            (&["members"], (false, false, false, Some("members".to_owned()), none.clone())),
+            (
+                &["members"],
+                (
+                    false,
+                    false,
+                    false,
+                    Some("members".to_owned()),
+                    none.clone(),
+                ),
+            ),
             (
                 &["event", "a", "-x", "--", "-h"],
                 (
@@ -244,12 +419,24 @@ mod tests {
             ),
             (
                 &["event", "a", "--help"],
-                (false, true, false, Some("event".to_owned()), vec!["a".to_owned(), "--help".to_owned()]),
+                (
+                    false,
+                    true,
+                    false,
+                    Some("event".to_owned()),
+                    vec!["a".to_owned(), "--help".to_owned()],
+                ),
             ),
             (&["-help"], (false, true, false, None, none.clone())),
             (&["-version"], (false, false, true, None, none.clone())),
-            (&["--", "members"], (false, false, false, None, none.clone())),
-            (&["-x=1", "members"], (false, false, true, Some("members".to_owned()), none.clone())),
+            (
+                &["--", "members"],
+                (false, false, false, None, none.clone()),
+            ),
+            (
+                &["-x=1", "members"],
+                (false, false, true, Some("members".to_owned()), none.clone()),
+            ),
             // Thane's own commands parse their own arguments.
             (
                 &["publish", "t", "--version"],
@@ -261,10 +448,25 @@ mod tests {
                     ["t", "--version"].map(String::from).to_vec(),
                 ),
             ),
-            (&["-h", "kv", "-v"], (false, true, false, Some("kv".to_owned()), vec!["-v".to_owned()])),
+            (
+                &["-h", "kv", "-v"],
+                (
+                    false,
+                    true,
+                    false,
+                    Some("kv".to_owned()),
+                    vec!["-v".to_owned()],
+                ),
+            ),
             (
                 &["event", "--", "-v"],
-                (true, false, false, Some("event".to_owned()), vec!["--".to_owned(), "-v".to_owned()]),
+                (
+                    true,
+                    false,
+                    false,
+                    Some("event".to_owned()),
+                    vec!["--".to_owned(), "-v".to_owned()],
+                ),
             ),
         ] {
             assert_eq!(invocation(arguments), expected, "{arguments:?}");
@@ -276,12 +478,19 @@ mod tests {
         assert!(COMMANDS.is_sorted_by_key(Command::name));
         for command in COMMANDS {
             let help = command.help(Width::MAX);
-            assert!(help.starts_with(&format!("Usage: thane {}", command.name())), "{help}");
+            assert!(
+                help.starts_with(&format!("Usage: thane {}", command.name())),
+                "{help}"
+            );
             assert!(usage(Width::MAX).contains(command.synopsis()));
             assert!(command.subcommands().is_sorted_by_key(Command::name));
             for sub in command.subcommands() {
                 let start = format!("Usage: thane {} {}", command.name(), sub.name());
-                assert!(sub.help(Width::MAX).starts_with(&start), "{}", sub.help(Width::MAX));
+                assert!(
+                    sub.help(Width::MAX).starts_with(&start),
+                    "{}",
+                    sub.help(Width::MAX)
+                );
                 assert!(help.contains(sub.synopsis()), "{help}");
             }
         }
@@ -290,14 +499,29 @@ mod tests {
     #[test]
     fn the_agents_help_is_grouped_and_fits_the_width() {
         let flags = agent::flags();
-        let headings: Vec<_> = flags.sections().map(|section| section.heading.unwrap()).collect();
-        assert_eq!(headings[..3], ["Common flags", "Configuration files", "Node"]);
+        let headings: Vec<_> = flags
+            .sections()
+            .map(|section| section.heading.unwrap())
+            .collect();
+        assert_eq!(
+            headings[..3],
+            ["Common flags", "Configuration files", "Node"]
+        );
         assert_eq!(flags.sections().next().unwrap().flags.len(), 10);
-        assert_eq!(headings.iter().collect::<std::collections::BTreeSet<_>>().len(), headings.len());
+        assert_eq!(
+            headings
+                .iter()
+                .collect::<std::collections::BTreeSet<_>>()
+                .len(),
+            headings.len()
+        );
         for columns in [40, 80, 100] {
             let help = flags.help(Width(columns));
             let (wrapped, _examples) = help.split_once("\nExamples:").unwrap();
-            assert!(wrapped.lines().all(|line| line.chars().count() <= columns), "{columns}: {help}");
+            assert!(
+                wrapped.lines().all(|line| line.chars().count() <= columns),
+                "{columns}: {help}"
+            );
         }
     }
 
@@ -315,9 +539,14 @@ mod tests {
             ("kv", "k put", None),
             ("publish", "kv put", None),
         ] {
-            let command = COMMANDS.iter().find(|command| command.name() == group).unwrap();
+            let command = COMMANDS
+                .iter()
+                .find(|command| command.name() == group)
+                .unwrap();
             let words: Vec<String> = line.split(' ').map(String::from).collect();
-            let meant = command.subcommand(&words).map(|(place, command)| (place, command.name()));
+            let meant = command
+                .subcommand(&words)
+                .map(|(place, command)| (place, command.name()));
             assert_eq!(meant, found, "{group} {line}");
         }
     }
@@ -345,9 +574,17 @@ mod tests {
     fn serfs_commands_are_here() {
         assert!(SERFS.is_sorted());
         for name in SERFS {
-            assert!(COMMANDS.iter().any(|command| command.name() == name && command.is_serfs()), "{name}");
+            assert!(
+                COMMANDS
+                    .iter()
+                    .any(|command| command.name() == name && command.is_serfs()),
+                "{name}"
+            );
         }
-        let topics = COMMANDS.iter().find(|command| command.name() == "topics").unwrap();
+        let topics = COMMANDS
+            .iter()
+            .find(|command| command.name() == "topics")
+            .unwrap();
         assert!(!topics.subcommands().iter().any(Command::is_serfs));
     }
 }

@@ -25,7 +25,9 @@ pub fn configuration(name: &str, text: &[u8]) -> Result<(), String> {
 /// If the bytes are not a valid backup.
 pub fn backup(bytes: &[u8]) -> Result<(), String> {
     drop(thane_api::backup::read_unverified(bytes));
-    thane_api::backup::Backup::read(bytes).map(drop).map_err(|error| error.to_string())
+    thane_api::backup::Backup::read(bytes)
+        .map(drop)
+        .map_err(|error| error.to_string())
 }
 
 /// Parses a policy file, and returns its rules as `thane acl policy show` prints them.
@@ -33,7 +35,8 @@ pub fn backup(bytes: &[u8]) -> Result<(), String> {
 /// # Errors
 /// The errors, formatted for display.
 pub fn policy_file(text: &str) -> Result<String, Vec<String>> {
-    thane_api::policy_file::parse("policy.hcl", text).map(|file| thane_api::policy_file::render(&file.rules))
+    thane_api::policy_file::parse("policy.hcl", text)
+        .map(|file| thane_api::policy_file::render(&file.rules))
 }
 
 /// Reads a tags file.

@@ -7,8 +7,8 @@ mod support;
 use support::fake_agent::{Reply, agent, ask, member, with_members};
 use support::{check_stderr, goldens, tell_compat, thane};
 use thane_wire::rpc::{
-    EventName, MemberEvent, QueryEvent, QueryRecord, QueryRecordKind, Record, Request, ResponseBody,
-    UserEvent,
+    EventName, MemberEvent, QueryEvent, QueryRecord, QueryRecordKind, Record, Request,
+    ResponseBody, UserEvent,
 };
 
 #[test]
@@ -19,11 +19,19 @@ fn tokens_and_addresses_are_used_as_recorded() {
     let recorded = goldens(include_str!("goldens/cli_answers.json"));
     for golden in &recorded {
         let name = &golden.name;
-        let address = if name.contains("ipv6") { &open } else { &guarded };
+        let address = if name.contains("ipv6") {
+            &open
+        } else {
+            &guarded
+        };
         let mut env = golden.env.clone();
         env.insert("SERF_RPC_ADDR".to_owned(), address.clone());
         let answer = thane(&golden.argv[1..], &env);
-        assert_eq!(answer.exit_code, Some(golden.exit_code), "{name}: {answer:?}");
+        assert_eq!(
+            answer.exit_code,
+            Some(golden.exit_code),
+            "{name}: {answer:?}"
+        );
         assert_eq!(answer.stdout, golden.stdout, "{name}");
         check_stderr(&answer, golden);
     }
@@ -35,16 +43,29 @@ fn a_role_filter_warns_without_spoiling_json() {
     let address = agent("", with_members(&[]));
     let warning = "Deprecation warning: 'Role' has been replaced with 'Tags'\n";
     let text = ask(&address, &["members", "-role=db"]);
-    assert_eq!((text.stdout, text.stderr), (format!("{warning}\n"), String::new()));
+    assert_eq!(
+        (text.stdout, text.stderr),
+        (format!("{warning}\n"), String::new())
+    );
     let json = ask(&address, &["members", "-role=db", "-format=json"]);
-    assert_eq!((json.stdout.as_str(), json.stderr.as_str()), ("{\n  \"members\": null\n}\n", warning));
+    assert_eq!(
+        (json.stdout.as_str(), json.stderr.as_str()),
+        ("{\n  \"members\": null\n}\n", warning)
+    );
 }
 
 #[test]
 fn a_force_leave_reports_whether_the_agent_knows_the_name() {
     let address = agent("", with_members(&[member("alpha", &[127, 0, 0, 1])]));
     let quiet = ask(&address, &["force-leave", "alpha"]);
-    assert_eq!((quiet.exit_code, quiet.stdout.as_str(), quiet.stderr.as_str()), (Some(0), "", ""));
+    assert_eq!(
+        (
+            quiet.exit_code,
+            quiet.stdout.as_str(),
+            quiet.stderr.as_str()
+        ),
+        (Some(0), "", "")
+    );
     let told = ask(&address, &["force-leave", "-prune", "alhpa"]);
     assert_eq!((told.exit_code, told.stdout.as_str()), (Some(0), ""));
     assert_eq!(
@@ -54,7 +75,11 @@ fn a_force_leave_reports_whether_the_agent_knows_the_name() {
     );
     for (name, known) in [("alpha", true), ("alhpa", false)] {
         let answer = ask(&address, &["force-leave", "-format=json", name]);
-        assert_eq!((answer.exit_code, answer.stderr.as_str()), (Some(0), ""), "{answer:?}");
+        assert_eq!(
+            (answer.exit_code, answer.stderr.as_str()),
+            (Some(0), ""),
+            "{answer:?}"
+        );
         let document: serde_json::Value = serde_json::from_str(&answer.stdout).unwrap();
         assert_eq!(document["known"], known, "{answer:?}");
     }
@@ -78,7 +103,11 @@ fn words_that_no_flag_takes_are_named() {
     ] {
         let answer = ask(&address, arguments);
         assert_eq!(
-            (answer.exit_code, answer.stdout.trim_end(), answer.stderr.as_str()),
+            (
+                answer.exit_code,
+                answer.stdout.trim_end(),
+                answer.stderr.as_str()
+            ),
             (Some(0), stdout.trim_end(), stderr),
             "{arguments:?}"
         );
@@ -93,7 +122,10 @@ fn a_leave_with_a_name_removes_no_member() {
         _ => Reply::new(seq, "", None),
     });
     let answer = ask(&address, &["leave", "web-2"]);
-    assert!(answer.exit_code == Some(1) && answer.stdout.starts_with("No member has left: "), "{answer:?}");
+    assert!(
+        answer.exit_code == Some(1) && answer.stdout.starts_with("No member has left: "),
+        "{answer:?}"
+    );
     assert!(
         answer.stderr.contains("-rpc-addr=") && answer.stderr.contains("force-leave web-2"),
         "{answer:?}"
@@ -107,7 +139,10 @@ fn a_join_reports_how_many_addresses_were_not_reached() {
         _ => Reply::new(seq, "", None),
     });
     let told = ask(&address, &["join", "a", "b", "c"]);
-    assert_eq!(told.stdout, "Successfully joined cluster by contacting 2 nodes.\n");
+    assert_eq!(
+        told.stdout,
+        "Successfully joined cluster by contacting 2 nodes.\n"
+    );
     assert_eq!(
         (told.exit_code, told.stderr.as_str()),
         (
@@ -127,8 +162,15 @@ fn a_join_reports_how_many_addresses_were_not_reached() {
 #[test]
 fn members_are_sorted_and_a_bar_in_a_tag_stays_where_it_is() {
     let mut odd = member("odd", &[10, 0, 0, 1]);
-    odd.tags = [("q".to_owned(), " sp ".to_owned()), ("p".to_owned(), "x|y".to_owned())].into();
-    let address = agent("", with_members(&[odd, member("nameless", &[1]), member("a", &[10, 0, 0, 20])]));
+    odd.tags = [
+        ("q".to_owned(), " sp ".to_owned()),
+        ("p".to_owned(), "x|y".to_owned()),
+    ]
+    .into();
+    let address = agent(
+        "",
+        with_members(&[odd, member("nameless", &[1]), member("a", &[10, 0, 0, 20])]),
+    );
     let answer = ask(&address, &["members"]);
     assert_eq!(
         answer.stdout,
@@ -141,15 +183,26 @@ fn a_monitor_prints_events_and_the_agents_exit_as_recorded() {
     let mut changed = member("alpha", &[127, 0, 0, 1]);
     changed.tags = [("k".to_owned(), "v".to_owned())].into();
     let records = [
-        Record::Log("2026/11/21 19:39:05 [INFO] agent.ipc: Accepted client: 127.0.0.1:37586".to_owned()),
+        Record::Log(
+            "2026/11/21 19:39:05 [INFO] agent.ipc: Accepted client: 127.0.0.1:37586".to_owned(),
+        ),
         Record::User(UserEvent {
             ltime: 1,
             name: "deploy".to_owned(),
             payload: Some(b"hi".to_vec()),
             coalesce: false,
         }),
-        Record::Query(QueryEvent { id: 1, ltime: 13, name: "q1".to_owned(), payload: None }),
-        Record::Members(MemberEvent { event: EventName::MemberUpdate, members: vec![changed], by: None }),
+        Record::Query(QueryEvent {
+            id: 1,
+            ltime: 13,
+            name: "q1".to_owned(),
+            payload: None,
+        }),
+        Record::Members(MemberEvent {
+            event: EventName::MemberUpdate,
+            members: vec![changed],
+            by: None,
+        }),
     ];
     let address = agent("", move |seq, request| {
         let mut reply = Reply::new(seq, "", None);
@@ -189,9 +242,18 @@ remote side has exited or crashed.
 
 #[test]
 fn a_closed_connection_is_reported() {
-    let address = agent("", |seq, _request| Reply { hangs_up: true, ..Reply::new(seq, "too late", None) });
-    let silent = agent("", |_seq, _request| Reply { hangs_up: true, ..Reply::default() });
-    assert_eq!(ask(&address, &["event", "deploy"]).stdout, "Error sending event: too late\n");
+    let address = agent("", |seq, _request| Reply {
+        hangs_up: true,
+        ..Reply::new(seq, "too late", None)
+    });
+    let silent = agent("", |_seq, _request| Reply {
+        hangs_up: true,
+        ..Reply::default()
+    });
+    assert_eq!(
+        ask(&address, &["event", "deploy"]).stdout,
+        "Error sending event: too late\n"
+    );
     let answer = ask(&silent, &["members", "-name=["]);
     assert_eq!(
         (answer.stdout.as_str(), answer.exit_code),
@@ -209,8 +271,11 @@ fn two_answers(over: bool) -> String {
                 "the agent should end the query once all members have responded"
             );
             let mut add = |kind, from: &str, payload: Option<&[u8]>| {
-                let record =
-                    QueryRecord { kind, from: from.to_owned(), payload: payload.map(<[u8]>::to_vec) };
+                let record = QueryRecord {
+                    kind,
+                    from: from.to_owned(),
+                    payload: payload.map(<[u8]>::to_vec),
+                };
                 Record::Result(record).encode(seq, &mut reply.bytes);
             };
             for name in ["alpha", "beta"] {
@@ -236,11 +301,27 @@ fn sf_509_a_query_ends_with_the_first_answers_or_with_a_quorum() {
         (&["-first=1", "-quorum=2"], 2),
     ] {
         let answer = ask(&going_on, &[&["query"], flags, &["load"]].concat());
-        assert_eq!((answer.exit_code, answer.stderr.as_str()), (Some(0), ""), "{flags:?}: {answer:?}");
-        assert!(answer.stdout.ends_with(&format!("Total Responses: {responses}\n")), "{flags:?}: {answer:?}");
-        let answer = ask(&going_on, &[&["query", "-format=json"], flags, &["load"]].concat());
+        assert_eq!(
+            (answer.exit_code, answer.stderr.as_str()),
+            (Some(0), ""),
+            "{flags:?}: {answer:?}"
+        );
+        assert!(
+            answer
+                .stdout
+                .ends_with(&format!("Total Responses: {responses}\n")),
+            "{flags:?}: {answer:?}"
+        );
+        let answer = ask(
+            &going_on,
+            &[&["query", "-format=json"], flags, &["load"]].concat(),
+        );
         let document: serde_json::Value = serde_json::from_str(&answer.stdout).unwrap();
-        assert_eq!(document["Responses"].as_object().unwrap().len(), responses, "{flags:?}");
+        assert_eq!(
+            document["Responses"].as_object().unwrap().len(),
+            responses,
+            "{flags:?}"
+        );
     }
 }
 
@@ -250,8 +331,16 @@ fn sf_509_a_missed_quorum_fails_but_prints_all_responses() {
     for (flags, exit_code, stderr) in [
         (&["-first=3"][..], 0, ""),
         (&["-quorum=2"], 0, ""),
-        (&["-quorum=3"], 1, "Quorum not reached: 2 of 3 members responded.\n"),
-        (&["-first=1", "-quorum=3"], 1, "Quorum not reached: 2 of 3 members responded.\n"),
+        (
+            &["-quorum=3"],
+            1,
+            "Quorum not reached: 2 of 3 members responded.\n",
+        ),
+        (
+            &["-first=1", "-quorum=3"],
+            1,
+            "Quorum not reached: 2 of 3 members responded.\n",
+        ),
     ] {
         let answer = ask(&over, &[&["query"], flags, &["load"]].concat());
         assert_eq!(
@@ -259,6 +348,11 @@ fn sf_509_a_missed_quorum_fails_but_prints_all_responses() {
             (Some(exit_code), stderr),
             "{flags:?}: {answer:?}"
         );
-        assert!(answer.stdout.ends_with("Total Acks: 2\nTotal Responses: 2\n"), "{flags:?}: {answer:?}");
+        assert!(
+            answer
+                .stdout
+                .ends_with("Total Acks: 2\nTotal Responses: 2\n"),
+            "{flags:?}: {answer:?}"
+        );
     }
 }

@@ -13,13 +13,15 @@ use std::time::Duration;
 
 use serde_json::Value;
 use support::{
-    Answer, Golden, Reaped, check_stderr, goldens, program, short_ports, stable_info, state_goldens,
-    tell_compat, thane, told, wait_for,
+    Answer, Golden, Reaped, check_stderr, goldens, program, short_ports, stable_info,
+    state_goldens, tell_compat, thane, told, wait_for,
 };
 
 /// The keys in the recording. Alpha starts with both, and beta with the first.
-const KEYS: [&str; 2] =
-    ["ZWTL+bgjHyQPhJRKcFe3ccirc2SFHmc/Nw67l8NQfdk=", "WbL6oaTPom+7RG7Q/INbJWKy09OLar/Hf2SuOAdoQE4="];
+const KEYS: [&str; 2] = [
+    "ZWTL+bgjHyQPhJRKcFe3ccirc2SFHmc/Nw67l8NQfdk=",
+    "WbL6oaTPom+7RG7Q/INbJWKy09OLar/Hf2SuOAdoQE4=",
+];
 
 struct Pair {
     beta: Reaped,
@@ -33,7 +35,12 @@ impl Pair {
         let agent = |name: &str, key: &str, gossip: usize, rpc: usize, joins: Option<usize>| {
             let child = program()
                 // The slowest profile gives members eight seconds to respond.
-                .args(["agent", "-profile=wan", &format!("-node={name}"), &format!("-encrypt={key}")])
+                .args([
+                    "agent",
+                    "-profile=wan",
+                    &format!("-node={name}"),
+                    &format!("-encrypt={key}"),
+                ])
                 .arg(format!("-bind=127.0.0.1:{}", ports[gossip]))
                 .arg(format!("-rpc-addr=127.0.0.1:{}", ports[rpc]))
                 .args(joins.map(|seed| format!("-retry-join=127.0.0.1:{}", ports[seed])))
@@ -41,20 +48,31 @@ impl Pair {
                 .spawn();
             Reaped(child.unwrap())
         };
-        let env = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), format!("127.0.0.1:{}", ports[1]))]);
+        let env = BTreeMap::from([(
+            "SERF_RPC_ADDR".to_owned(),
+            format!("127.0.0.1:{}", ports[1]),
+        )]);
         let alpha = agent("alpha", KEYS[1], 0, 1, None);
         // The order matters: beta may receive alpha's earlier queries after it joins.
         for flag in ["-install", "-use"] {
             wait_for("alpha to have both keys", || {
                 let answer = thane(&["keys", flag, KEYS[0]], &env);
-                if answer.exit_code == Some(0) { Ok(()) } else { Err(answer.stdout) }
+                if answer.exit_code == Some(0) {
+                    Ok(())
+                } else {
+                    Err(answer.stdout)
+                }
             });
         }
         let beta = agent("beta", KEYS[0], 2, 3, Some(0));
         let pair = Self { beta, alpha, env };
         wait_for("two members", || {
             let answer = pair.ask(&["members", "-status=alive"]);
-            if answer.stdout.lines().count() == 2 { Ok(()) } else { Err(answer.stdout) }
+            if answer.stdout.lines().count() == 2 {
+                Ok(())
+            } else {
+                Err(answer.stdout)
+            }
         });
         pair
     }
@@ -85,13 +103,32 @@ fn keys_are_managed_as_recorded() {
     for golden in &recorded {
         if golden.name == "keys_list_partial" {
             let info = pair.ask(&["info"]);
-            assert_eq!(stable_info(&info.stdout), stable_info(&states["info_encrypted"].stdout));
+            assert_eq!(
+                stable_info(&info.stdout),
+                stable_info(&states["info_encrypted"].stdout)
+            );
             let beta = pair.beta.0.id().to_string();
-            assert!(Command::new("kill").args(["-STOP", &beta]).status().unwrap().success());
+            assert!(
+                Command::new("kill")
+                    .args(["-STOP", &beta])
+                    .status()
+                    .unwrap()
+                    .success()
+            );
         }
         let answer = thane(&golden.argv[1..], &pair.env);
-        assert_eq!(answer.exit_code, Some(golden.exit_code), "{}: {answer:?}", golden.name);
-        assert_eq!(small(told(&answer.stdout)), small(told(&golden.stdout)), "{}", golden.name);
+        assert_eq!(
+            answer.exit_code,
+            Some(golden.exit_code),
+            "{}: {answer:?}",
+            golden.name
+        );
+        assert_eq!(
+            small(told(&answer.stdout)),
+            small(told(&golden.stdout)),
+            "{}",
+            golden.name
+        );
         check_stderr(&answer, golden);
         if golden.name == "keys_list3" {
             let document: Value =
@@ -111,7 +148,10 @@ fn keys_are_managed_as_recorded() {
 fn events(text: &str) -> Vec<String> {
     let steady = |line: &str| match line.split_once("LTime: ") {
         Some((before, _)) => before.to_owned(),
-        None => match (line.split_once("\"Port\":"), line.split_once(", \"ProtocolCur\"")) {
+        None => match (
+            line.split_once("\"Port\":"),
+            line.split_once(", \"ProtocolCur\""),
+        ) {
             (Some((before, _)), Some((_, after))) => format!("{before}{after}"),
             _ => line.to_owned(),
         },
@@ -129,22 +169,41 @@ fn events(text: &str) -> Vec<String> {
 
 fn a_monitor_tells_what_happens_as_recorded(mut pair: Pair, golden: &Golden) {
     let beta = pair.beta.0.id().to_string();
-    assert!(Command::new("kill").args(["-CONT", &beta]).status().unwrap().success());
+    assert!(
+        Command::new("kill")
+            .args(["-CONT", &beta])
+            .status()
+            .unwrap()
+            .success()
+    );
     wait_for("beta to be back", || {
         let answer = pair.ask(&["members", "-status=alive"]);
-        if answer.stdout.lines().count() == 2 { Ok(()) } else { Err(answer.stdout) }
+        if answer.stdout.lines().count() == 2 {
+            Ok(())
+        } else {
+            Err(answer.stdout)
+        }
     });
     let mut command = program();
-    command.args(&golden.argv[1..]).envs(&pair.env).stdout(Stdio::piped());
+    command
+        .args(&golden.argv[1..])
+        .envs(&pair.env)
+        .stdout(Stdio::piped());
     let mut monitor = Reaped(command.spawn().unwrap());
     let stdout = monitor.0.stdout.take().unwrap();
     let (line, lines) = mpsc::channel();
     thread::spawn(move || {
-        BufReader::new(stdout).lines().map_while(Result::ok).try_for_each(|text| line.send(text))
+        BufReader::new(stdout)
+            .lines()
+            .map_while(Result::ok)
+            .try_for_each(|text| line.send(text))
     });
     let mut text = String::new();
     for (call, told) in [
-        (&["event", "-coalesce=false", "deploy", "hi"][..], "\tPayload: []byte{0x68, 0x69}"),
+        (
+            &["event", "-coalesce=false", "deploy", "hi"][..],
+            "\tPayload: []byte{0x68, 0x69}",
+        ),
         (&["query", "q1"], "\tName: \"q1\""),
         (&["tags", "-set", "k=v"], "\tEvent: \"member-update\""),
     ] {

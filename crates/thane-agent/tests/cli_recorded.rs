@@ -32,7 +32,10 @@ struct Exchange {
 }
 
 fn unhex(text: &str) -> Vec<u8> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+    (0..text.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
+        .collect()
 }
 
 impl Exchange {
@@ -51,7 +54,11 @@ impl Exchange {
                 bytes[at + 4] = u8::try_from(seq).unwrap();
             }
         }
-        Reply { bytes, hangs_up: self.closes, ..Reply::default() }
+        Reply {
+            bytes,
+            hangs_up: self.closes,
+            ..Reply::default()
+        }
     }
 }
 
@@ -80,7 +87,9 @@ fn recorded_agent(exchanges: &Arc<Mutex<VecDeque<Exchange>>>) -> String {
                 left.pop_front().unwrap().reply(recorded_seq, seq)
             }
             Request::Stats => Reply::new(seq, "", Some(ResponseBody::Stats(Stats::new()))),
-            Request::ListKeys => Reply::new(seq, "none", Some(ResponseBody::Keys(KeyReply::default()))),
+            Request::ListKeys => {
+                Reply::new(seq, "none", Some(ResponseBody::Keys(KeyReply::default())))
+            }
             Request::Members => Reply::new(seq, "", Some(ResponseBody::Members(Vec::new()))),
             other => panic!("{other:?} is not {expected:?}"),
         }
@@ -90,29 +99,53 @@ fn recorded_agent(exchanges: &Arc<Mutex<VecDeque<Exchange>>>) -> String {
 /// Follows the log and the events until all recorded output has appeared, and then interrupts the command.
 fn interrupted(golden: &Golden, env: &BTreeMap<String, String>) -> Answer {
     let mut command = program();
-    command.args(&golden.argv[1..]).envs(env).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .args(&golden.argv[1..])
+        .envs(env)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     let mut child = Reaped(command.spawn().unwrap());
-    let mut lines = BufReader::new(child.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut lines = BufReader::new(child.0.stdout.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
     let count = golden.stdout.lines().count();
     let mut stdout: Vec<String> = lines.by_ref().take(count).collect();
-    assert!(Command::new("kill").args(["-INT", &child.0.id().to_string()]).status().unwrap().success());
+    assert!(
+        Command::new("kill")
+            .args(["-INT", &child.0.id().to_string()])
+            .status()
+            .unwrap()
+            .success()
+    );
     stdout.extend(lines);
     let stderr = std::io::read_to_string(child.0.stderr.take().unwrap()).unwrap();
-    Answer { exit_code: child.exit_code(), stdout: stdout.join("\n") + "\n", stderr }
+    Answer {
+        exit_code: child.exit_code(),
+        stdout: stdout.join("\n") + "\n",
+        stderr,
+    }
 }
 
 #[test]
 fn serfs_recorded_responses_produce_serfs_output() {
-    let recordings: Vec<Recording> = serde_json::from_str(include_str!("goldens/cli_client.json")).unwrap();
+    let recordings: Vec<Recording> =
+        serde_json::from_str(include_str!("goldens/cli_client.json")).unwrap();
     let cases = recordings.len();
     for Recording { golden, exchanges } in recordings {
         let name = &golden.name;
         let left = Arc::new(Mutex::new(VecDeque::from(exchanges)));
         let mut env = golden.env.clone();
         env.insert("SERF_RPC_ADDR".to_owned(), recorded_agent(&left));
-        let answer =
-            if name == "monitor" { interrupted(&golden, &env) } else { thane(&golden.argv[1..], &env) };
-        assert_eq!(answer.exit_code, Some(golden.exit_code), "{name}: {answer:?}");
+        let answer = if name == "monitor" {
+            interrupted(&golden, &env)
+        } else {
+            thane(&golden.argv[1..], &env)
+        };
+        assert_eq!(
+            answer.exit_code,
+            Some(golden.exit_code),
+            "{name}: {answer:?}"
+        );
         match name.as_str() {
             name if name.starts_with("members") && golden.exit_code == 0 => {
                 assert_eq!(rows(&answer.stdout), rows(&golden.stdout), "{name}");
@@ -133,5 +166,7 @@ fn serfs_recorded_responses_produce_serfs_output() {
             .count();
         assert_eq!(unasked, 0, "{name} did not send all recorded requests");
     }
-    eprintln!("compat: command line: with the bytes of Serf's agent | cases={cases} same={cases} listed=0");
+    eprintln!(
+        "compat: command line: with the bytes of Serf's agent | cases={cases} same={cases} listed=0"
+    );
 }

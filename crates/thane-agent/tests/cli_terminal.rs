@@ -10,7 +10,9 @@ use std::sync::{Arc, Condvar, Mutex};
 use support::fake_agent::{Reply, agent, ask, member, with_members};
 use support::program;
 use support::terminal::OnTerminal;
-use thane_wire::rpc::{KeyReply, Member, QueryRecord, QueryRecordKind, Record, Request, ResponseBody};
+use thane_wire::rpc::{
+    KeyReply, Member, QueryRecord, QueryRecordKind, Record, Request, ResponseBody,
+};
 
 /// Runs a command on a terminal until it exits.
 fn shown(
@@ -20,15 +22,28 @@ fn shown(
     arguments: &[&str],
 ) -> (Option<i32>, String) {
     let mut command = program();
-    command.env_remove("NO_COLOR").env_remove("COLUMNS").env("TERM", "xterm");
-    command.env("SERF_RPC_ADDR", address).envs(variables.iter().copied()).args(arguments);
+    command
+        .env_remove("NO_COLOR")
+        .env_remove("COLUMNS")
+        .env("TERM", "xterm");
+    command
+        .env("SERF_RPC_ADDR", address)
+        .envs(variables.iter().copied())
+        .args(arguments);
     OnTerminal::start(&mut command, columns).finish()
 }
 
 fn tagged_members() -> Vec<Member> {
     let mut alpha = member("alpha", &[10, 0, 0, 1]);
-    let tags = [("dc", "east"), ("evil", "\x1b[2J"), ("role", "web"), ("version", "12")];
-    alpha.tags = tags.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let tags = [
+        ("dc", "east"),
+        ("evil", "\x1b[2J"),
+        ("role", "web"),
+        ("version", "12"),
+    ];
+    alpha.tags = tags
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .into();
     let mut beta = member("beta", &[10, 0, 0, 2]);
     "failed".clone_into(&mut beta.status);
     vec![alpha, beta]
@@ -50,8 +65,16 @@ fn members_fit_the_terminal_and_a_pipe_gets_every_byte() {
         "alpha  10.0.0.1:7946  alive\n    dc=east,evil=\\x1b[2J,role=web,\n    version=12\n\
          beta   10.0.0.2:7946  failed\n"
     );
-    let (_, detailed) = shown(&address, 60, &[("NO_COLOR", "1")], &["members", "-detailed"]);
-    assert!(detailed.contains("Available Protocol Range: [2, 5]\n    dc=east,"), "{detailed}");
+    let (_, detailed) = shown(
+        &address,
+        60,
+        &[("NO_COLOR", "1")],
+        &["members", "-detailed"],
+    );
+    assert!(
+        detailed.contains("Available Protocol Range: [2, 5]\n    dc=east,"),
+        "{detailed}"
+    );
     // Scripts get Serf's table format, however narrow their terminal is.
     let piped = ask(&address, &["members"]);
     assert_eq!(
@@ -64,11 +87,24 @@ fn members_fit_the_terminal_and_a_pipe_gets_every_byte() {
 fn colours_are_for_terminals_that_want_them() {
     let address = agent("", with_members(&tagged_members()));
     let (_, coloured) = shown(&address, 120, &[], &["members"]);
-    assert!(coloured.contains("  \x1b[32malive\x1b[0m   dc=east"), "{coloured:?}");
-    assert!(coloured.contains("  \x1b[1;31mfailed\x1b[0m\n"), "{coloured:?}");
-    let plain: String = coloured.replace("\x1b[32m", "").replace("\x1b[1;31m", "").replace("\x1b[0m", "");
+    assert!(
+        coloured.contains("  \x1b[32malive\x1b[0m   dc=east"),
+        "{coloured:?}"
+    );
+    assert!(
+        coloured.contains("  \x1b[1;31mfailed\x1b[0m\n"),
+        "{coloured:?}"
+    );
+    let plain: String = coloured
+        .replace("\x1b[32m", "")
+        .replace("\x1b[1;31m", "")
+        .replace("\x1b[0m", "");
     for without in [("NO_COLOR", "1"), ("TERM", "dumb")] {
-        assert_eq!(shown(&address, 120, &[without], &["members"]).1, plain, "{without:?}");
+        assert_eq!(
+            shown(&address, 120, &[without], &["members"]).1,
+            plain,
+            "{without:?}"
+        );
     }
     assert!(!ask(&address, &["members"]).stdout.contains("\x1b[32m"));
     let (_, json) = shown(&address, 120, &[], &["members", "-format=json"]);
@@ -86,30 +122,56 @@ impl Gate {
     }
 
     fn pass(&self) {
-        drop(self.1.wait_while(self.0.lock().unwrap(), |is_open| !*is_open).unwrap());
+        drop(
+            self.1
+                .wait_while(self.0.lock().unwrap(), |is_open| !*is_open)
+                .unwrap(),
+        );
     }
 }
 
 #[test]
 fn slow_commands_show_progress_on_a_terminal_and_erase_it() {
     for (arguments, waiting, answer) in [
-        (&["query", "load"][..], "waiting for responses (", "Total Responses: 1\n"),
-        (&["reachability"], "waiting for acks (", "Missing acks from:\n\talpha\n"),
+        (
+            &["query", "load"][..],
+            "waiting for responses (",
+            "Total Responses: 1\n",
+        ),
+        (
+            &["reachability"],
+            "waiting for acks (",
+            "Missing acks from:\n\talpha\n",
+        ),
         (
             &["keys", "-list"],
             "waiting for all members to respond (",
             "==> Keys gathered, listing cluster keys...",
         ),
-        (&["join", "10.0.0.9"], "waiting for the addresses to respond (", "by contacting 1 nodes."),
-        (&["leave"], "waiting for the broadcast (", "Graceful leave complete"),
-        (&["tags", "-set", "a=b"], "waiting for the broadcast (", "Successfully updated"),
+        (
+            &["join", "10.0.0.9"],
+            "waiting for the addresses to respond (",
+            "by contacting 1 nodes.",
+        ),
+        (
+            &["leave"],
+            "waiting for the broadcast (",
+            "Graceful leave complete",
+        ),
+        (
+            &["tags", "-set", "a=b"],
+            "waiting for the broadcast (",
+            "Successfully updated",
+        ),
         (&["force-leave", "x"], "waiting for the broadcast (", ""),
     ] {
         let gate = Arc::new(Gate::default());
         let holding = Arc::clone(&gate);
         let address = agent("", move |seq, request| {
             let body = match request {
-                Request::Members => Some(ResponseBody::Members(vec![member("alpha", &[10, 0, 0, 1])])),
+                Request::Members => {
+                    Some(ResponseBody::Members(vec![member("alpha", &[10, 0, 0, 1])]))
+                }
                 Request::Stats => Some(ResponseBody::Stats(std::collections::BTreeMap::default())),
                 Request::ListKeys => {
                     holding.pass();
@@ -127,9 +189,14 @@ fn slow_commands_show_progress_on_a_terminal_and_erase_it() {
             };
             let mut reply = Reply::new(seq, "", body);
             if let Request::Query(query) = request {
-                let record = |kind, from: &str| QueryRecord { kind, from: from.to_owned(), payload: None };
+                let record = |kind, from: &str| QueryRecord {
+                    kind,
+                    from: from.to_owned(),
+                    payload: None,
+                };
                 if query.name == "load" {
-                    Record::Result(record(QueryRecordKind::Response, "alpha")).encode(seq, &mut reply.later);
+                    Record::Result(record(QueryRecordKind::Response, "alpha"))
+                        .encode(seq, &mut reply.later);
                 }
                 Record::Result(record(QueryRecordKind::Done, "")).encode(seq, &mut reply.later);
                 let holding = Arc::clone(&holding);
@@ -138,17 +205,30 @@ fn slow_commands_show_progress_on_a_terminal_and_erase_it() {
             reply
         });
         let mut command = program();
-        command.env("TERM", "xterm").env("SERF_RPC_ADDR", &address).args(arguments);
+        command
+            .env("TERM", "xterm")
+            .env("SERF_RPC_ADDR", &address)
+            .args(arguments);
         let mut running = OnTerminal::start(&mut command, 80);
         running.wait_for(waiting);
         gate.open();
         let (exit_code, text) = running.finish();
-        assert!(text.contains("\r\x1b[K"), "{arguments:?} did not erase its progress line: {text:?}");
+        assert!(
+            text.contains("\r\x1b[K"),
+            "{arguments:?} did not erase its progress line: {text:?}"
+        );
         assert!(text.contains(answer), "{arguments:?}: {text:?}");
-        assert_eq!(exit_code, Some(i32::from(arguments[0] == "reachability")), "{arguments:?}: {text:?}");
+        assert_eq!(
+            exit_code,
+            Some(i32::from(arguments[0] == "reachability")),
+            "{arguments:?}: {text:?}"
+        );
 
         // No progress is written to a pipe.
         let piped = ask(&address, arguments);
-        assert!(!piped.stdout.contains("waiting") && !piped.stderr.contains("waiting"), "{piped:?}");
+        assert!(
+            !piped.stdout.contains("waiting") && !piped.stderr.contains("waiting"),
+            "{piped:?}"
+        );
     }
 }

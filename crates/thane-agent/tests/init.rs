@@ -39,27 +39,37 @@ impl Directory {
     }
 
     fn init(&self, flags: &[&str]) -> Answer {
-        thane(&[&["init", self.file("").to_str().unwrap()], flags].concat(), &BTreeMap::new())
+        thane(
+            &[&["init", self.file("").to_str().unwrap()], flags].concat(),
+            &BTreeMap::new(),
+        )
     }
 
     fn files(&self) -> BTreeMap<String, String> {
         let names = fs::read_dir(self.file("")).into_iter().flatten();
         let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        names.map(|name| (name.clone(), fs::read_to_string(self.file(&name)).unwrap())).collect()
+        names
+            .map(|name| (name.clone(), fs::read_to_string(self.file(&name)).unwrap()))
+            .collect()
     }
 
     /// Checks that `init` fails with this text, and changes nothing.
     fn refuses(&self, flags: &[&str], text: &str) {
         let before = self.files();
         let answer = self.init(flags);
-        assert!(answer.exit_code == Some(1) && answer.stderr.contains(text), "{flags:?}: {answer:?}");
+        assert!(
+            answer.exit_code == Some(1) && answer.stderr.contains(text),
+            "{flags:?}: {answer:?}"
+        );
         assert_eq!(self.files(), before, "{flags:?}");
     }
 
     /// Runs a command in a shell that has loaded the administrator's environment.
     fn as_administrator(&self, command: &str, rpc_addr: &str) -> Result<String, String> {
         let mut shell = Command::new("sh");
-        shell.args(["-c", &format!(". \"$1\" && \"$0\" {command}"), BINARY]).arg(self.file("env"));
+        shell
+            .args(["-c", &format!(". \"$1\" && \"$0\" {command}"), BINARY])
+            .arg(self.file("env"));
         shell
             .env_remove("SERF_RPC_ADDR")
             .env("THANE_RPC_ADDR", rpc_addr)
@@ -76,8 +86,18 @@ impl Directory {
     /// Starts an agent with a host's file, and overrides its addresses and paths with flags.
     fn start(&self, file: &str, host: &str, flags: &[&str]) -> Reaped {
         let mut agent = program();
-        agent.arg("agent").arg("-config-file").arg(self.file(file)).arg("-data-dir").arg(self.0.join(host));
-        for (flag, port) in [("bind", 7946), ("rpc-addr", 7373), ("http-addr", 8500), ("dns-addr", 8600)] {
+        agent
+            .arg("agent")
+            .arg("-config-file")
+            .arg(self.file(file))
+            .arg("-data-dir")
+            .arg(self.0.join(host));
+        for (flag, port) in [
+            ("bind", 7946),
+            ("rpc-addr", 7373),
+            ("http-addr", 8500),
+            ("dns-addr", 8600),
+        ] {
             agent.arg(format!("-{flag}={host}:{port}"));
         }
         Reaped(agent.args(flags).stdout(Stdio::null()).spawn().unwrap())
@@ -100,19 +120,42 @@ fn on_hosts(name: &str, script: &str) -> Option<String> {
     let read = |file: &str| fs::read_to_string(directory.0.join(file)).unwrap_or_default();
     fs::create_dir(directory.0.join("bin")).unwrap();
     symlink(BINARY, directory.0.join("bin/thane")).unwrap();
-    fs::write(directory.0.join("script"), [include_str!("init/hosts.sh"), script].concat()).unwrap();
+    fs::write(
+        directory.0.join("script"),
+        [include_str!("init/hosts.sh"), script].concat(),
+    )
+    .unwrap();
     let log = File::create(directory.0.join("log")).unwrap();
     let mut shell = machine.start("", "sh", &["script".to_owned()]);
     shell.current_dir(&directory.0).env_clear();
-    shell.env("PATH", format!("{}/bin:{}", directory.0.display(), std::env::var("PATH").unwrap()));
-    shell.env("PACKAGING", Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging"));
-    shell.process_group(0).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
+    shell.env(
+        "PATH",
+        format!(
+            "{}/bin:{}",
+            directory.0.display(),
+            std::env::var("PATH").unwrap()
+        ),
+    );
+    shell.env(
+        "PACKAGING",
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging"),
+    );
+    shell
+        .process_group(0)
+        .stdin(Stdio::null())
+        .stdout(log.try_clone().unwrap())
+        .stderr(log);
     // Every wait in the script has a deadline. The hosts and their agents belong to the shell's process group.
     let mut shell = shell.spawn().unwrap();
     let status = shell.wait().unwrap();
     _ = kill_process_group(Pid::from_child(&shell), Signal::KILL);
     let agents = ["a", "b", "c", "d", "e"].map(|host| read(&format!("hosts/{host}/log")));
-    assert!(status.success(), "{}\n\nThe script's output:\n{}", agents.join("\n"), read("log"));
+    assert!(
+        status.success(),
+        "{}\n\nThe script's output:\n{}",
+        agents.join("\n"),
+        read("log")
+    );
     Some(read("log"))
 }
 
@@ -122,8 +165,14 @@ fn the_tutorial_works_as_printed() {
     // On a busy machine, the cluster can take longer than a reader does between commands.
     let steps = blocks(&with_transcripts(TUTORIAL.lines()), "sh")
         .concat()
-        .replace("thane doctor\n", "eventually prints 'no problems found' thane doctor\nthane doctor\n")
-        .replace("thane members\n", "eventually prints '^d .* alive' thane members\nthane members\n");
+        .replace(
+            "thane doctor\n",
+            "eventually prints 'no problems found' thane doctor\nthane doctor\n",
+        )
+        .replace(
+            "thane members\n",
+            "eventually prints '^d .* alive' thane members\nthane members\n",
+        );
     let before = "restart a\neventually prints \"see 'thane init -h'\" cat hosts/a/log\n";
     let after = "eventually prints '^d .* left' on b thane members\n\
                  deploy prod/member.toml e\n\
@@ -131,13 +180,28 @@ fn the_tutorial_works_as_printed() {
                  rm hosts/e/etc/member.toml\n\
                  deploy prod/member2.toml e\n\
                  eventually prints '^e .* alive' thane members\n";
-    let Some(log) = on_hosts("tutorial", &[before, &steps, after].concat()) else { return };
-    let is_stable =
-        |line: &&str| !line.starts_with("$ ") && !line.contains(" GiB") && !line.starts_with("voter ");
-    for printed in blocks(TUTORIAL, "console").concat().lines().filter(is_stable) {
-        assert!(log.lines().any(|line| line.trim_end() == printed), "{printed:?} is missing from {log}");
+    let Some(log) = on_hosts("tutorial", &[before, &steps, after].concat()) else {
+        return;
+    };
+    let is_stable = |line: &&str| {
+        !line.starts_with("$ ") && !line.contains(" GiB") && !line.starts_with("voter ")
+    };
+    for printed in blocks(TUTORIAL, "console")
+        .concat()
+        .lines()
+        .filter(is_stable)
+    {
+        assert!(
+            log.lines().any(|line| line.trim_end() == printed),
+            "{printed:?} is missing from {log}"
+        );
     }
-    for shown in ["no problems found", " leader ", "\nconsistent  1 key", "of member 'd'."] {
+    for shown in [
+        "no problems found",
+        " leader ",
+        "\nconsistent  1 key",
+        "of member 'd'.",
+    ] {
         assert!(log.contains(shown), "{shown:?} is missing from {log}");
     }
 }
@@ -145,7 +209,10 @@ fn the_tutorial_works_as_printed() {
 #[test]
 fn the_readme_has_the_first_commands_of_the_tutorial() {
     let readme = blocks(include_str!("../../../README.md"), "sh");
-    let commands = readme.iter().find(|block| block.starts_with("thane init")).unwrap();
+    let commands = readme
+        .iter()
+        .find(|block| block.starts_with("thane init"))
+        .unwrap();
     assert_eq!(commands.lines().count(), 3);
     for command in commands.lines().flat_map(|line| line.split(" && ")) {
         assert!(TUTORIAL.contains(command), "{command}");
@@ -166,41 +233,94 @@ fn a_cluster_lives_through_two_years_of_absences_losses_and_replacements() {
 fn the_files_are_private_and_only_env_has_the_administrators_token() {
     let directory = Directory::new("files");
     let answer = directory.init(&["-voters=a,b", "-voters=c"]);
-    assert!(answer.exit_code == Some(0) && answer.stdout.contains("root@c:/etc/thane.d/"), "{answer:?}");
+    assert!(
+        answer.exit_code == Some(0) && answer.stdout.contains("root@c:/etc/thane.d/"),
+        "{answer:?}"
+    );
     let files = directory.files();
     assert_eq!(
         files.keys().collect::<Vec<_>>(),
-        ["a.toml", "b.toml", "c.toml", "env", "member.toml", "operator.key"]
+        [
+            "a.toml",
+            "b.toml",
+            "c.toml",
+            "env",
+            "member.toml",
+            "operator.key"
+        ]
     );
-    let token = files["env"].lines().find_map(|line| line.strip_prefix("export THANE_TOKEN=")).unwrap();
+    let token = files["env"]
+        .lines()
+        .find_map(|line| line.strip_prefix("export THANE_TOKEN="))
+        .unwrap();
     for (name, text) in &files {
-        assert_eq!(fs::metadata(directory.file(name)).unwrap().permissions().mode() & 0o777, 0o600, "{name}");
+        assert_eq!(
+            fs::metadata(directory.file(name))
+                .unwrap()
+                .permissions()
+                .mode()
+                & 0o777,
+            0o600,
+            "{name}"
+        );
         assert_eq!(text.contains(token), name == "env", "{name}");
     }
-    assert!(!answer.stdout.contains(token) && files["member.toml"].contains("\nkv = \"consistent\"\n"));
-    let validated = thane(&["validate", directory.file("a.toml").to_str().unwrap()], &BTreeMap::new());
+    assert!(
+        !answer.stdout.contains(token) && files["member.toml"].contains("\nkv = \"consistent\"\n")
+    );
+    let validated = thane(
+        &["validate", directory.file("a.toml").to_str().unwrap()],
+        &BTreeMap::new(),
+    );
     assert_eq!(validated.stdout, "The configuration is valid.\n");
 }
 
 #[test]
 fn invalid_arguments_write_nothing() {
     let directory = Directory::new("invalid");
-    for name in
-        ["", "a,,b", "../a", "a/b", "-a", ".a", "a*", "a b", "a\"\nacl = false", "a:7946", &"a".repeat(129)]
-    {
+    for name in [
+        "",
+        "a,,b",
+        "../a",
+        "a/b",
+        "-a",
+        ".a",
+        "a*",
+        "a b",
+        "a\"\nacl = false",
+        "a:7946",
+        &"a".repeat(129),
+    ] {
         directory.refuses(&[&format!("-voters={name}")], "Invalid name of the voter");
         directory.refuses(&[&format!("-group={name}")], "Invalid name of the group");
     }
-    for flags in [&["-voters=a,a"][..], &["-voters=a,A"], &["-voters=member"], &["-voters=web", "-group=web"]]
-    {
+    for flags in [
+        &["-voters=a,a"][..],
+        &["-voters=a,A"],
+        &["-voters=member"],
+        &["-voters=web", "-group=web"],
+    ] {
         directory.refuses(flags, "has the name of");
     }
-    for seed in ["", "a,", "http://a", "a:port", "a b", "provider=aws", "exec="] {
+    for seed in [
+        "",
+        "a,",
+        "http://a",
+        "a:port",
+        "a b",
+        "provider=aws",
+        "exec=",
+    ] {
         directory.refuses(&[&format!("-seeds={seed}")], "Invalid seed");
     }
     directory.refuses(&["-voters=a,b,c,d,e,f,g,h,i,j"], "the maximum is 9");
     assert!(!directory.file("").exists());
-    assert!(directory.init(&["-voters=a,b"]).stderr.contains("use an odd number"));
+    assert!(
+        directory
+            .init(&["-voters=a,b"])
+            .stderr
+            .contains("use an odd number")
+    );
 }
 
 #[test]
@@ -214,7 +334,11 @@ fn a_file_that_is_in_the_way_is_kept_and_the_others_are_removed() {
 #[test]
 fn another_run_only_adds_files() {
     let directory = Directory::new("again");
-    directory.init(&["-voters=a,b,c", "-seeds=10.0.0.1,[::1]:7000", "-seeds=exec=echo \"a,b\""]);
+    directory.init(&[
+        "-voters=a,b,c",
+        "-seeds=10.0.0.1,[::1]:7000",
+        "-seeds=exec=echo \"a,b\"",
+    ]);
     let first = directory.files();
     let repeated = directory.init(&["-voters=a,b,c"]);
     assert!(
@@ -233,11 +357,20 @@ fn another_run_only_adds_files() {
     let files = directory.files();
     assert!(first.iter().all(|(name, text)| files[name] == *text));
     let shared = |name: &str| {
-        let is_own =
-            |line: &str| ["#", "node_name", "join_token"].iter().any(|start| line.starts_with(start));
-        files[name].lines().filter(|line| !is_own(line)).collect::<Vec<_>>()
+        let is_own = |line: &str| {
+            ["#", "node_name", "join_token"]
+                .iter()
+                .any(|start| line.starts_with(start))
+        };
+        files[name]
+            .lines()
+            .filter(|line| !is_own(line))
+            .collect::<Vec<_>>()
     };
-    assert!(shared("d.toml") == shared("a.toml") && shared("web.toml") == shared("a.toml"), "{files:#?}");
+    assert!(
+        shared("d.toml") == shared("a.toml") && shared("web.toml") == shared("a.toml"),
+        "{files:#?}"
+    );
 
     let other = Directory::new("other");
     other.init(&[]);
@@ -259,7 +392,10 @@ fn a_cluster_without_voters_is_secured_and_can_get_voters_later() {
     wait_for("a healthy agent", || run("doctor"));
     run("kv put color blue").unwrap();
     assert!(run("voters").unwrap_err().contains("no voters"));
-    assert_eq!(get(&format!("{first}:8500"), "", "/v1/kv/color").unwrap().0, 403);
+    assert_eq!(
+        get(&format!("{first}:8500"), "", "/v1/kv/color").unwrap().0,
+        403
+    );
     assert_eq!(get(&format!("{first}:8500"), "", "/ui/").unwrap().0, 200);
     let token = run("acl token create -policy=discovery web").unwrap();
     let as_web = |command: &str| run(&format!("{command} -rpc-auth={}", token.trim()));
@@ -268,8 +404,9 @@ fn a_cluster_without_voters_is_secured_and_can_get_voters_later() {
     directory.init(&["-voters=v", &format!("-seeds={first}")]);
     let _voter = directory.start("v.toml", &second, &[]);
     wait_for("a lock on the member", || run("lock job -- true"));
-    let color =
-        wait_for("the store's key", || directory.as_administrator("kv get color", &format!("{second}:7373")));
+    let color = wait_for("the store's key", || {
+        directory.as_administrator("kv get color", &format!("{second}:7373"))
+    });
     assert_eq!(color.trim(), "blue");
 }
 
@@ -298,13 +435,19 @@ fn a_directory_of_the_first_version_is_still_extended_and_started() {
     let directory = Directory::new("first-version");
     fs::create_dir(directory.file("")).unwrap();
     for name in ["operator.key", "env", "member.toml"] {
-        fs::copy(Path::new("tests/init/version-1").join(name), directory.file(name)).unwrap();
+        fs::copy(
+            Path::new("tests/init/version-1").join(name),
+            directory.file(name),
+        )
+        .unwrap();
     }
     let host = loopback::own_host(3);
     assert_eq!(directory.init(&["-group=web"]).exit_code, Some(0));
     for file in ["member.toml", "web.toml"] {
         let _agent = directory.start(file, &host, &["-node=m"]);
-        let list = wait_for("the agent", || directory.as_administrator("acl list", &format!("{host}:7373")));
+        let list = wait_for("the agent", || {
+            directory.as_administrator("acl list", &format!("{host}:7373"))
+        });
         assert!(list.contains("\nadmin "), "{list}");
     }
 }

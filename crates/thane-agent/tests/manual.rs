@@ -90,11 +90,16 @@ struct Session {
 impl Session {
     fn new(number: u8) -> Self {
         let host = own_host(number);
-        let folder = std::env::temp_dir().join(format!("thane-manual-{}-{number}", std::process::id()));
+        let folder =
+            std::env::temp_dir().join(format!("thane-manual-{}-{number}", std::process::id()));
         fs::create_dir_all(folder.join("bin")).unwrap();
         fs::create_dir_all(folder.join("etc/thane.d")).unwrap();
         symlink(env!("CARGO_BIN_EXE_thane"), folder.join("bin/thane")).unwrap();
-        Self { host, folder, shell: None }
+        Self {
+            host,
+            folder,
+            shell: None,
+        }
     }
 
     /// Rewrites text from the manual to use this session's addresses and directories.
@@ -107,14 +112,26 @@ impl Session {
     }
 
     fn path(&self) -> String {
-        format!("{}/bin:{}", self.folder.display(), std::env::var("PATH").unwrap())
+        format!(
+            "{}/bin:{}",
+            self.folder.display(),
+            std::env::var("PATH").unwrap()
+        )
     }
 
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
-        command.current_dir(&self.folder).env("PATH", self.path()).env("HOME", &self.folder);
-        command.env("HOST", &self.host).env("SERF_RPC_ADDR", format!("{}:7373", self.host));
-        command.env_remove("SERF_RPC_AUTH").env_remove("THANE_TOKEN").stdin(Stdio::null());
+        command
+            .current_dir(&self.folder)
+            .env("PATH", self.path())
+            .env("HOME", &self.folder);
+        command
+            .env("HOST", &self.host)
+            .env("SERF_RPC_ADDR", format!("{}:7373", self.host));
+        command
+            .env_remove("SERF_RPC_AUTH")
+            .env_remove("THANE_TOKEN")
+            .stdin(Stdio::null());
         command
     }
 
@@ -124,7 +141,11 @@ impl Session {
         let log = File::create(self.folder.join("log")).unwrap();
         let mut shell = self.command("sh");
         // Background agents belong to the shell's process group, and are killed with it.
-        shell.arg("script").process_group(0).stdout(log.try_clone().unwrap()).stderr(log);
+        shell
+            .arg("script")
+            .process_group(0)
+            .stdout(log.try_clone().unwrap())
+            .stderr(log);
         self.shell = Some(shell.spawn().unwrap());
     }
 
@@ -172,7 +193,9 @@ fn as_script(blocks: &[String]) -> String {
             let command = line.split(" # ").next().unwrap().trim();
             let is_agent = command.starts_with("thane agent");
             if is_agent && command.ends_with('&') {
-                let given = command.split_whitespace().find_map(|word| word.strip_prefix("-rpc-addr="));
+                let given = command
+                    .split_whitespace()
+                    .find_map(|word| word.strip_prefix("-rpc-addr="));
                 agents.push(given.unwrap_or("$SERF_RPC_ADDR").to_owned());
             }
             match command.strip_prefix("sleep ") {
@@ -214,7 +237,10 @@ fn the_readme_starts_a_cluster() {
     session.run(&as_script(&examples));
     let log = session.log();
     assert!(log.contains("I hold the lock"), "{log}");
-    let is_listed = |name| log.lines().any(|line| line.starts_with(&format!("{name}  {}", session.host)));
+    let is_listed = |name| {
+        log.lines()
+            .any(|line| line.starts_with(&format!("{name}  {}", session.host)))
+    };
     assert!(is_listed("a") && is_listed("b"), "{log}");
 }
 
@@ -236,14 +262,23 @@ fn the_guide_works_as_printed() {
 fn services_are_found_as_printed() {
     let mut session = Session::new(8);
     // Wait for the first check result, however busy the machine is.
-    let checked = "until command thane services | grep '1 of 1'; do command sleep 0.1; done\nthane services ";
-    let examples = examples(&session, &page_with_transcripts("docs/tutorials/service-discovery.md"));
-    let examples: Vec<_> =
-        examples.iter().map(|example| example.replace("sleep 1\nthane services ", checked)).collect();
+    let checked =
+        "until command thane services | grep '1 of 1'; do command sleep 0.1; done\nthane services ";
+    let examples = examples(
+        &session,
+        &page_with_transcripts("docs/tutorials/service-discovery.md"),
+    );
+    let examples: Vec<_> = examples
+        .iter()
+        .map(|example| example.replace("sleep 1\nthane services ", checked))
+        .collect();
     assert!(examples.len() >= 4, "{examples:?}");
     session.run(&as_script(&examples));
     let log = session.log();
-    assert!(log.contains("\nweb  1 of 1 passing  v1\n") && log.contains(r#""ServiceName":"web""#), "{log}");
+    assert!(
+        log.contains("\nweb  1 of 1 passing  v1\n") && log.contains(r#""ServiceName":"web""#),
+        "{log}"
+    );
     let rendered = fs::read_to_string(session.folder.join("web.conf")).unwrap();
     assert_eq!(rendered, format!("server {}:8080;\n", session.host));
 }
@@ -255,9 +290,18 @@ fn cells_are_set_up_as_printed() {
     // Only a cell that no longer responds can be removed.
     let script = as_script(&examples)
         .replace("> b.log &", "> b.log & b=$!")
-        .replace("thane cells remove us", "kill -9 $b; wait $b || true; thane cells remove us");
+        .replace(
+            "thane cells remove us",
+            "kill -9 $b; wait $b || true; thane cells remove us",
+        );
     session.run(&script);
-    assert!(session.log().contains(&format!("\nus  b  {}:7947  alive", session.host)), "{}", session.log());
+    assert!(
+        session
+            .log()
+            .contains(&format!("\nus  b  {}:7947  alive", session.host)),
+        "{}",
+        session.log()
+    );
 }
 
 /// The agent as a systemd service, and a client without a token.
@@ -282,8 +326,14 @@ thane kv put web/color blue
 #[test]
 fn acls_are_turned_on_as_printed_and_refuse_anonymous_clients_only_at_the_end() {
     let mut session = Session::new(35);
-    let steps = blocks(&page_with_transcripts("docs/operations/access-control.md"), "sh");
-    let steps: Vec<_> = steps.iter().map(|step| session.here(step) + "anonymous\n").collect();
+    let steps = blocks(
+        &page_with_transcripts("docs/operations/access-control.md"),
+        "sh",
+    );
+    let steps: Vec<_> = steps
+        .iter()
+        .map(|step| session.here(step) + "anonymous\n")
+        .collect();
     session.run(&format!("{SHELL}{SERVICE}{}", steps.concat()));
     let log = session.log();
     let statuses: Vec<_> = log
@@ -291,9 +341,15 @@ fn acls_are_turned_on_as_printed_and_refuse_anonymous_clients_only_at_the_end() 
         .filter_map(|line| Some(line.rsplit_once("anonymous ")?.1))
         .filter(|rest| rest.len() == 3)
         .collect();
-    assert_eq!(statuses, ["200", "200", "200", "200", "200", "200", "403", "403"], "{log}");
-    for shown in [r#""Description":"web-1""#, r#""action":"key read","resource":"web/color","allowed":true}"#]
-    {
+    assert_eq!(
+        statuses,
+        ["200", "200", "200", "200", "200", "200", "403", "403"],
+        "{log}"
+    );
+    for shown in [
+        r#""Description":"web-1""#,
+        r#""action":"key read","resource":"web/color","allowed":true}"#,
+    ] {
         assert!(log.contains(shown), "{shown} is missing from {log}");
     }
 }
@@ -325,12 +381,20 @@ start
 #[test]
 fn identities_are_required_and_revoked_as_printed() {
     let mut session = Session::new(41);
-    let steps = blocks(&page_with_transcripts("docs/operations/identities.md"), "sh");
-    session.run(&format!("{SHELL}{TWO_SERVICES}{}", session.here(&steps.concat())));
+    let steps = blocks(
+        &page_with_transcripts("docs/operations/identities.md"),
+        "sh",
+    );
+    session.run(&format!(
+        "{SHELL}{TWO_SERVICES}{}",
+        session.here(&steps.concat())
+    ));
     let log = session.log();
-    for shown in
-        ["\nweb-2   alive   valid     member  ", "These members stay: web-1\n", "None of its members stay."]
-    {
+    for shown in [
+        "\nweb-2   alive   valid     member  ",
+        "These members stay: web-1\n",
+        "None of its members stay.",
+    ] {
         assert!(log.contains(shown), "{shown} is missing from {log}");
     }
 }
@@ -340,7 +404,13 @@ fn the_live_page_is_found_as_printed() {
     let mut session = Session::new(14);
     let examples = examples(&session, &page_with_transcripts("docs/how-to/web-ui.md"));
     session.run(&as_script(&examples));
-    assert!(session.log().contains(&format!("http://{}:8500/ui/", session.host)), "{}", session.log());
+    assert!(
+        session
+            .log()
+            .contains(&format!("http://{}:8500/ui/", session.host)),
+        "{}",
+        session.log()
+    );
 }
 
 #[test]
@@ -366,14 +436,28 @@ fn http_is_used_as_printed() {
     // The first example defines what the others use.
     let programs = blocks(&text, "python");
     let (first, others) = programs.split_first().unwrap();
-    let wanted = ["3", "a v2 is out", "red", "config/color is red", "['a'] {}", "alive"];
+    let wanted = [
+        "3",
+        "a v2 is out",
+        "red",
+        "config/color is red",
+        "['a'] {}",
+        "alive",
+    ];
     assert_eq!(others.len(), wanted.len(), "{others:?}");
     for (program, wanted) in others.iter().zip(wanted) {
         let mut python = session.command("python3");
-        python.args(["-B", "-c", &session.here(&format!("{first}{program}"))]).env("no_proxy", "*");
+        python
+            .args(["-B", "-c", &session.here(&format!("{first}{program}"))])
+            .env("no_proxy", "*");
         let mut python = support::Reaped(python.stdout(Stdio::piped()).spawn().unwrap());
-        let mut lines = BufReader::new(python.0.stdout.take().unwrap()).lines().map_while(Result::ok);
-        assert!(lines.any(|line| line == wanted), "{wanted:?} is not printed by {program}");
+        let mut lines = BufReader::new(python.0.stdout.take().unwrap())
+            .lines()
+            .map_while(Result::ok);
+        assert!(
+            lines.any(|line| line == wanted),
+            "{wanted:?} is not printed by {program}"
+        );
     }
 }
 
@@ -381,11 +465,20 @@ fn http_is_used_as_printed() {
 fn a_lock_is_held_over_http_as_printed() {
     let mut session = Session::new(25);
     let page = page_with_transcripts("docs/how-to/locks.md");
-    let section = page.split("\n## ").find(|section| section.starts_with("Use locks over HTTP")).unwrap();
+    let section = page
+        .split("\n## ")
+        .find(|section| section.starts_with("Use locks over HTTP"))
+        .unwrap();
     let voter = "thane agent -node=a -bind=127.0.0.1 -order-voters=a -data-dir=data -http-addr=127.0.0.1:8500 &\n\
                  until curl 127.0.0.1:8500/v1/thane/locks; do command sleep 0.1; done";
-    session.run(&as_script(&[vec![session.here(voter)], examples(&session, section)].concat()));
-    assert!(session.log().contains(r#"{"name":"backup","session":""#), "{}", session.log());
+    session.run(&as_script(
+        &[vec![session.here(voter)], examples(&session, section)].concat(),
+    ));
+    assert!(
+        session.log().contains(r#"{"name":"backup","session":""#),
+        "{}",
+        session.log()
+    );
 }
 
 #[test]
@@ -397,9 +490,15 @@ fn an_agent_starts_with_the_files_of_the_manual() {
     let mut script = as_script(&examples);
     for language in ["toml", "json"] {
         let file = &blocks(&page, language)[0];
-        fs::write(session.folder.join(format!("thane.{language}")), session.here(file)).unwrap();
+        fs::write(
+            session.folder.join(format!("thane.{language}")),
+            session.here(file),
+        )
+        .unwrap();
     }
-    script.push_str(&as_script(&[examples[0].replace("thane.toml", "thane.json")]));
+    script.push_str(&as_script(&[
+        examples[0].replace("thane.toml", "thane.json")
+    ]));
     session.run(&script);
 }
 
@@ -407,39 +506,70 @@ fn an_agent_starts_with_the_files_of_the_manual() {
 fn the_key_of_a_cluster_is_changed_as_printed() {
     let mut session = Session::new(3);
     let security = examples(&session, &page("docs/operations/security.md"));
-    let first_ring = security.iter().find(|block| block.contains("keygen")).unwrap();
-    let agent = first_ring.lines().find(|line| line.starts_with("thane agent")).unwrap();
-    let started = first_ring.replace(agent, &format!("{agent} -node=a -bind={} &\nsleep 1", session.host));
+    let first_ring = security
+        .iter()
+        .find(|block| block.contains("keygen"))
+        .unwrap();
+    let agent = first_ring
+        .lines()
+        .find(|line| line.starts_with("thane agent"))
+        .unwrap();
+    let started = first_ring.replace(
+        agent,
+        &format!("{agent} -node=a -bind={} &\nsleep 1", session.host),
+    );
     let mut blocks = vec![started];
     blocks.extend(examples(&session, &page("docs/operations/key-rotation.md")));
-    assert!(blocks.iter().any(|block| block.contains("-remove")), "{blocks:?}");
+    assert!(
+        blocks.iter().any(|block| block.contains("-remove")),
+        "{blocks:?}"
+    );
     session.run(&as_script(&blocks));
 }
 
 /// Starts an agent for the how-to guides, with the scripts from their pages.
 fn with_scripts(session: &mut Session, flags: &str) {
-    let recipes = blocks(&(page("docs/how-to/topics.md") + &page("docs/how-to/load-balancers.md")), "sh");
-    let scripts = recipes.iter().filter(|block| block.starts_with("#!/bin/sh"));
+    let recipes = blocks(
+        &(page("docs/how-to/topics.md") + &page("docs/how-to/load-balancers.md")),
+        "sh",
+    );
+    let scripts = recipes
+        .iter()
+        .filter(|block| block.starts_with("#!/bin/sh"));
     for (name, script) in ["follow", "backends"].iter().zip(scripts) {
         let path = session.folder.join("bin").join(name);
         let upstreams = session.folder.display().to_string();
-        fs::write(&path, session.here(script).replace("/etc/nginx/upstreams", &upstreams)).unwrap();
+        fs::write(
+            &path,
+            session
+                .here(script)
+                .replace("/etc/nginx/upstreams", &upstreams),
+        )
+        .unwrap();
         fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
     }
-    let stand_ins =
-        [("handle.sh", "#!/bin/sh\ncat >> handled; echo >> handled\n"), ("bin/nginx", "#!/bin/sh\n")];
+    let stand_ins = [
+        ("handle.sh", "#!/bin/sh\ncat >> handled; echo >> handled\n"),
+        ("bin/nginx", "#!/bin/sh\n"),
+    ];
     for (name, script) in stand_ins {
         let path = session.folder.join(name);
         fs::write(&path, script).unwrap();
         fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
     }
-    let agent = format!("thane agent -node=a -bind={} -tag role=web {flags} &\nsleep 1", session.host);
+    let agent = format!(
+        "thane agent -node=a -bind={} -tag role=web {flags} &\nsleep 1",
+        session.host
+    );
     let mut ready = as_script(&[agent]);
-    ready.push_str("until thane topics create deploys; do sleep 0.1; done\ntouch ready\nfollow &\n");
+    ready
+        .push_str("until thane topics create deploys; do sleep 0.1; done\ntouch ready\nfollow &\n");
     ready.push_str("thane subscribe deploys -reconnect -from=oldest > printed &\nwait\n");
     session.start(&ready);
     let ready = session.folder.join("ready");
-    wait_for("an agent with a topic", || ready.exists().then_some(()).ok_or_else(|| session.log()));
+    wait_for("an agent with a topic", || {
+        ready.exists().then_some(()).ok_or_else(|| session.log())
+    });
 }
 
 #[test]
@@ -450,13 +580,21 @@ fn a_subscriber_gets_each_message_over_restarts_of_its_agent() {
     let publish = |message: &str| {
         wait_for("an agent that accepts a message", || {
             let answer = thane(&["publish", "deploys", message], &env);
-            if answer.exit_code == Some(0) { Ok(()) } else { Err(format!("{answer:?}")) }
+            if answer.exit_code == Some(0) {
+                Ok(())
+            } else {
+                Err(format!("{answer:?}"))
+            }
         });
     };
     let handled = |wanted: &str| {
         wait_for("messages to be handled", || {
             let found = fs::read_to_string(session.folder.join("handled")).unwrap_or_default();
-            if found == wanted { Ok(()) } else { Err(format!("{found:?}: {}", session.log())) }
+            if found == wanted {
+                Ok(())
+            } else {
+                Err(format!("{found:?}: {}", session.log()))
+            }
         });
     };
     publish("one");
@@ -465,7 +603,10 @@ fn a_subscriber_gets_each_message_over_restarts_of_its_agent() {
     assert_eq!(thane(&["leave"], &env).exit_code, Some(0));
     let mut again = session.command("thane");
     again.args(["agent", "-profile=local", "-node=a", "-data-dir=data"]);
-    again.args([format!("-bind={}", session.host), format!("-rpc-addr={}:7373", session.host)]);
+    again.args([
+        format!("-bind={}", session.host),
+        format!("-rpc-addr={}:7373", session.host),
+    ]);
     let _again = wait_for("the agent to start again", || {
         // The data directory may still be locked.
         let mut agent = support::Reaped(again.stdout(Stdio::null()).spawn().unwrap());
@@ -480,7 +621,11 @@ fn a_subscriber_gets_each_message_over_restarts_of_its_agent() {
     handled("one\ntwo\nthree\n");
     wait_for("the subscriber that reconnects", || {
         let found = fs::read_to_string(session.folder.join("printed")).unwrap_or_default();
-        if found == "one\ntwo\nthree\n" { Ok(()) } else { Err(format!("{found:?}: {}", session.log())) }
+        if found == "one\ntwo\nthree\n" {
+            Ok(())
+        } else {
+            Err(format!("{found:?}: {}", session.log()))
+        }
     });
 }
 
@@ -490,10 +635,13 @@ fn a_balancer_has_the_live_members() {
     with_scripts(&mut session, "-event-handler=member-join=backends");
     let list = session.folder.join("web.conf");
     let wanted = format!("server {}:8080;\n", session.host);
-    wait_for("the load balancer's server list", || match fs::read_to_string(&list) {
-        Ok(found) if found == wanted => Ok(()),
-        found => Err(format!("{found:?}: {}", session.log())),
-    });
+    wait_for(
+        "the load balancer's server list",
+        || match fs::read_to_string(&list) {
+            Ok(found) if found == wanted => Ok(()),
+            found => Err(format!("{found:?}: {}", session.log())),
+        },
+    );
 }
 
 /// Three voters. The page's commands run on the host of `a`, where `systemctl` controls that agent.
@@ -527,23 +675,37 @@ thane publish deploys "v2 is out"
 fn backups_and_recoveries_work_as_printed() {
     let mut session = Session::new(31);
     // The commands of numbered steps are indented.
-    let page = with_transcripts(page("docs/operations/backup-and-restore.md").lines().map(str::trim_start));
+    let page = with_transcripts(
+        page("docs/operations/backup-and-restore.md")
+            .lines()
+            .map(str::trim_start),
+    );
     // The failure to set up before each section.
     let mishap = |heading: &str| match heading {
-        "Restore a backup" => "thane kv -consistent delete vault/core/keyring; thane kv put config/color red",
+        "Restore a backup" => {
+            "thane kv -consistent delete vault/core/keyring; thane kv put config/color red"
+        }
         "Recover from a lost majority" => "stop b c; rm -r /var/lib/b /var/lib/c",
         "Restore the whole cluster" => "stop a b c; rm -r /var/lib/*; new_cluster",
         _ => "",
     };
     let mut script = [SHELL, THREE_VOTERS].concat();
     for section in page.split("\n#") {
-        let heading = section.lines().next().unwrap().trim_start_matches(['#', ' ']);
+        let heading = section
+            .lines()
+            .next()
+            .unwrap()
+            .trim_start_matches(['#', ' ']);
         // The tests of third-party clients run `consul snapshot`.
-        let commands: String =
-            blocks(section, "sh").into_iter().filter(|block| !block.starts_with("consul ")).collect();
+        let commands: String = blocks(section, "sh")
+            .into_iter()
+            .filter(|block| !block.starts_with("consul "))
+            .collect();
         if !commands.is_empty() {
-            let commands =
-                commands.replace("thane voters add b", "settled 1; start_others; thane voters add b");
+            let commands = commands.replace(
+                "thane voters add b",
+                "settled 1; start_others; thane voters add b",
+            );
             writeln!(script, "{}\n{commands}settled 3; intact", mishap(heading)).unwrap();
         }
     }
@@ -551,10 +713,26 @@ fn backups_and_recoveries_work_as_printed() {
     session.start(&script);
     // On a busy machine, all procedures together can take longer than one wait allows.
     wait_for("the recovery from a lost majority", || {
-        let has_ended = session.shell.as_mut().unwrap().try_wait().unwrap().is_some();
+        let has_ended = session
+            .shell
+            .as_mut()
+            .unwrap()
+            .try_wait()
+            .unwrap()
+            .is_some();
         let log = session.log();
-        if has_ended || log.contains("will be the only voter") { Ok(()) } else { Err(log) }
+        if has_ended || log.contains("will be the only voter") {
+            Ok(())
+        } else {
+            Err(log)
+        }
     });
     session.finish(&script);
-    assert!(session.log().contains("Restored 1 topic and published 1 message."), "{}", session.log());
+    assert!(
+        session
+            .log()
+            .contains("Restored 1 topic and published 1 message."),
+        "{}",
+        session.log()
+    );
 }

@@ -130,7 +130,9 @@ impl Manifest {
 impl Backup {
     /// The revision of the consistent keys, or 0 if the backup has none.
     pub fn revision(&self) -> u64 {
-        self.consistent.as_ref().map_or(0, |keys| keys.position.revision)
+        self.consistent
+            .as_ref()
+            .map_or(0, |keys| keys.position.revision)
     }
 
     /// Prepares the file. This reads all of the data once, so it should not run on an async thread.
@@ -139,8 +141,11 @@ impl Backup {
         let manifest = self.manifest.clone();
         let header = records::header(index);
         let records = records::of(self);
-        let size =
-            header.len() as u64 + records.iter().map(|record| record.framed().len() as u64).sum::<u64>();
+        let size = header.len() as u64
+            + records
+                .iter()
+                .map(|record| record.framed().len() as u64)
+                .sum::<u64>();
         if size > BYTES_MAX {
             return Err(Error::overloaded(format!(
                 "the cluster holds {} MiB, and the maximum for a backup is {} MiB; reduce the history that topics keep",
@@ -157,8 +162,13 @@ impl Backup {
             thane: Some(manifest),
         };
         let meta = serde_json::to_vec(&meta).map_err(|error| Error::internal(error.to_string()))?;
-        let state = std::iter::once(header).chain(records.into_iter().map(|record| record.framed()));
-        Ok(BackupFile(archive::Writer::new(&meta, size, Box::new(state))))
+        let state =
+            std::iter::once(header).chain(records.into_iter().map(|record| record.framed()));
+        Ok(BackupFile(archive::Writer::new(
+            &meta,
+            size,
+            Box::new(state),
+        )))
     }
 
     /// Reads and verifies a whole file.
@@ -170,7 +180,10 @@ impl Backup {
 }
 
 /// Passes each record of a file to `take`. The records can be trusted only if this succeeds, because the checksums come last.
-fn read_records(file: impl BufRead, take: impl FnMut(Record) -> io::Result<()>) -> Result<Manifest, Error> {
+fn read_records(
+    file: impl BufRead,
+    take: impl FnMut(Record) -> io::Result<()>,
+) -> Result<Manifest, Error> {
     archive::read(file, manifest, |state| records::read(state, take))
 }
 
@@ -182,9 +195,14 @@ pub fn read_unverified(mut state: &[u8]) -> io::Result<Backup> {
 }
 
 fn manifest(meta: &[u8]) -> Result<Manifest, Error> {
-    match serde_json::from_slice::<Meta>(meta).map_err(archive::damaged)?.thane {
+    match serde_json::from_slice::<Meta>(meta)
+        .map_err(archive::damaged)?
+        .thane
+    {
         Some(manifest) if (1..=FORMAT).contains(&manifest.format) => Ok(manifest),
-        Some(Manifest { format, release, .. }) => Err(Error::invalid(format!(
+        Some(Manifest {
+            format, release, ..
+        }) => Err(Error::invalid(format!(
             "the backup has format {format}, and this release reads formats up to {FORMAT}; use Thane {release:?} or later"
         ))),
         None => Err(Error::invalid(

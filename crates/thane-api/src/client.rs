@@ -119,14 +119,26 @@ impl Client {
     }
 
     /// Like `connect`, but with a custom response timeout.
-    fn connect_within(address: &str, token: &str, answer_timeout: Duration) -> Result<Self, ConnectError> {
+    fn connect_within(
+        address: &str,
+        token: &str,
+        answer_timeout: Duration,
+    ) -> Result<Self, ConnectError> {
         let stream = dial::dial(address, CONNECT_TIMEOUT).map_err(ConnectError::Dial)?;
         let prepared = stream.set_write_timeout(Some(WRITE_TIMEOUT));
         prepared.map_err(|error| ConnectError::Lost(RpcError::io(&error)))?;
         let decoder = ResponseDecoder::new();
         let pending = VecDeque::new();
         let login_offer = LoginOffer::default();
-        let mut client = Self { stream, decoder, seq: 0, pending, answer_timeout, cell: None, login_offer };
+        let mut client = Self {
+            stream,
+            decoder,
+            seq: 0,
+            pending,
+            answer_timeout,
+            cell: None,
+            login_offer,
+        };
         client.greet(token).map_err(|error| match error {
             RpcError::Agent(error) => ConnectError::Refused(error),
             other => ConnectError::Lost(other),
@@ -136,8 +148,10 @@ impl Client {
 
     /// Whether the connection is still open. Between requests, the only data that can arrive is records.
     pub fn is_open(&self) -> bool {
-        let looks =
-            self.stream.set_nonblocking(true).and_then(|()| self.stream.peek(&mut [MaybeUninit::uninit()]));
+        let looks = self
+            .stream
+            .set_nonblocking(true)
+            .and_then(|()| self.stream.peek(&mut [MaybeUninit::uninit()]));
         let is_open = match looks {
             Ok(bytes) => bytes > 0,
             Err(error) => error.kind() == io::ErrorKind::WouldBlock,
@@ -146,14 +160,23 @@ impl Client {
     }
 
     fn greet(&mut self, token: &str) -> Result<(), RpcError> {
-        let response = self.exchange(Command::Handshake, encode_typed_handshake, TimeoutClass::Short)?;
+        let response = self.exchange(
+            Command::Handshake,
+            encode_typed_handshake,
+            TimeoutClass::Short,
+        )?;
         self.body_of(response)?;
         self.login_offer = self.decoder.login_offer().clone();
-        if token.is_empty() { Ok(()) } else { self.authenticate(token.to_owned()) }
+        if token.is_empty() {
+            Ok(())
+        } else {
+            self.authenticate(token.to_owned())
+        }
     }
 
     fn authenticate(&mut self, key: String) -> Result<(), RpcError> {
-        self.ask(&Request::Auth { key }, TimeoutClass::Short).map(drop)
+        self.ask(&Request::Auth { key }, TimeoutClass::Short)
+            .map(drop)
     }
 
     /// Authenticates as an administrator with the operator key. Returns whether the agent has accepted that.
@@ -163,19 +186,42 @@ impl Client {
     }
 
     /// Sends a user event to the cluster.
-    pub fn event(&mut self, name: &str, payload: Option<&[u8]>, coalesce: bool) -> Result<(), RpcError> {
+    pub fn event(
+        &mut self,
+        name: &str,
+        payload: Option<&[u8]>,
+        coalesce: bool,
+    ) -> Result<(), RpcError> {
         let payload = payload.map(<[u8]>::to_vec);
-        self.ask(&Request::Event { name: name.to_owned(), payload, coalesce }, TimeoutClass::Short).map(drop)
+        self.ask(
+            &Request::Event {
+                name: name.to_owned(),
+                payload,
+                coalesce,
+            },
+            TimeoutClass::Short,
+        )
+        .map(drop)
     }
 
     /// Marks a failed member as left. With `prune`, the member is also removed from the list.
     pub fn force_leave(&mut self, node: &str, prune: bool) -> Result<(), RpcError> {
-        self.ask(&Request::ForceLeave { node: node.to_owned(), prune }, TimeoutClass::Endless).map(drop)
+        self.ask(
+            &Request::ForceLeave {
+                node: node.to_owned(),
+                prune,
+            },
+            TimeoutClass::Endless,
+        )
+        .map(drop)
     }
 
     /// Joins through these addresses, and returns how many of them responded.
     pub fn join(&mut self, addresses: &[String], replay: bool) -> Result<i32, RpcError> {
-        let request = Request::Join { existing: Some(addresses.to_vec()), replay };
+        let request = Request::Join {
+            existing: Some(addresses.to_vec()),
+            replay,
+        };
         match self.ask(&request, TimeoutClass::Endless)? {
             Some(ResponseBody::Join { contacted }) => Ok(contacted),
             _ => Err(RpcError::Unexpected),
@@ -190,16 +236,28 @@ impl Client {
     /// Lists the members that match a filter.
     pub fn members_filtered(&mut self, filter: &MemberFilter) -> Result<Vec<Member>, RpcError> {
         let MemberFilter { tags, status, name } = filter.clone();
-        self.ask_for_members(&Request::MembersFiltered { tags: Some(tags), status, name })
+        self.ask_for_members(&Request::MembersFiltered {
+            tags: Some(tags),
+            status,
+            name,
+        })
     }
 
     /// Like [`Client::members_filtered`], but also reports which of the members are unreachable.
     pub fn member_list(&mut self, filter: &MemberFilter) -> Result<MemberList, RpcError> {
         let MemberFilter { tags, status, name } = filter.clone();
-        let request = Request::MembersFiltered { tags: Some(tags), status, name };
+        let request = Request::MembersFiltered {
+            tags: Some(tags),
+            status,
+            name,
+        };
         // `Command::Thane` makes the decoder leave the body undecoded.
         let encode = |seq, bytes: &mut Vec<u8>| request.encode(seq, bytes);
-        let response = self.exchange(Command::Thane("members-filtered"), encode, TimeoutClass::Short)?;
+        let response = self.exchange(
+            Command::Thane("members-filtered"),
+            encode,
+            TimeoutClass::Short,
+        )?;
         match self.body_of(response)? {
             Some(ResponseBody::Thane(body)) => Ok(MemberList::decode(&body)?),
             _ => Err(RpcError::Unexpected),
@@ -219,8 +277,15 @@ impl Client {
     }
 
     /// Sets and deletes tags of the agent.
-    pub fn tags(&mut self, set: &BTreeMap<String, String>, delete: &[String]) -> Result<(), RpcError> {
-        let request = Request::Tags { tags: Some(set.clone()), delete: Some(delete.to_vec()) };
+    pub fn tags(
+        &mut self,
+        set: &BTreeMap<String, String>,
+        delete: &[String],
+    ) -> Result<(), RpcError> {
+        let request = Request::Tags {
+            tags: Some(set.clone()),
+            delete: Some(delete.to_vec()),
+        };
         self.ask(&request, TimeoutClass::Endless).map(drop)
     }
 
@@ -235,22 +300,34 @@ impl Client {
     /// Whether the agent identifies itself as a Thane agent.
     pub fn is_thane(&mut self) -> bool {
         let stats = self.stats().unwrap_or_default();
-        let version = stats.get("runtime").and_then(|runtime| runtime.get("version"));
+        let version = stats
+            .get("runtime")
+            .and_then(|runtime| runtime.get("version"));
         version.is_some_and(|version| version.starts_with("thane-"))
     }
 
     /// Starts a query. [`Client::next_record`] yields its acknowledgments and responses, followed by a final record.
     pub fn query(&mut self, query: &Query) -> Result<(), RpcError> {
-        self.ask(&Request::Query(query.clone()), TimeoutClass::Short).map(drop)
+        self.ask(&Request::Query(query.clone()), TimeoutClass::Short)
+            .map(drop)
     }
 
     /// Sends a command about keys. Returns the members' report, with the agent's error if there is one.
-    pub fn keys(&mut self, action: KeyAction<'_>) -> Result<(KeyReply, Option<thane::Error>), RpcError> {
+    pub fn keys(
+        &mut self,
+        action: KeyAction<'_>,
+    ) -> Result<(KeyReply, Option<thane::Error>), RpcError> {
         let request = match action {
             KeyAction::List => Request::ListKeys,
-            KeyAction::Install(key) => Request::InstallKey { key: key.to_owned() },
-            KeyAction::Use(key) => Request::UseKey { key: key.to_owned() },
-            KeyAction::Remove(key) => Request::RemoveKey { key: key.to_owned() },
+            KeyAction::Install(key) => Request::InstallKey {
+                key: key.to_owned(),
+            },
+            KeyAction::Use(key) => Request::UseKey {
+                key: key.to_owned(),
+            },
+            KeyAction::Remove(key) => Request::RemoveKey {
+                key: key.to_owned(),
+            },
         };
         let response = self.exchange_request(&request, TimeoutClass::Endless)?;
         let error = self.decoder.error_of(&response);
@@ -264,7 +341,12 @@ impl Client {
 
     /// Reads a member's network coordinate, or `None` if the agent does not know it.
     pub fn coordinate(&mut self, node: &str) -> Result<Option<Coordinate>, RpcError> {
-        match self.ask(&Request::GetCoordinate { node: node.to_owned() }, TimeoutClass::Short)? {
+        match self.ask(
+            &Request::GetCoordinate {
+                node: node.to_owned(),
+            },
+            TimeoutClass::Short,
+        )? {
             Some(ResponseBody::Coordinate(coordinate)) => Ok(coordinate),
             _ => Err(RpcError::Unexpected),
         }
@@ -290,20 +372,38 @@ impl Client {
 
     /// Starts a stream of the events that match `filter` (`*` for all). [`Client::next_record`] yields them.
     pub fn stream(&mut self, filter: &str) -> Result<(), RpcError> {
-        self.ask(&Request::Stream { filter: filter.to_owned(), immediate: false }, TimeoutClass::Short)
-            .map(drop)
+        self.ask(
+            &Request::Stream {
+                filter: filter.to_owned(),
+                immediate: false,
+            },
+            TimeoutClass::Short,
+        )
+        .map(drop)
     }
 
     /// Like [`Client::stream`], but delivers each event as soon as the agent learns of it. Serf's agent does not
     /// support this.
     pub fn stream_at_once(&mut self, filter: &str) -> Result<(), RpcError> {
-        self.ask(&Request::Stream { filter: filter.to_owned(), immediate: true }, TimeoutClass::Short)
-            .map(drop)
+        self.ask(
+            &Request::Stream {
+                filter: filter.to_owned(),
+                immediate: true,
+            },
+            TimeoutClass::Short,
+        )
+        .map(drop)
     }
 
     /// Starts a stream of the agent's log lines, beginning with its recent history.
     pub fn monitor(&mut self, log_level: &str) -> Result<(), RpcError> {
-        self.ask(&Request::Monitor { log_level: log_level.to_owned() }, TimeoutClass::Short).map(drop)
+        self.ask(
+            &Request::Monitor {
+                log_level: log_level.to_owned(),
+            },
+            TimeoutClass::Short,
+        )
+        .map(drop)
     }
 
     /// Waits for the next record from any stream. Returns `None` if `deadline` passes first.
@@ -330,19 +430,33 @@ impl Client {
     }
 
     /// Sends a request and returns the body of its response, or the agent's error.
-    fn ask(&mut self, request: &Request, timeout: TimeoutClass) -> Result<Option<ResponseBody>, RpcError> {
+    fn ask(
+        &mut self,
+        request: &Request,
+        timeout: TimeoutClass,
+    ) -> Result<Option<ResponseBody>, RpcError> {
         let response = self.exchange_request(request, timeout)?;
         self.body_of(response)
     }
 
     /// Returns the body of the response that just arrived, or its error.
     fn body_of(&self, response: Response) -> Result<Option<ResponseBody>, RpcError> {
-        self.decoder.error_of(&response).map_or(Ok(response.body), |error| Err(RpcError::Agent(error)))
+        self.decoder
+            .error_of(&response)
+            .map_or(Ok(response.body), |error| Err(RpcError::Agent(error)))
     }
 
     /// Sends a Serf request and waits for its response.
-    fn exchange_request(&mut self, request: &Request, timeout: TimeoutClass) -> Result<Response, RpcError> {
-        self.exchange(request.command(), |seq, bytes| request.encode(seq, bytes), timeout)
+    fn exchange_request(
+        &mut self,
+        request: &Request,
+        timeout: TimeoutClass,
+    ) -> Result<Response, RpcError> {
+        self.exchange(
+            request.command(),
+            |seq, bytes| request.encode(seq, bytes),
+            timeout,
+        )
     }
 
     /// Sends what `encode` writes for the next sequence number, and waits for the response.
@@ -363,7 +477,9 @@ impl Client {
         // error.
         let sent = self.stream.write_all(&request);
         match self.answer(timeout) {
-            Err(RpcError::Closed) => sent.map_err(|error| RpcError::io(&error)).and(Err(RpcError::Closed)),
+            Err(RpcError::Closed) => sent
+                .map_err(|error| RpcError::io(&error))
+                .and(Err(RpcError::Closed)),
             answer => answer,
         }
     }
@@ -378,7 +494,9 @@ impl Client {
         let deadline = timeout.map(|timeout| Instant::now() + timeout);
         loop {
             match self.decoder.next_incoming()? {
-                Some(Incoming::Response(response)) if response.seq == self.seq => return Ok(response),
+                Some(Incoming::Response(response)) if response.seq == self.seq => {
+                    return Ok(response);
+                }
                 Some(Incoming::Record { record, .. }) => {
                     // When full, drop the newest records, as the agent does for a client that does not read.
                     if self.pending.len() < PENDING_RECORDS_MAX {
@@ -405,7 +523,9 @@ impl Client {
                 left => Some(left),
             },
         };
-        self.stream.set_read_timeout(timeout).map_err(|error| RpcError::io(&error))?;
+        self.stream
+            .set_read_timeout(timeout)
+            .map_err(|error| RpcError::io(&error))?;
         let mut buffer = [0; 16 << 10];
         match self.stream.read(&mut buffer) {
             Ok(0) => Err(RpcError::Closed),
@@ -436,12 +556,20 @@ enum Received {
 impl RpcError {
     /// The specific cause, if the agent has named one.
     pub fn code(&self) -> Option<ErrorCode> {
-        if let Self::Agent(error) = self { error.code() } else { None }
+        if let Self::Agent(error) = self {
+            error.code()
+        } else {
+            None
+        }
     }
 
     /// Whether the agent may have executed the request: either it reported that, or its response never arrived.
     pub fn is_in_doubt(&self) -> bool {
-        if let Self::Agent(error) = self { error.kind() == ErrorKind::InDoubt } else { true }
+        if let Self::Agent(error) = self {
+            error.kind() == ErrorKind::InDoubt
+        } else {
+            true
+        }
     }
 
     fn io(error: &io::Error) -> Self {

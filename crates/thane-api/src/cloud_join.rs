@@ -49,7 +49,10 @@ pub fn is_provider(seed: &str) -> bool {
 /// If the provider or one of its arguments is unknown, or a required argument is missing.
 pub fn equivalent(seed: &str) -> Result<Equivalent, NoEquivalent> {
     let mut arguments = Arguments::parse(seed).ok_or(NoEquivalent::Syntax)?;
-    let omitted = CREDENTIALS.into_iter().filter(|name| arguments.optional(name).is_some()).collect();
+    let omitted = CREDENTIALS
+        .into_iter()
+        .filter(|name| arguments.optional(name).is_some())
+        .collect();
     let CommandLine(command) = match &*arguments.required("provider")? {
         "aws" => aws(&mut arguments)?,
         "azure" => azure(&mut arguments)?,
@@ -66,7 +69,10 @@ pub fn equivalent(seed: &str) -> Result<Equivalent, NoEquivalent> {
 }
 
 fn aws(arguments: &mut Arguments) -> Result<CommandLine, NoEquivalent> {
-    if arguments.optional("service").is_some_and(|service| service != "ec2") {
+    if arguments
+        .optional("service")
+        .is_some_and(|service| service != "ec2")
+    {
         return Err(NoEquivalent::Argument("service".to_owned()));
     }
     let field = match arguments.optional("addr_type").as_deref() {
@@ -81,7 +87,10 @@ fn aws(arguments: &mut Arguments) -> Result<CommandLine, NoEquivalent> {
         .optional("--region", arguments.optional("region"))
         .optional("--endpoint-url", arguments.optional("endpoint"));
     // The shorthand syntax is easier to read, but it gives meaning to most punctuation.
-    let command = if [&key, &value].iter().all(|text| is_plain(text) && !text.contains([',', '='])) {
+    let command = if [&key, &value]
+        .iter()
+        .all(|text| is_plain(text) && !text.contains([',', '=']))
+    {
         command
             .option("--filters", &format!("Name=tag:{key},Values={value}"))
             .word("Name=instance-state-name,Values=running")
@@ -92,7 +101,9 @@ fn aws(arguments: &mut Arguments) -> Result<CommandLine, NoEquivalent> {
         ]);
         command.option("--filters", &filters.to_string())
     };
-    Ok(command.option("--query", &format!("Reservations[].Instances[].{field}")).option("--output", "text"))
+    Ok(command
+        .option("--query", &format!("Reservations[].Instances[].{field}"))
+        .option("--output", "text"))
 }
 
 fn azure(arguments: &mut Arguments) -> Result<CommandLine, NoEquivalent> {
@@ -108,7 +119,9 @@ fn azure(arguments: &mut Arguments) -> Result<CommandLine, NoEquivalent> {
         CommandLine::new("az network nic list")
             .option("--query", &format!("[?tags.{name}=='{value}'].{ADDRESSES}"))
     };
-    Ok(command.optional("--subscription", arguments.optional("subscription_id")).option("--output", "tsv"))
+    Ok(command
+        .optional("--subscription", arguments.optional("subscription_id"))
+        .option("--output", "tsv"))
 }
 
 fn digitalocean(arguments: &mut Arguments) -> Result<CommandLine, NoEquivalent> {
@@ -120,15 +133,26 @@ fn digitalocean(arguments: &mut Arguments) -> Result<CommandLine, NoEquivalent> 
 }
 
 fn gce(arguments: &mut Arguments) -> Result<CommandLine, NoEquivalent> {
-    let mut filters = Vec::from_iter(arguments.optional("tag_value").map(|tag| format!("tags.items={tag}")));
+    let mut filters = Vec::from_iter(
+        arguments
+            .optional("tag_value")
+            .map(|tag| format!("tags.items={tag}")),
+    );
     if let Some(key) = arguments.optional("label_key") {
-        filters.push(format!("labels.{key}={}", arguments.required("label_value")?));
+        filters.push(format!(
+            "labels.{key}={}",
+            arguments.required("label_value")?
+        ));
     }
     if filters.is_empty() {
         return Err(NoEquivalent::Missing("tag_value"));
     }
     // The field holds the zone's URL, so the pattern is anchored only at its end.
-    filters.extend(arguments.optional("zone_pattern").map(|pattern| format!("zone~'({pattern})$'")));
+    filters.extend(
+        arguments
+            .optional("zone_pattern")
+            .map(|pattern| format!("zone~'({pattern})$'")),
+    );
     filters.push("status=RUNNING".to_owned());
     Ok(CommandLine::new("gcloud compute instances list")
         .optional("--project", arguments.optional("project_name"))
@@ -136,16 +160,33 @@ fn gce(arguments: &mut Arguments) -> Result<CommandLine, NoEquivalent> {
         .option("--format", "value(networkInterfaces[0].networkIP)"))
 }
 
-#[allow(clippy::unnecessary_wraps, reason = "all providers have the same signature")]
+#[allow(
+    clippy::unnecessary_wraps,
+    reason = "all providers have the same signature"
+)]
 fn kubernetes(arguments: &mut Arguments) -> Result<CommandLine, NoEquivalent> {
-    let is_on_host = arguments.optional("host_network").is_some_and(|value| value == "true");
+    let is_on_host = arguments
+        .optional("host_network")
+        .is_some_and(|value| value == "true");
     let field = if is_on_host { "hostIP" } else { "podIP" };
-    let fields = arguments.optional("field_selector").map(|fields| format!(",{fields}")).unwrap_or_default();
+    let fields = arguments
+        .optional("field_selector")
+        .map(|fields| format!(",{fields}"))
+        .unwrap_or_default();
     Ok(CommandLine::new("kubectl get pods")
-        .option("--namespace", arguments.optional("namespace").as_deref().unwrap_or("default"))
+        .option(
+            "--namespace",
+            arguments
+                .optional("namespace")
+                .as_deref()
+                .unwrap_or("default"),
+        )
         .optional("--selector", arguments.optional("label_selector"))
         .option("--field-selector", &format!("status.phase=Running{fields}"))
-        .option("--output", &format!("jsonpath={{.items[*].status.{field}}}")))
+        .option(
+            "--output",
+            &format!("jsonpath={{.items[*].status.{field}}}"),
+        ))
 }
 
 /// The arguments of a seed that have not been used yet.
@@ -161,7 +202,10 @@ impl Arguments {
             let key = key.trim_end();
             let after = after.trim_start();
             // Anything else may be part of a credential, and must not appear in a message.
-            if !key.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_') {
+            if !key
+                .chars()
+                .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
+            {
                 return None;
             }
             let (value, after) = if after.starts_with('"') {
@@ -203,7 +247,8 @@ impl CommandLine {
         }
         self.0.push('"');
         for character in word.chars() {
-            self.0.extend(matches!(character, '"' | '$' | '`' | '\\').then_some('\\'));
+            self.0
+                .extend(matches!(character, '"' | '$' | '`' | '\\').then_some('\\'));
             self.0.push(character);
         }
         self.0.push('"');
@@ -215,13 +260,16 @@ impl CommandLine {
     }
 
     fn optional(self, name: &str, value: Option<String>) -> Self {
-        value.into_iter().fold(self, |command, value| command.option(name, &value))
+        value
+            .into_iter()
+            .fold(self, |command, value| command.option(name, &value))
     }
 }
 
 /// Whether a shell passes this word on unchanged.
 fn is_plain(word: &str) -> bool {
-    word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,:=/@".contains(c))
+    word.chars()
+        .all(|c| c.is_ascii_alphanumeric() || "-_.,:=/@".contains(c))
 }
 
 #[cfg(test)]
@@ -265,18 +313,31 @@ mod tests {
     #[test]
     fn credentials_are_never_copied() {
         let found =
-            equivalent("provider=aws tag_key=a tag_value=b access_key_id=AK secret_access_key=SK=").unwrap();
+            equivalent("provider=aws tag_key=a tag_value=b access_key_id=AK secret_access_key=SK=")
+                .unwrap();
         assert_eq!(found.omitted, ["access_key_id", "secret_access_key"]);
-        assert!(!found.command.contains("AK") && !found.command.contains("SK"), "{found:?}");
+        assert!(
+            !found.command.contains("AK") && !found.command.contains("SK"),
+            "{found:?}"
+        );
     }
 
     #[test]
     fn nothing_is_guessed() {
         for (seed, expected) in [
-            ("provider=vsphere password=x", NoEquivalent::Provider("vsphere".to_owned())),
+            (
+                "provider=vsphere password=x",
+                NoEquivalent::Provider("vsphere".to_owned()),
+            ),
             ("provider=aws tag_key=a", NoEquivalent::Missing("tag_value")),
-            ("provider=aws service=ecs tag_key=a tag_value=b", NoEquivalent::Argument("service".to_owned())),
-            ("provider=gce tag_value=a network=b", NoEquivalent::Argument("network".to_owned())),
+            (
+                "provider=aws service=ecs tag_key=a tag_value=b",
+                NoEquivalent::Argument("service".to_owned()),
+            ),
+            (
+                "provider=gce tag_value=a network=b",
+                NoEquivalent::Argument("network".to_owned()),
+            ),
             ("provider=aws secret tag_key=a", NoEquivalent::Syntax),
             ("provider=aws tag_key=\"a", NoEquivalent::Syntax),
         ] {
@@ -289,7 +350,10 @@ mod tests {
     fn the_shell_passes_every_argument_unchanged() {
         let word = "a b $HOME `id` \"c\" 'd' \\ *";
         let command = CommandLine::new("printf %s").word(word).0;
-        let printed = std::process::Command::new("/bin/sh").args(["-c", &command]).output().unwrap();
+        let printed = std::process::Command::new("/bin/sh")
+            .args(["-c", &command])
+            .output()
+            .unwrap();
         assert_eq!(printed.stdout, word.as_bytes());
     }
 }

@@ -13,7 +13,12 @@ fn round_trip_nanos(a: &Coordinate, b: &Coordinate) -> Option<i64> {
     if a.vec.len() != b.vec.len() {
         return None;
     }
-    let squares: f64 = a.vec.iter().zip(&b.vec).map(|(x, y)| (x - y) * (x - y)).sum();
+    let squares: f64 = a
+        .vec
+        .iter()
+        .zip(&b.vec)
+        .map(|(x, y)| (x - y) * (x - y))
+        .sum();
     let raw = squares.sqrt() + a.height + b.height;
     let adjusted = raw + a.adjustment + b.adjustment;
     let seconds = if adjusted > 0.0 { adjusted } else { raw };
@@ -27,11 +32,24 @@ mod tests {
 
     #[test]
     fn an_adjustment_that_would_make_it_negative_is_left_out() {
-        let at =
-            |x: f64, adjustment: f64| Coordinate { vec: vec![x, 0.0], error: 1.0, adjustment, height: 0.001 };
-        assert_eq!(round_trip_nanos(&at(0.0, 0.0), &at(0.003, 0.0005)), Some(5_500_000));
-        assert_eq!(round_trip_nanos(&at(0.0, -0.1), &at(0.003, 0.0)), Some(5_000_000));
-        let other = Coordinate { vec: vec![0.0; 3], ..Coordinate::default() };
+        let at = |x: f64, adjustment: f64| Coordinate {
+            vec: vec![x, 0.0],
+            error: 1.0,
+            adjustment,
+            height: 0.001,
+        };
+        assert_eq!(
+            round_trip_nanos(&at(0.0, 0.0), &at(0.003, 0.0005)),
+            Some(5_500_000)
+        );
+        assert_eq!(
+            round_trip_nanos(&at(0.0, -0.1), &at(0.003, 0.0)),
+            Some(5_000_000)
+        );
+        let other = Coordinate {
+            vec: vec![0.0; 3],
+            ..Coordinate::default()
+        };
         assert_eq!(round_trip_nanos(&at(0.0, 0.0), &other), None);
     }
 }

@@ -68,12 +68,20 @@ impl<'a> Report<'a> {
         findings.extend(silent.iter().map(checks::unreachable_peer));
         findings.extend(checks::all(own, troubled, peers));
         findings.sort_by_key(|finding| finding.severity);
-        Self { own, peers, findings, unchecked: checks::unchecked(own, peers) }
+        Self {
+            own,
+            peers,
+            findings,
+            unchecked: checks::unchecked(own, peers),
+        }
     }
 
     /// Counts the findings of this severity.
     pub fn count(&self, severity: Severity) -> usize {
-        self.findings.iter().filter(|finding| finding.severity == severity).count()
+        self.findings
+            .iter()
+            .filter(|finding| finding.severity == severity)
+            .count()
     }
 
     /// Returns a summary such as `2 errors, 1 warning, 1 note`.
@@ -84,7 +92,11 @@ impl<'a> Report<'a> {
             .filter(|(count, _)| *count > 0)
             .map(|(count, name)| format!("{count} {name}{}", if count == 1 { "" } else { "s" }))
             .collect();
-        if counts.is_empty() { "no problems found".to_owned() } else { counts.join(", ") }
+        if counts.is_empty() {
+            "no problems found".to_owned()
+        } else {
+            counts.join(", ")
+        }
     }
 
     pub fn as_text(&self, width: usize) -> String {
@@ -93,7 +105,11 @@ impl<'a> Report<'a> {
                 "{} sees {} members, {} of them alive: {}.",
                 self.own.name(),
                 self.own.members.len(),
-                self.own.members.iter().filter(|member| member.status == MemberStatus::Alive).count(),
+                self.own
+                    .members
+                    .iter()
+                    .filter(|member| member.status == MemberStatus::Alive)
+                    .count(),
                 self.summary()
             ),
             width,
@@ -108,7 +124,11 @@ impl<'a> Report<'a> {
         if !self.unchecked.is_empty() {
             lines.push(String::new());
             lines.push("Not checked:".to_owned());
-            lines.extend(self.unchecked.iter().map(|text| wrap(&format!("- {text}"), width, 2)));
+            lines.extend(
+                self.unchecked
+                    .iter()
+                    .map(|text| wrap(&format!("- {text}"), width, 2)),
+            );
         }
         lines.join("\n")
     }
@@ -119,12 +139,29 @@ impl<'a> Report<'a> {
         let is_alone = |member: &&Member| {
             member.status == MemberStatus::Failed && !own.failed_with_its_location(&member.name)
         };
-        let suspects = own.diagnosis.suspect.keys().filter(|name| !own.failed_with_its_location(name));
+        let suspects = own
+            .diagnosis
+            .suspect
+            .keys()
+            .filter(|name| !own.failed_with_its_location(name));
         let many = [
-            ("member-failed", Severity::Error, "failed", own.members.iter().filter(is_alone).count()),
-            ("member-suspect", Severity::Warning, "suspect", suspects.count()),
+            (
+                "member-failed",
+                Severity::Error,
+                "failed",
+                own.members.iter().filter(is_alone).count(),
+            ),
+            (
+                "member-suspect",
+                Severity::Warning,
+                "suspect",
+                suspects.count(),
+            ),
         ];
-        let many: Vec<_> = many.into_iter().filter(|(.., count)| *count >= TOGETHER_MIN).collect();
+        let many: Vec<_> = many
+            .into_iter()
+            .filter(|(.., count)| *count >= TOGETHER_MIN)
+            .collect();
         let together = many.iter().map(|(_, severity, state, count)| FindingEntry {
             severity: severity.name(),
             kind: "members",
@@ -137,7 +174,8 @@ impl<'a> Report<'a> {
             since: None,
         });
         let is_left = |finding: &&Finding| {
-            finding.severity != Severity::Note && many.iter().all(|(kind, ..)| *kind != finding.kind)
+            finding.severity != Severity::Note
+                && many.iter().all(|(kind, ..)| *kind != finding.kind)
         };
         let rest = self.findings.iter().filter(is_left).map(Finding::entry);
         let mut entries: Vec<_> = together.chain(rest).collect();
@@ -150,7 +188,10 @@ impl<'a> Report<'a> {
         Document {
             agent: self.own.name(),
             healthy: self.count(Severity::Error) + self.count(Severity::Warning) == 0,
-            views: std::iter::once(self.own).chain(self.peers).map(View::name).collect(),
+            views: std::iter::once(self.own)
+                .chain(self.peers)
+                .map(View::name)
+                .collect(),
             findings: &self.findings,
             unchecked: &self.unchecked,
         }

@@ -64,7 +64,10 @@ impl Exposure {
     /// Reports a certificate that has expired, or soon will.
     pub fn of_certificate(tls: &thane_http::Tls) -> Option<Self> {
         let now = SystemTime::now();
-        let end = tls.validity().filter(|validity| expiry::is_due(validity, now))?.end;
+        let end = tls
+            .validity()
+            .filter(|validity| expiry::is_due(validity, now))?
+            .end;
         Some(Self {
             kind: Self::CERTIFICATE,
             what: format!("the HTTPS certificate {}", expiry::describe(end, now)),
@@ -76,23 +79,37 @@ impl Exposure {
 impl Surface {
     /// Lists the exposures. This reads the permissions of files, so it may block.
     pub fn exposures(&self) -> Vec<Exposure> {
-        let rpc = self.rpc_addr.filter(|addr| !is_loopback(addr.ip())).map(|addr| self.rpc_exposure(addr));
-        let gossip = self.unencrypted_addr.filter(|addr| self.has_handlers && !is_loopback(addr.ip()));
+        let rpc = self
+            .rpc_addr
+            .filter(|addr| !is_loopback(addr.ip()))
+            .map(|addr| self.rpc_exposure(addr));
+        let gossip = self
+            .unencrypted_addr
+            .filter(|addr| self.has_handlers && !is_loopback(addr.ip()));
         let handlers = gossip.map(|addr| Exposure {
             kind: Exposure::HANDLERS_OPEN,
             what: format!("this agent has event handlers but no gossip key, so any host that reaches {addr} can run them"),
             remedy: "Generate a key with 'thane keygen', and set it as encrypt_key on all agents.".to_owned(),
         });
-        let files =
-            self.secret_files.iter().filter(|file| is_readable_by_others(file)).map(|file| Exposure {
+        let files = self
+            .secret_files
+            .iter()
+            .filter(|file| is_readable_by_others(file))
+            .map(|file| Exposure {
                 kind: Exposure::SECRET_READABLE,
                 what: format!(
                     "{} contains a secret, and every user of this machine can read it",
                     file.display()
                 ),
-                remedy: format!("Run 'chmod o-r {}', and consider replacing the secret.", file.display()),
+                remedy: format!(
+                    "Run 'chmod o-r {}', and consider replacing the secret.",
+                    file.display()
+                ),
             });
-        let http = self.http_addrs.iter().filter(|addr| !self.has_token && !is_loopback(addr.ip()));
+        let http = self
+            .http_addrs
+            .iter()
+            .filter(|addr| !self.has_token && !is_loopback(addr.ip()));
         let http = http.map(|addr| Exposure {
             kind: Exposure::HTTP_OPEN,
             what: format!(
@@ -105,7 +122,12 @@ impl Surface {
             what: what.clone(),
             remedy: Exposure::CONSUL_REMEDY.to_owned(),
         });
-        let open = rpc.into_iter().chain(http).chain(handlers).chain(files).chain(consul);
+        let open = rpc
+            .into_iter()
+            .chain(http)
+            .chain(handlers)
+            .chain(files)
+            .chain(consul);
         open.chain(self.overrides.clone())
             .chain(self.tls.as_ref().and_then(Exposure::of_certificate))
             .collect()
@@ -129,7 +151,11 @@ impl Surface {
                 "Set rpc_auth, or listen on loopback or on a Unix socket.",
             )
         };
-        Exposure { kind, what, remedy: remedy.to_owned() }
+        Exposure {
+            kind,
+            what,
+            remedy: remedy.to_owned(),
+        }
     }
 }
 
@@ -148,7 +174,12 @@ mod tests {
             ("[::ffff:127.0.0.1]:1", false, true, &[]),
             ("0.0.0.0:1", false, false, &[Exposure::RPC_OPEN]),
             ("[::]:1", true, false, &[Exposure::RPC_PLAINTEXT]),
-            ("10.0.0.1:1", false, true, &[Exposure::RPC_OPEN, Exposure::HANDLERS_OPEN]),
+            (
+                "10.0.0.1:1",
+                false,
+                true,
+                &[Exposure::RPC_OPEN, Exposure::HANDLERS_OPEN],
+            ),
         ] {
             let addr = addr.parse().ok();
             let surface = Surface {
@@ -158,7 +189,11 @@ mod tests {
                 has_handlers,
                 ..Surface::default()
             };
-            let kinds: Vec<_> = surface.exposures().iter().map(|exposure| exposure.kind).collect();
+            let kinds: Vec<_> = surface
+                .exposures()
+                .iter()
+                .map(|exposure| exposure.kind)
+                .collect();
             assert_eq!(kinds, expected, "{surface:?}");
         }
     }

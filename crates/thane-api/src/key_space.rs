@@ -24,13 +24,18 @@ impl KeySpace {
     }
 
     pub fn named(name: &str) -> Option<Self> {
-        [Self::Store, Self::Consistent].into_iter().find(|space| space.name() == name)
+        [Self::Store, Self::Consistent]
+            .into_iter()
+            .find(|space| space.name() == name)
     }
 
     /// Like [`KeySpace::named`], for the name in a request.
     pub fn parse(name: &str) -> Result<Self, Error> {
-        Self::named(name)
-            .ok_or_else(|| Error::invalid(format!("unknown key space {name:?}; use store or consistent")))
+        Self::named(name).ok_or_else(|| {
+            Error::invalid(format!(
+                "unknown key space {name:?}; use store or consistent"
+            ))
+        })
     }
 
     /// The name in sentences.
@@ -56,7 +61,10 @@ impl KeySpace {
         }
         let key_max = limits::KEY_BYTES_MAX - if flags > 0 { FLAGS_PREFIX.len() } else { 0 };
         let problem = if !(1..=key_max).contains(&key.len()) {
-            format!("invalid key length of {} bytes: it must be between 1 and {key_max}", key.len())
+            format!(
+                "invalid key length of {} bytes: it must be between 1 and {key_max}",
+                key.len()
+            )
         } else if key.contains(char::is_control) {
             "a key in the store cannot contain control characters".to_owned()
         } else if key.starts_with(FLAGS_PREFIX) {

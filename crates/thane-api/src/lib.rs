@@ -2,8 +2,17 @@
 //!
 //! This crate is internal to the `thane` binary, and has no stable interface.
 
-#![allow(missing_docs, missing_debug_implementations, unnameable_types, reason = "an internal crate")]
-#![allow(clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "an internal crate")]
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    unnameable_types,
+    reason = "an internal crate"
+)]
+#![allow(
+    clippy::missing_errors_doc,
+    clippy::missing_panics_doc,
+    reason = "an internal crate"
+)]
 #![allow(clippy::return_self_not_must_use, reason = "an internal crate")]
 
 pub mod backup;

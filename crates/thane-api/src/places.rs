@@ -71,8 +71,13 @@ pub struct Measured {
 impl Measured {
     /// Returns the coordinates that have converged, which takes a member about two minutes.
     fn settled(&self) -> BTreeMap<Arc<str>, Coordinate> {
-        let settled = self.coordinates.iter().filter(|(_, coordinate)| coordinate.error <= ERROR_MAX);
-        settled.map(|(name, coordinate)| (Arc::clone(name), coordinate.clone())).collect()
+        let settled = self
+            .coordinates
+            .iter()
+            .filter(|(_, coordinate)| coordinate.error <= ERROR_MAX);
+        settled
+            .map(|(name, coordinate)| (Arc::clone(name), coordinate.clone()))
+            .collect()
     }
 
     /// Returns the last round-trip time that this member measured directly, in milliseconds.
@@ -112,16 +117,23 @@ impl Places {
         for (group, number) in groups.iter().zip(&numbers) {
             for name in &group.members {
                 let place = Some(*number);
-                self.spots.insert(Arc::clone(name), Spot { place, ms: None });
+                self.spots
+                    .insert(Arc::clone(name), Spot { place, ms: None });
             }
         }
         for member in members {
             let name = &member.name;
             let estimate = || round_trip_ms(here?, coordinates.get(name)?);
-            let ms = if **name == *own { Some(0.0) } else { measured.answer_ms(name).or_else(estimate) };
+            let ms = if **name == *own {
+                Some(0.0)
+            } else {
+                measured.answer_ms(name).or_else(estimate)
+            };
             self.spots.entry(Arc::clone(name)).or_default().ms = ms.map(rounded);
         }
-        self.moved.members.retain(|name| self.spots.contains_key(name));
+        self.moved
+            .members
+            .retain(|name| self.spots.contains_key(name));
         for (name, spot) in &mut self.spots {
             let before = former.get(name).copied().unwrap_or_default();
             if before.place == spot.place && is_same(before.ms, spot.ms) {
@@ -160,8 +172,15 @@ impl Places {
         numbers: &[usize],
         coordinates: &BTreeMap<Arc<str>, Coordinate>,
     ) -> bool {
-        let count = numbers.iter().map(|number| number + 1).max().unwrap_or_default().max(self.list.len());
-        let mut names: Vec<_> = (0..count).map(|at| self.list.get(at).map(|it| it.name.clone())).collect();
+        let count = numbers
+            .iter()
+            .map(|number| number + 1)
+            .max()
+            .unwrap_or_default()
+            .max(self.list.len());
+        let mut names: Vec<_> = (0..count)
+            .map(|at| self.list.get(at).map(|it| it.name.clone()))
+            .collect();
         let mut middles = vec![None; count];
         let mut inside = vec![None; count];
         for (group, number) in groups.iter().zip(numbers) {
@@ -171,13 +190,22 @@ impl Places {
         }
         // Between the local member and another single-member location, use the measured round-trip time.
         let alone = |number: usize| {
-            let group = numbers.iter().position(|candidate| *candidate == number).map(|at| &groups[at]);
-            group.filter(|group| group.members.len() == 1).map(|group| &group.members[0])
+            let group = numbers
+                .iter()
+                .position(|candidate| *candidate == number)
+                .map(|at| &groups[at]);
+            group
+                .filter(|group| group.members.len() == 1)
+                .map(|group| &group.members[0])
         };
         let own_trip = |a: usize, b: usize| {
             let from = alone(a)?;
             let to = alone(b)?;
-            if **from == *own { self.spot(to).ms } else { self.spot(from).ms.filter(|_| **to == *own) }
+            if **from == *own {
+                self.spot(to).ms
+            } else {
+                self.spot(from).ms.filter(|_| **to == *own)
+            }
         };
         let trip = |a: usize, b: usize| match (middles[a], middles[b]) {
             _ if a == b => Some(0.0),
@@ -185,11 +213,21 @@ impl Places {
             (Some(a), Some(b)) => round_trip_ms(a, b).map(rounded),
             _ => None,
         };
-        let trips: Vec<Vec<_>> = (0..count).map(|a| (0..count).map(|b| trip(a, b)).collect()).collect();
+        let trips: Vec<Vec<_>> = (0..count)
+            .map(|a| (0..count).map(|b| trip(a, b)).collect())
+            .collect();
         let is_kept = self.list.len() == count
-            && self.list.iter().zip(&names).all(|(place, name)| Some(&place.name) == name.as_ref())
+            && self
+                .list
+                .iter()
+                .zip(&names)
+                .all(|(place, name)| Some(&place.name) == name.as_ref())
             && self.list.iter().zip(&trips).all(|(place, trips)| {
-                place.trips.iter().zip(trips).all(|(before, now)| is_same(*before, *now))
+                place
+                    .trips
+                    .iter()
+                    .zip(trips)
+                    .all(|(before, now)| is_same(*before, *now))
             });
         if is_kept {
             return false;

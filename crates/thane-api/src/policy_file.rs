@@ -29,8 +29,14 @@ pub struct PolicyFile {
 /// Every problem, each starting with its position.
 pub fn parse(shown: &str, text: &str) -> Result<PolicyFile, Vec<String>> {
     let tree = document::parse(text, Format::Hcl).map_err(|error| {
-        let remedy = error.remedy.map(|remedy| format!(": {remedy}")).unwrap_or_default();
-        vec![format!("{}: {error}{remedy}", place(shown, text, error.at.unwrap_or(text.len())))]
+        let remedy = error
+            .remedy
+            .map(|remedy| format!(": {remedy}"))
+            .unwrap_or_default();
+        vec![format!(
+            "{}: {error}{remedy}",
+            place(shown, text, error.at.unwrap_or(text.len()))
+        )]
     })?;
     let mut reader = Reader::default();
     for entry in reader.entries(&tree, "a policy must be a JSON object") {
@@ -38,12 +44,18 @@ pub fn parse(shown: &str, text: &str) -> Result<PolicyFile, Vec<String>> {
     }
     let located = |notes: Vec<Note>| -> Vec<_> {
         let shown_notes = notes.into_iter().take(NOTES_MAX);
-        shown_notes.map(|(at, message)| format!("{}: {message}", place(shown, text, at))).collect()
+        shown_notes
+            .map(|(at, message)| format!("{}: {message}", place(shown, text, at)))
+            .collect()
     };
     if reader.errors.is_empty() {
         let rules = reader.effective_rules();
         let has_tenancies = reader.has_tenancies;
-        Ok(PolicyFile { rules, has_tenancies, warnings: located(reader.warnings) })
+        Ok(PolicyFile {
+            rules,
+            has_tenancies,
+            warnings: located(reader.warnings),
+        })
     } else {
         Err(located(reader.errors))
     }
@@ -52,11 +64,21 @@ pub fn parse(shown: &str, text: &str) -> Result<PolicyFile, Vec<String>> {
 /// Formats rules as a policy file in HCL.
 pub fn render(rules: &Rules) -> String {
     let mut text = String::new();
-    for Rule { kind, scope, name, grant } in rules.iter() {
+    for Rule {
+        kind,
+        scope,
+        name,
+        grant,
+    } in rules.iter()
+    {
         let suffix = if *scope == Scope::Prefix { PREFIX } else { "" };
         let grant = grant.word();
         _ = if kind.is_named() {
-            writeln!(text, "{kind}{suffix} \"{}\" {{ policy = \"{grant}\" }}", escaped(name))
+            writeln!(
+                text,
+                "{kind}{suffix} \"{}\" {{ policy = \"{grant}\" }}",
+                escaped(name)
+            )
         } else {
             writeln!(text, "{kind} = \"{grant}\"")
         };
@@ -89,7 +111,10 @@ fn meant_as_prefix(kind: Kind, scope: Scope, name: &str) -> Option<String> {
         }
         _ => return None,
     };
-    Some(format!("{problem}; did you mean {kind}{PREFIX} \"{}\"?", escaped(name.trim_end_matches('*'))))
+    Some(format!(
+        "{problem}; did you mean {kind}{PREFIX} \"{}\"?",
+        escaped(name.trim_end_matches('*'))
+    ))
 }
 
 /// Maximum number of errors or warnings that are reported for one file.
@@ -116,7 +141,10 @@ impl Reader {
     fn entries<'a>(&mut self, tree: &'a Tree, expected: &str) -> Vec<&'a Entry> {
         match &tree.value {
             Value::Map(entries) => entries.iter().collect(),
-            Value::List(blocks) => blocks.iter().flat_map(|block| self.entries(block, expected)).collect(),
+            Value::List(blocks) => blocks
+                .iter()
+                .flat_map(|block| self.entries(block, expected))
+                .collect(),
             _ => {
                 self.errors.push((tree.at, expected.to_owned()));
                 Vec::new()
@@ -127,25 +155,30 @@ impl Reader {
     /// Like Go's HCL decoder, this ignores the case of keywords.
     fn rule(&mut self, entry: &Entry) {
         let word = entry.name.to_ascii_lowercase();
-        let (stem, scope) =
-            word.strip_suffix(PREFIX).map_or((&*word, Scope::Exact), |stem| (stem, Scope::Prefix));
+        let (stem, scope) = word
+            .strip_suffix(PREFIX)
+            .map_or((&*word, Scope::Exact), |stem| (stem, Scope::Prefix));
         match Kind::from_word(stem) {
             Some(kind) if kind.is_named() => {
-                let expected = format!("write this rule as: {word} \"NAME\" {{ policy = \"read\" }}");
+                let expected =
+                    format!("write this rule as: {word} \"NAME\" {{ policy = \"read\" }}");
                 for named in self.entries(&entry.tree, &expected) {
                     self.named_rule(kind, scope, named, &expected);
                 }
             }
             Some(kind) if scope == Scope::Exact && self.denies(kind) => {
-                self.warnings
-                    .push((entry.at, format!("ignoring this rule, because an earlier one denies {kind}")));
+                self.warnings.push((
+                    entry.at,
+                    format!("ignoring this rule, because an earlier one denies {kind}"),
+                ));
             }
             Some(kind) if scope == Scope::Exact => {
                 // As in Consul, the last assignment counts, and an empty one grants nothing.
                 self.rules.retain(|rule| rule.kind != kind);
                 if entry.tree.value != Value::Text(String::new()) {
                     let grant = self.grant(&entry.tree);
-                    self.rules.extend(grant.map(|grant| Rule::new(kind, scope, "", grant)));
+                    self.rules
+                        .extend(grant.map(|grant| Rule::new(kind, scope, "", grant)));
                 }
             }
             _ if IGNORED_RULES.contains(&&*word) => self.ignore(entry),
@@ -158,7 +191,11 @@ impl Reader {
             _ => {
                 let named = Kind::ALL.into_iter().filter(|kind| kind.is_named());
                 let prefixed = named.map(|kind| format!("{kind}{PREFIX}"));
-                let words: Vec<_> = Kind::ALL.iter().map(ToString::to_string).chain(prefixed).collect();
+                let words: Vec<_> = Kind::ALL
+                    .iter()
+                    .map(ToString::to_string)
+                    .chain(prefixed)
+                    .collect();
                 self.unknown("rule", entry, words.iter().map(String::as_str));
             }
         }
@@ -192,7 +229,8 @@ impl Reader {
             }
         }
         let inner = std::mem::replace(&mut self.rules, outer);
-        self.nested.extend(inner.into_iter().map(|rule| (self.distance, rule)));
+        self.nested
+            .extend(inner.into_iter().map(|rule| (self.distance, rule)));
         self.distance -= distance;
     }
 
@@ -200,7 +238,10 @@ impl Reader {
     /// for. A denial applies from any block, so that the result errs on the side of less access.
     fn effective_rules(&self) -> Rules {
         let all = || {
-            self.rules.iter().map(|rule| (0, rule)).chain(self.nested.iter().map(|(at, rule)| (*at, rule)))
+            self.rules
+                .iter()
+                .map(|rule| (0, rule))
+                .chain(self.nested.iter().map(|(at, rule)| (*at, rule)))
         };
         let covers = |closer: &Rule, rule: &Rule| match closer.scope {
             _ if closer.kind != rule.kind => false,
@@ -212,11 +253,16 @@ impl Reader {
                 || rule.grant == Grant::Deny
                 || !all().any(|(closer, other)| closer < *distance && covers(other, rule))
         };
-        all().filter(applies).map(|(_, rule)| rule.clone()).collect()
+        all()
+            .filter(applies)
+            .map(|(_, rule)| rule.clone())
+            .collect()
     }
 
     fn denies(&self, kind: Kind) -> bool {
-        self.rules.iter().any(|rule| rule.kind == kind && rule.grant == Grant::Deny)
+        self.rules
+            .iter()
+            .any(|rule| rule.kind == kind && rule.grant == Grant::Deny)
     }
 
     fn named_rule(&mut self, kind: Kind, scope: Scope, named: &Entry, expected: &str) {
@@ -231,27 +277,33 @@ impl Reader {
         }
         match grant {
             Some(grant) => {
-                self.warnings.extend(meant_as_prefix(kind, scope, &named.name).map(|text| (named.at, text)));
+                self.warnings
+                    .extend(meant_as_prefix(kind, scope, &named.name).map(|text| (named.at, text)));
                 self.rules.push(Rule::new(kind, scope, &named.name, grant));
             }
             None if self.errors.len() == errors_before => {
-                self.errors.push((named.at, format!("the rule has no policy; {expected}")));
+                self.errors
+                    .push((named.at, format!("the rule has no policy; {expected}")));
             }
             None => {}
         }
     }
 
     fn grant(&mut self, tree: &Tree) -> Option<Grant> {
-        let word =
-            if let Value::Text(text) = &tree.value { text.to_ascii_lowercase() } else { String::new() };
+        let word = if let Value::Text(text) = &tree.value {
+            text.to_ascii_lowercase()
+        } else {
+            String::new()
+        };
         match &*word {
             "read" | "list" => Some(Grant::Read),
             "write" => Some(Grant::Write),
             "deny" => Some(Grant::Deny),
             _ => {
                 let found = tree.value.to_string();
-                let message =
-                    format!("invalid policy {found:?}; use \"read\", \"list\", \"write\" or \"deny\"");
+                let message = format!(
+                    "invalid policy {found:?}; use \"read\", \"list\", \"write\" or \"deny\""
+                );
                 self.errors.push((tree.at, message));
                 None
             }
@@ -259,13 +311,25 @@ impl Reader {
     }
 
     fn ignore(&mut self, entry: &Entry) {
-        self.warnings
-            .push((entry.at, format!("ignoring {:?}, because Thane has no service mesh", entry.name)));
+        self.warnings.push((
+            entry.at,
+            format!(
+                "ignoring {:?}, because Thane has no service mesh",
+                entry.name
+            ),
+        ));
     }
 
     fn unknown<'a>(&mut self, what: &str, entry: &Entry, known: impl Iterator<Item = &'a str>) {
         let meant = nearest(&entry.name, known).map(|word| format!("; did you mean {word:?}?"));
-        self.errors.push((entry.at, format!("unknown {what} {:?}{}", entry.name, meant.unwrap_or_default())));
+        self.errors.push((
+            entry.at,
+            format!(
+                "unknown {what} {:?}{}",
+                entry.name,
+                meant.unwrap_or_default()
+            ),
+        ));
     }
 }
 

@@ -15,7 +15,9 @@ pub fn is_unreached_leader(voter: &OrderVoter) -> bool {
 /// voter is only as reliable as a lost disk that still has a vote.
 pub fn distinct_voters(disks: &[Voter]) -> impl Iterator<Item = &Voter> {
     let weight = |disk: &&Voter| (disk.has_vote, disk.is_reached != disk.has_vote);
-    disks.chunk_by(|a, b| a.name == b.name).filter_map(move |disks| disks.iter().max_by_key(weight))
+    disks
+        .chunk_by(|a, b| a.name == b.name)
+        .filter_map(move |disks| disks.iter().max_by_key(weight))
 }
 
 /// An assessment of the voters.
@@ -66,7 +68,14 @@ impl Outlook {
         let needed = all / 2 + 1;
         // A partitioned leader may not have noticed the partition yet.
         let works = has_leader && there >= needed;
-        Self { works, may_fail: there.saturating_sub(needed + cut), needed, there, voters: all, group }
+        Self {
+            works,
+            may_fail: there.saturating_sub(needed + cut),
+            needed,
+            there,
+            voters: all,
+            group,
+        }
     }
 }
 
@@ -82,15 +91,36 @@ mod tests {
                 state: state.into(),
                 ..OrderVoter::default()
             };
-            let Outlook { works, may_fail, .. } = Outlook::of(&states.iter().map(voter).collect::<Vec<_>>());
+            let Outlook {
+                works, may_fail, ..
+            } = Outlook::of(&states.iter().map(voter).collect::<Vec<_>>());
             (works, may_fail)
         };
         let all = [(0, "leads"), (0, "follows"), (0, "follows")];
         assert_eq!(outlook(&all), (true, 1));
-        assert_eq!(outlook(&[all[0], all[1], (0, "unreachable"), (0, "learns")]), (true, 0));
-        assert_eq!(outlook(&[all[1], (0, "unreachable"), (0, "rests")]), (false, 0));
-        assert_eq!(outlook(&[all[0], (0, "unreachable"), (0, "unreachable")]), (false, 0));
-        assert_eq!(outlook(&[all[0], all[1], all[2], (1, "leads"), (1, "rests"), (1, "follows")]), (true, 0));
+        assert_eq!(
+            outlook(&[all[0], all[1], (0, "unreachable"), (0, "learns")]),
+            (true, 0)
+        );
+        assert_eq!(
+            outlook(&[all[1], (0, "unreachable"), (0, "rests")]),
+            (false, 0)
+        );
+        assert_eq!(
+            outlook(&[all[0], (0, "unreachable"), (0, "unreachable")]),
+            (false, 0)
+        );
+        assert_eq!(
+            outlook(&[
+                all[0],
+                all[1],
+                all[2],
+                (1, "leads"),
+                (1, "rests"),
+                (1, "follows")
+            ]),
+            (true, 0)
+        );
         assert_eq!(outlook(&[]), (false, 0));
     }
 }

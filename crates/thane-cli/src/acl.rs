@@ -16,9 +16,18 @@ use super::{Command, Run};
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command { flags: list_flags, run: Run::Parsed(list) },
-    Command { flags: policy::flags, run: Run::Parsed(policy::run) },
-    Command { flags: token::flags, run: Run::Parsed(token::run) },
+    Command {
+        flags: list_flags,
+        run: Run::Parsed(list),
+    },
+    Command {
+        flags: policy::flags,
+        run: Run::Parsed(policy::run),
+    },
+    Command {
+        flags: token::flags,
+        run: Run::Parsed(token::run),
+    },
 ];
 
 pub fn flags() -> FlagSet {
@@ -51,23 +60,46 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         return Ok(output.line(&as_json(&document)?)?);
     }
     let policies = document.policies.iter().map(|policy| {
-        let origin = if policy.built_in { "built in" } else { "operator" };
-        [policy.name.to_owned(), policy.rules.len().to_string(), origin.to_owned()]
+        let origin = if policy.built_in {
+            "built in"
+        } else {
+            "operator"
+        };
+        [
+            policy.name.to_owned(),
+            policy.rules.len().to_string(),
+            origin.to_owned(),
+        ]
     });
-    let rows: Vec<_> =
-        [["policy", "rules", "origin"].map(str::to_owned)].into_iter().chain(policies).collect();
+    let rows: Vec<_> = [["policy", "rules", "origin"].map(str::to_owned)]
+        .into_iter()
+        .chain(policies)
+        .collect();
     output.table(&rows, 0, |_column, _cell| None)?;
     output.line("")?;
     if document.tokens.is_empty() {
         return Ok(output.line("There are no tokens.")?);
     }
     let head = ["token", "status", "policies", "expires", "accessor ID"].map(str::to_owned);
-    let rows: Vec<_> = [head].into_iter().chain(document.tokens.iter().map(token_row)).collect();
+    let rows: Vec<_> = [head]
+        .into_iter()
+        .chain(document.tokens.iter().map(token_row))
+        .collect();
     Ok(output.table(&rows, 2, |_column, _cell| None)?)
 }
 
 fn token_row(token: &TokenEntry<'_>) -> [String; 5] {
-    let policies = if token.policies.is_empty() { "-".to_owned() } else { token.policies.join(",") };
+    let policies = if token.policies.is_empty() {
+        "-".to_owned()
+    } else {
+        token.policies.join(",")
+    };
     let expires = token.expires.clone().unwrap_or_else(|| "-".to_owned());
-    [token.name.to_owned(), token.status.to_owned(), policies, expires, token.accessor_id.clone()]
+    [
+        token.name.to_owned(),
+        token.status.to_owned(),
+        policies,
+        expires,
+        token.accessor_id.clone(),
+    ]
 }

@@ -29,9 +29,18 @@ const STANDARD: &str = "-";
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command { flags: inspect_flags, run: Run::Parsed(inspect) },
-    Command { flags: restore_flags, run: Run::Parsed(restore) },
-    Command { flags: save_flags, run: Run::Parsed(save) },
+    Command {
+        flags: inspect_flags,
+        run: Run::Parsed(inspect),
+    },
+    Command {
+        flags: restore_flags,
+        run: Run::Parsed(restore),
+    },
+    Command {
+        flags: save_flags,
+        run: Run::Parsed(save),
+    },
 ];
 
 pub fn flags() -> FlagSet {
@@ -76,7 +85,11 @@ fn save(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
                 "Redirect the output, or name a file.",
             ));
         }
-        let closed = |error| Failure::new(format!("Cannot write the backup to standard output: {error}"));
+        let closed = |error| {
+            Failure::new(format!(
+                "Cannot write the backup to standard output: {error}"
+            ))
+        };
         return download(parsed, |data| output.bytes(data).map_err(closed));
     }
     let unwritable = |error| Failure::new(format!("Cannot write '{name}': {error}"));
@@ -104,12 +117,19 @@ fn save(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     report::summary(&summary, format, output)
 }
 
-fn download(parsed: &Parsed, mut write: impl FnMut(&[u8]) -> Result<(), Failure>) -> Result<(), Failure> {
+fn download(
+    parsed: &Parsed,
+    mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let mut client = connect(parsed)?;
-    let request = SaveBackup { is_stale: parsed.bool("stale") };
+    let request = SaveBackup {
+        is_stale: parsed.bool("stale"),
+    };
     let progress = Progress::start("Taking a backup");
     loop {
-        let part = client.call(&request).map_err(|error| failed("saving the backup", &error))?;
+        let part = client
+            .call(&request)
+            .map_err(|error| failed("saving the backup", &error))?;
         write(&part.data)?;
         if part.is_last {
             return Ok(());
@@ -138,7 +158,9 @@ fn open(name: &str) -> Result<Box<dyn BufRead>, Failure> {
     if name == STANDARD {
         return Ok(Box::new(io::stdin().lock()));
     }
-    Ok(Box::new(BufReader::new(File::open(name).map_err(|error| unreadable(name, &error))?)))
+    Ok(Box::new(BufReader::new(
+        File::open(name).map_err(|error| unreadable(name, &error))?,
+    )))
 }
 
 fn unreadable(name: &str, error: &io::Error) -> Failure {
@@ -168,7 +190,12 @@ fn restore(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let name = file_name(parsed)?;
     let format = Format::of(parsed)?;
     let request = RestoreBackup {
-        only: parsed.list("only").iter().flat_map(|names| names.split(',')).map(str::to_owned).collect(),
+        only: parsed
+            .list("only")
+            .iter()
+            .flat_map(|names| names.split(','))
+            .map(str::to_owned)
+            .collect(),
         above: parsed
             .int("above")
             .try_into()
@@ -180,7 +207,9 @@ fn restore(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     upload(name, file, &mut client, &progress)?;
     progress.note("Verifying the backup");
     let (report, activity) = loop {
-        let status = client.call(&request).map_err(|error| restore_failed(name, &error))?;
+        let status = client
+            .call(&request)
+            .map_err(|error| restore_failed(name, &error))?;
         match status.report {
             Some(report) => break (report, status.activity),
             None => progress.note(&status.activity),
@@ -208,9 +237,10 @@ fn upload(
     let mut offset = 0;
     loop {
         let mut data = Vec::new();
-        let size =
-            (&mut file).take(PART_BYTES).read_to_end(&mut data).map_err(|error| unreadable(name, &error))?
-                as u64;
+        let size = (&mut file)
+            .take(PART_BYTES)
+            .read_to_end(&mut data)
+            .map_err(|error| unreadable(name, &error))? as u64;
         client
             .call(&UploadBackup { offset, data })
             .map_err(|error| failed("uploading the backup", &error))?;

@@ -16,7 +16,10 @@ use super::{Command, Run};
 
 const STATUS: usize = 1;
 
-pub const COMMANDS: &[Command] = &[Command { flags: remove_flags, run: Run::Parsed(remove) }];
+pub const COMMANDS: &[Command] = &[Command {
+    flags: remove_flags,
+    run: Run::Parsed(remove),
+}];
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
@@ -32,7 +35,13 @@ pub fn flags() -> FlagSet {
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     let progress = Progress::start("querying the cells");
-    let cells = call(parsed, "listing the cells", &ListCells { pings: !parsed.bool("cached") })?;
+    let cells = call(
+        parsed,
+        "listing the cells",
+        &ListCells {
+            pings: !parsed.bool("cached"),
+        },
+    )?;
     drop(progress);
     let fleet = Fleet::of(&cells);
     if format == Format::Json {
@@ -47,7 +56,11 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         String::new(),
         String::new(),
     ];
-    let rows: Vec<_> = [head].into_iter().chain(cells.iter().map(row)).chain([sum]).collect();
+    let rows: Vec<_> = [head]
+        .into_iter()
+        .chain(cells.iter().map(row))
+        .chain([sum])
+        .collect();
     let style = |column, text: &str| {
         (column == STATUS && matches!(text, "silent" | "unreachable")).then_some(Style::Bad)
     };
@@ -65,9 +78,15 @@ fn remove_flags() -> FlagSet {
 }
 
 fn remove(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let [name] = parsed.args() else { return Err(Failure::Usage("Specify exactly one cell.")) };
+    let [name] = parsed.args() else {
+        return Err(Failure::Usage("Specify exactly one cell."));
+    };
     let progress = Progress::start("checking that the cell is gone");
-    call(parsed, "removing the cell", &RemoveCell { name: name.clone() })?;
+    call(
+        parsed,
+        "removing the cell",
+        &RemoveCell { name: name.clone() },
+    )?;
     drop(progress);
     Ok(output.line(&format!("Removed cell '{name}'."))?)
 }

@@ -32,11 +32,17 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         _ => return Err(Failure::Usage("Specify at most one service name.")),
     };
     let format = Format::of(parsed)?;
-    let request = ListChecks { service: service.to_owned(), node: parsed.string("node").to_owned() };
+    let request = ListChecks {
+        service: service.to_owned(),
+        node: parsed.string("node").to_owned(),
+    };
     let mut checks = call(parsed, "listing checks", &request)?;
     if checks.is_empty() && !(service.is_empty() && request.node.is_empty()) {
         let message = "There is no such service or node.";
-        return Err(Failure::with_hint(message, "List them with 'thane services' and 'thane members'."));
+        return Err(Failure::with_hint(
+            message,
+            "List them with 'thane services' and 'thane members'.",
+        ));
     }
     if parsed.bool("failing") {
         checks.retain(|check| check.health != "passing");
@@ -47,7 +53,13 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         return Ok(output.line(&as_json(&entries)?)?);
     }
     let rows: Vec<_> = checks.iter().map(row).collect();
-    Ok(output.table(&rows, OUTPUT, |column, cell| if column == 0 { Style::of_health(cell) } else { None })?)
+    Ok(output.table(&rows, OUTPUT, |column, cell| {
+        if column == 0 {
+            Style::of_health(cell)
+        } else {
+            None
+        }
+    })?)
 }
 
 /// Sorts the worst status first.
@@ -60,11 +72,29 @@ fn rank(health: &str) -> u8 {
 }
 
 fn row(check: &CheckEntry) -> [String; 5] {
-    let service = if check.service.is_empty() { "(the node)" } else { &check.service };
+    let service = if check.service.is_empty() {
+        "(the node)"
+    } else {
+        &check.service
+    };
     // Scripts often print several lines, which read better with spaces than with escapes.
-    let output = check.output.split_whitespace().collect::<Vec<_>>().join(" ");
-    let output = if output.is_empty() { check.notes.clone() } else { output };
-    [check.health.clone(), check.node.clone(), service.to_owned(), check.id.clone(), output]
+    let output = check
+        .output
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ");
+    let output = if output.is_empty() {
+        check.notes.clone()
+    } else {
+        output
+    };
+    [
+        check.health.clone(),
+        check.node.clone(),
+        service.to_owned(),
+        check.id.clone(),
+        output,
+    ]
 }
 
 /// A check in JSON output.
@@ -84,10 +114,30 @@ struct Entry<'a> {
 
 impl<'a> Entry<'a> {
     fn of(check: &'a CheckEntry) -> Self {
-        let CheckEntry { id, name, notes, kind, node, service, service_id, health, output } = check;
+        let CheckEntry {
+            id,
+            name,
+            notes,
+            kind,
+            node,
+            service,
+            service_id,
+            health,
+            output,
+        } = check;
         let given = |text: &'a str| Some(text).filter(|text| !text.is_empty());
         let service = given(service);
         let service_id = given(service_id);
-        Self { health, node, service, service_id, id, name, kind, notes, output }
+        Self {
+            health,
+            node,
+            service,
+            service_id,
+            id,
+            name,
+            kind,
+            notes,
+            output,
+        }
     }
 }

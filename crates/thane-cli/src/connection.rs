@@ -23,13 +23,15 @@ const TOKEN_VARIABLE: &str = "THANE_TOKEN";
 /// Reads the first of these environment variables that is not empty. Callers list Serf's name first, so that a script
 /// that sets it is not affected by the shell that starts it.
 pub(super) fn from_environment(names: &[&str]) -> Option<String> {
-    names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+    names
+        .iter()
+        .find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
 }
 
 /// Adds the flags that select the agent. A flag overrides the environment.
 pub(super) fn with_connection(flags: FlagSet) -> FlagSet {
-    let address =
-        from_environment(&["SERF_RPC_ADDR", ADDRESS_VARIABLE]).unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
+    let address = from_environment(&["SERF_RPC_ADDR", ADDRESS_VARIABLE])
+        .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
     flags
         .string(
             "rpc-addr",
@@ -60,13 +62,16 @@ pub(super) fn connect_as_host(parsed: &Parsed) -> Result<Client, Failure> {
 
 /// Like [`connect`], for a caller that acts on the cause of a failure.
 pub(super) fn try_connect(parsed: &Parsed) -> Result<Client, ConnectError> {
-    Ok(Client::connect(parsed.string("rpc-addr"), &token(parsed))?.in_cell(cell(parsed).map(str::to_owned)))
+    Ok(Client::connect(parsed.string("rpc-addr"), &token(parsed))?
+        .in_cell(cell(parsed).map(str::to_owned)))
 }
 
 /// Returns the value of `-cell`. An empty name is passed on as an invalid name, so that an unset variable in a script
 /// does not select the local cell.
 pub(super) fn cell(parsed: &Parsed) -> Option<&str> {
-    parsed.optional_string("cell").filter(|_| parsed.is_set("cell"))
+    parsed
+        .optional_string("cell")
+        .filter(|_| parsed.is_set("cell"))
 }
 
 /// Connects to the agent at `address`, using the token from the flags.
@@ -76,7 +81,10 @@ pub(super) fn connect_to(address: &str, parsed: &Parsed) -> Result<Client, Failu
 
 /// Builds the failure for a connection that could not be opened.
 pub(super) fn unconnected(address: &str, error: &ConnectError) -> Failure {
-    Failure::with_hint(format!("Error connecting to Serf agent: {error}"), hint(address, error))
+    Failure::with_hint(
+        format!("Error connecting to Serf agent: {error}"),
+        hint(address, error),
+    )
 }
 
 /// Returns the token from the flags or the environment, or an empty string if there is none.
@@ -89,7 +97,11 @@ pub fn token(parsed: &Parsed) -> String {
 }
 
 /// Sends a command to the agent selected by the flags. `what` describes the action for error messages.
-pub(super) fn call<C: RpcCommand>(parsed: &Parsed, what: &str, request: &C) -> Result<C::Answer, Failure> {
+pub(super) fn call<C: RpcCommand>(
+    parsed: &Parsed,
+    what: &str,
+    request: &C,
+) -> Result<C::Answer, Failure> {
     let mut client = connect(parsed)?;
     let answer = client.call(request).map_err(|error| failed(what, &error))?;
     warn_if_stale(&client);

@@ -39,13 +39,20 @@ pub fn flags() -> FlagSet {
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     if parsed.is_set("member") && parsed.is_set("peer-rpc") {
-        return Err(Failure::Usage("-member and -peer-rpc cannot be used together."));
+        return Err(Failure::Usage(
+            "-member and -peer-rpc cannot be used together.",
+        ));
     }
     let progress = Progress::start("querying the agent...");
     let mut client = connect_as_host(parsed)?;
     if parsed.is_set("member") {
-        let request = ExamineMember { member: parsed.string("member").to_owned(), width: width() as u64 };
-        let findings = client.call(&request).map_err(|error| failed("requesting a diagnosis", &error))?;
+        let request = ExamineMember {
+            member: parsed.string("member").to_owned(),
+            width: width() as u64,
+        };
+        let findings = client
+            .call(&request)
+            .map_err(|error| failed("requesting a diagnosis", &error))?;
         drop(progress);
         match format {
             Format::Text => output.styled_lines(&findings.text, severity_colour)?,
@@ -66,7 +73,9 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     let mut troubled = Vec::new();
     for name in own.troubled_members() {
-        match client.call(&Explain { node: name.to_owned() }) {
+        match client.call(&Explain {
+            node: name.to_owned(),
+        }) {
             Ok(why) => troubled.push(why),
             // The member was forgotten in the meantime.
             Err(RpcError::Agent(_)) => {}
@@ -81,7 +90,10 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         progress.note(&format!("querying {address}..."));
         match connect_to(address, parsed).and_then(|mut client| view(address, &mut client)) {
             Ok(peer) => peers.push(peer),
-            Err(failure) => silent.push(SilentPeer { rpc_addr: address.clone(), reason: reason(failure) }),
+            Err(failure) => silent.push(SilentPeer {
+                rpc_addr: address.clone(),
+                reason: reason(failure),
+            }),
         }
     }
     drop(progress);
@@ -98,10 +110,14 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 /// Returns the style for the severity that starts a finding. A finding's other lines are indented, so they never match.
 fn severity_colour(line: &str) -> Option<(usize, Style)> {
-    let colours =
-        [(Severity::Error, Style::Bad), (Severity::Warning, Style::Doubtful), (Severity::Note, Style::Dim)];
-    let found =
-        colours.into_iter().find(|(severity, _)| line.starts_with(&format!("{:<7}  ", severity.name())));
+    let colours = [
+        (Severity::Error, Style::Bad),
+        (Severity::Warning, Style::Doubtful),
+        (Severity::Note, Style::Dim),
+    ];
+    let found = colours
+        .into_iter()
+        .find(|(severity, _)| line.starts_with(&format!("{:<7}  ", severity.name())));
     found.map(|(severity, style)| (severity.name().len(), style))
 }
 
@@ -111,7 +127,9 @@ fn view(address: &str, client: &mut Client) -> Result<View, Failure> {
     let diagnosis = Diagnosis::from_wire(client.call(&Diagnose).map_err(asked)?);
     let mut view = View::new(address, diagnosis, client.members().map_err(asked)?);
     // Read the wall clock again, because the first request may have taken seconds.
-    if let Ok(own) = client.call(&Explain { node: view.name().to_owned() }) {
+    if let Ok(own) = client.call(&Explain {
+        node: view.name().to_owned(),
+    }) {
         view.add_own(&own);
     }
     Ok(view)

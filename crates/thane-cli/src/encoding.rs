@@ -59,6 +59,9 @@ struct ErrorDocument<'a> {
 
 /// Formats a failure as one line of JSON, with the same wording as the text format.
 pub(super) fn error_line(message: &str, hint: Option<&str>) -> String {
-    let document = ErrorDocument { error: message.trim(), hint };
+    let document = ErrorDocument {
+        error: message.trim(),
+        hint,
+    };
     json_line(&document).expect("invariant: two strings can be written as JSON")
 }

@@ -35,18 +35,23 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let coalesce = parsed.bool("coalesce");
     let text = match format {
         Format::Text => format!("Event '{name}' dispatched! Coalescing enabled: {coalesce}"),
-        Format::Json => as_json(&SentEvent { event: name, coalesce })?,
+        Format::Json => as_json(&SentEvent {
+            event: name,
+            coalesce,
+        })?,
     };
     if fan_out::is_wanted(parsed)? {
-        let event = Request::Event { name: name.clone(), payload: payload.map(<[u8]>::to_vec), coalesce };
-        return fan_out::fan_out(
-            parsed,
-            "sending event",
-            &event,
-            output,
-            |_, output| Ok(output.line(&text)?),
-        );
+        let event = Request::Event {
+            name: name.clone(),
+            payload: payload.map(<[u8]>::to_vec),
+            coalesce,
+        };
+        return fan_out::fan_out(parsed, "sending event", &event, output, |_, output| {
+            Ok(output.line(&text)?)
+        });
     }
-    connect(parsed)?.event(name, payload, coalesce).map_err(|error| failed("sending event", &error))?;
+    connect(parsed)?
+        .event(name, payload, coalesce)
+        .map_err(|error| failed("sending event", &error))?;
     Ok(output.line(&text)?)
 }

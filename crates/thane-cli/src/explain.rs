@@ -39,7 +39,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         return Err(Failure::Usage("Specify exactly one member name."));
     };
     let explanation = connect_as_host(parsed)?.call(&Explain { node: name.clone() });
-    let explanation = explanation.map_err(|error| failed(&format!("explaining '{name}'"), &error))?;
+    let explanation =
+        explanation.map_err(|error| failed(&format!("explaining '{name}'"), &error))?;
     match Format::of(parsed)? {
         Format::Text => print(&explanation, output)?,
         Format::Json => output.line(&as_json(&ExplanationDocument::of(&explanation))?)?,
@@ -51,7 +52,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 pub fn print(explanation: &Explanation, output: &mut Output) -> Result<(), Failure> {
     let text = as_text(explanation, &local_time::zone(), width());
     output.styled_lines(&text, |line| {
-        line.starts_with("What to check:").then_some((line.len(), Style::Bold))
+        line.starts_with("What to check:")
+            .then_some((line.len(), Style::Bold))
     })?;
     Ok(())
 }
@@ -71,16 +73,31 @@ fn as_text(why: &Explanation, zone: &TimeZone, width: usize) -> String {
     let name = &why.name;
     let addr = &why.addr;
     let agent = &why.agent;
-    let since = format!("since {} ({} ago)", clock(why.since_ns), ago(why.since_ns, why.now_ns));
-    let mut lines = vec![wrap(&format!("{name} ({addr}): {state} {since}, according to {agent}."), width, 0)];
+    let since = format!(
+        "since {} ({} ago)",
+        clock(why.since_ns),
+        ago(why.since_ns, why.now_ns)
+    );
+    let mut lines = vec![wrap(
+        &format!("{name} ({addr}): {state} {since}, according to {agent}."),
+        width,
+        0,
+    )];
     if !why.network.is_empty() {
         let at = &why.reached_at;
         let network = &why.network;
-        lines.push(wrap(&format!("{agent} reaches it at {at}, on network {network}."), width, 0));
+        lines.push(wrap(
+            &format!("{agent} reaches it at {at}, on network {network}."),
+            width,
+            0,
+        ));
     }
     if let Some(at) = why.unreachable_since_ns() {
-        let mark =
-            format!("It has been marked as unreachable since {} ({} ago).", clock(at), ago(at, why.now_ns));
+        let mark = format!(
+            "It has been marked as unreachable since {} ({} ago).",
+            clock(at),
+            ago(at, why.now_ns)
+        );
         lines.push(wrap(&mark, width, 0));
     }
     if let Some(verdict) = why.verdict_ns {
@@ -99,19 +116,32 @@ fn as_text(why: &Explanation, zone: &TimeZone, width: usize) -> String {
     let times: Vec<[String; 2]> = why
         .evidence
         .iter()
-        .map(|record| [clock(record.at_ns), format!("{} ago", ago(record.at_ns, why.now_ns))])
+        .map(|record| {
+            [
+                clock(record.at_ns),
+                format!("{} ago", ago(record.at_ns, why.now_ns)),
+            ]
+        })
         .collect();
     let longest = |column: usize| times.iter().map(|row| row[column].len()).max().unwrap_or(0);
     let at_width = longest(0);
     let ago_width = longest(1);
     for (record, [at, ago]) in why.evidence.iter().zip(&times) {
         let head = format!("{at:>at_width$}  {ago:>ago_width$}  {:<7}  ", record.state);
-        lines.push(wrap(&format!("{head}{}.", sentence(record)), width, head.chars().count()));
+        lines.push(wrap(
+            &format!("{head}{}.", sentence(record)),
+            width,
+            head.chars().count(),
+        ));
     }
     if !why.advice.is_empty() {
         lines.push(String::new());
         lines.push("What to check:".to_owned());
-        lines.extend(why.advice.iter().map(|advice| wrap(&format!("- {advice}"), width, 2)));
+        lines.extend(
+            why.advice
+                .iter()
+                .map(|advice| wrap(&format!("- {advice}"), width, 2)),
+        );
     }
     lines.join("\n")
 }
@@ -160,8 +190,14 @@ fn ago(at_ns: i64, now_ns: i64) -> String {
 
 /// Formats the local time of day, with the date unless the time is recent.
 fn clock_text(at_ns: i64, now_ns: i64, zone: &TimeZone) -> String {
-    let Ok(at) = Timestamp::from_nanosecond(at_ns.into()) else { return "?".to_owned() };
-    let form = if now_ns.saturating_sub(at_ns) > DATED_NS { "%Y-%m-%d %H:%M:%S" } else { "%H:%M:%S" };
+    let Ok(at) = Timestamp::from_nanosecond(at_ns.into()) else {
+        return "?".to_owned();
+    };
+    let form = if now_ns.saturating_sub(at_ns) > DATED_NS {
+        "%Y-%m-%d %H:%M:%S"
+    } else {
+        "%H:%M:%S"
+    };
     at.to_zoned(zone.clone()).strftime(form).to_string()
 }
 

@@ -37,7 +37,9 @@ pub(super) fn with_cells(flags: FlagSet) -> FlagSet {
 /// Whether the flags of [`with_cells`] select any cells.
 pub(super) fn is_wanted(parsed: &Parsed) -> Result<bool, Failure> {
     match (cell(parsed), parsed.bool("all-cells")) {
-        (Some(_), true) => Err(Failure::Usage("-cell and -all-cells cannot be used together.")),
+        (Some(_), true) => Err(Failure::Usage(
+            "-cell and -all-cells cannot be used together.",
+        )),
         (cell, all) => Ok(all || cell.is_some()),
     }
 }
@@ -53,14 +55,17 @@ pub(super) fn each(
     }
     let cells = match cell(parsed) {
         Some(cell) => vec![cell.to_owned()],
-        None if parsed.is_on("raw") || parsed.args().get(1).is_some_and(|argument| argument == "-") => {
+        None if parsed.is_on("raw")
+            || parsed.args().get(1).is_some_and(|argument| argument == "-") =>
+        {
             return Err(Failure::Usage(
                 "Standard input and -raw work with only one cell; select it with -cell.",
             ));
         }
-        None => {
-            call(parsed, "listing the cells", &ListCells::default())?.into_iter().map(|it| it.name).collect()
-        }
+        None => call(parsed, "listing the cells", &ListCells::default())?
+            .into_iter()
+            .map(|it| it.name)
+            .collect(),
     };
     let mut report = Report::default();
     let next = AtomicUsize::new(0);
@@ -71,7 +76,8 @@ pub(super) fn each(
             let next = &next;
             threads.spawn(move || {
                 while let Some(cell) = cells.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let ran = Output::capture(|output| run(&parsed.with_string("cell", cell), output));
+                    let ran =
+                        Output::capture(|output| run(&parsed.with_string("cell", cell), output));
                     _ = tell.send((cell.clone(), ran));
                 }
             });
@@ -90,8 +96,16 @@ pub(super) fn each(
 fn batches<T>(results: &mpsc::Receiver<(String, T)>) -> impl Iterator<Item = BTreeMap<String, T>> {
     let first_ends = Instant::now() + FIRST_BATCH;
     std::iter::from_fn(move || {
-        let more = || results.recv_timeout(first_ends.saturating_duration_since(Instant::now())).ok();
-        Some(std::iter::once(results.recv().ok()?).chain(std::iter::from_fn(more)).collect())
+        let more = || {
+            results
+                .recv_timeout(first_ends.saturating_duration_since(Instant::now()))
+                .ok()
+        };
+        Some(
+            std::iter::once(results.recv().ok()?)
+                .chain(std::iter::from_fn(more))
+                .collect(),
+        )
     })
 }
 
@@ -124,23 +138,36 @@ pub(super) fn gather(
     let mut client = connect(parsed)?;
     let (tell, answers) = mpsc::channel();
     let asked = thread::scope(|threads| {
-        let asking =
-            threads.spawn(move || client.ask_cells(request, |cell, answer| _ = tell.send((cell, answer))));
+        let asking = threads
+            .spawn(move || client.ask_cells(request, |cell, answer| _ = tell.send((cell, answer))));
         for batch in batches(&answers) {
             let mut responses = Vec::new();
             for (cell, answer) in batch {
                 let result = answer.map(|response| responses.push((cell.clone(), response)));
-                report.results.insert(cell, result.map_err(|error| failed(what, &error)));
+                report
+                    .results
+                    .insert(cell, result.map_err(|error| failed(what, &error)));
             }
             progress.clear();
             take(responses, &mut report)?;
-            progress.note(&format!("{} cells have responded, waiting for more", report.results.len()));
+            progress.note(&format!(
+                "{} cells have responded, waiting for more",
+                report.results.len()
+            ));
         }
-        Ok::<_, Failure>(asking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        Ok::<_, Failure>(
+            asking
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+        )
     })?;
     if asked.is_err() && !report.results.is_empty() {
-        let done: Vec<_> =
-            report.results.iter().filter(|(_, it)| it.is_ok()).map(|(cell, _)| cell.as_str()).collect();
+        let done: Vec<_> = report
+            .results
+            .iter()
+            .filter(|(_, it)| it.is_ok())
+            .map(|(cell, _)| cell.as_str())
+            .collect();
         complain(&format!(
             "The command succeeded in these cells, and its outcome in the others is unknown: {}.\n",
             done.join(", ")
@@ -174,7 +201,11 @@ impl Report {
             return Ok(());
         }
         for (cell, printed) in std::mem::take(&mut self.printed) {
-            for line in printed.strip_suffix(b"\n").unwrap_or(&printed).split(|byte| *byte == b'\n') {
+            for line in printed
+                .strip_suffix(b"\n")
+                .unwrap_or(&printed)
+                .split(|byte| *byte == b'\n')
+            {
                 output.line_with_bytes(&format!("{cell:0$}  ", self.width), line)?;
             }
         }
@@ -210,7 +241,13 @@ impl Report {
         }
         Some(
             documents
-                .flat_map(|document| if let Value::Array(items) = document { items } else { vec![document] })
+                .flat_map(|document| {
+                    if let Value::Array(items) = document {
+                        items
+                    } else {
+                        vec![document]
+                    }
+                })
                 .collect(),
         )
     }

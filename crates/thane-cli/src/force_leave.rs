@@ -22,7 +22,9 @@ pub fn flags() -> FlagSet {
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let [name] = parsed.args() else {
-        return Err(Failure::Usage("A node name must be specified to force leave."));
+        return Err(Failure::Usage(
+            "A node name must be specified to force leave.",
+        ));
     };
     let format = Format::of(parsed)?;
     let prune = parsed.bool("prune");
@@ -30,7 +32,9 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let progress = Progress::start("waiting for the broadcast");
     // Check this first, because the forced leave may remove the member from the list.
     let known = is_known(&mut client, name);
-    client.force_leave(name, prune).map_err(|error| failed("force leaving", &error))?;
+    client
+        .force_leave(name, prune)
+        .map_err(|error| failed("force leaving", &error))?;
     drop(progress);
     match format {
         // Serf prints nothing here, so keep standard output empty.
@@ -43,7 +47,11 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             Ok(())
         }
         Format::Text => Ok(()),
-        Format::Json => Ok(output.line(&as_json(&ForcedLeave { member: name, prune, known })?)?),
+        Format::Json => Ok(output.line(&as_json(&ForcedLeave {
+            member: name,
+            prune,
+            known,
+        })?)?),
     }
 }
 

@@ -120,18 +120,31 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         _ => perform(&mut client, action),
     };
     // Thane 0.1.1 refuses by itself, and only an agent that has refused is known to support the command that forces a change.
-    if let (KeyAction::Use(key) | KeyAction::Remove(key), Err(RpcError::Agent(error))) = (action, &result)
+    if let (KeyAction::Use(key) | KeyAction::Remove(key), Err(RpcError::Agent(error))) =
+        (action, &result)
         && error.code() == Some(ErrorCode::MembersAbsent)
         && !is_careful
     {
-        let request =
-            ForceKeyChange { key: key.to_owned(), is_removal: matches!(action, KeyAction::Remove(_)) };
-        result = client
-            .call(&request)
-            .map(|nodes| (KeyReply { nodes, responses: nodes, ..KeyReply::default() }, None));
+        let request = ForceKeyChange {
+            key: key.to_owned(),
+            is_removal: matches!(action, KeyAction::Remove(_)),
+        };
+        result = client.call(&request).map(|nodes| {
+            (
+                KeyReply {
+                    nodes,
+                    responses: nodes,
+                    ..KeyReply::default()
+                },
+                None,
+            )
+        });
     }
-    let absent =
-        if matches!(result, Ok((_, None))) { absent_members(&mut client, &words) } else { Vec::new() };
+    let absent = if matches!(result, Ok((_, None))) {
+        absent_members(&mut client, &words)
+    } else {
+        Vec::new()
+    };
     drop(progress);
     match format {
         Format::Text => print_result(&result, &words, output)?,
@@ -161,7 +174,10 @@ struct Rejection {
 
 impl From<Error> for Rejection {
     fn from(error: Error) -> Self {
-        Self { reason: error.to_string(), hint: hint(&RpcError::Agent(error)) }
+        Self {
+            reason: error.to_string(),
+            hint: hint(&RpcError::Agent(error)),
+        }
     }
 }
 
@@ -179,33 +195,51 @@ fn absent_members(client: &mut Client, words: &Words) -> Vec<String> {
     if words.absent.is_empty() {
         return Vec::new();
     }
-    let failed = MemberFilter { status: MemberStatus::Failed.into(), ..MemberFilter::default() };
-    let mut names: Vec<String> =
-        client.members_filtered(&failed).unwrap_or_default().into_iter().map(|member| member.name).collect();
+    let failed = MemberFilter {
+        status: MemberStatus::Failed.into(),
+        ..MemberFilter::default()
+    };
+    let mut names: Vec<String> = client
+        .members_filtered(&failed)
+        .unwrap_or_default()
+        .into_iter()
+        .map(|member| member.name)
+        .collect();
     names.sort();
     // Check for a cell first, because Serf's agent closes the connection on an unknown command.
-    if client
-        .stats()
-        .is_ok_and(|stats| stats.get("agent").is_some_and(|section| section.contains_key("cell")))
-    {
+    if client.stats().is_ok_and(|stats| {
+        stats
+            .get("agent")
+            .is_some_and(|section| section.contains_key("cell"))
+    }) {
         let silent = client
             .call(&ListCells { pings: true })
             .into_iter()
             .flatten()
             .filter(|cell| cell.status == "silent");
-        return silent.map(|cell| format!("cell {}", cell.name)).chain(failed_in_all_cells(client)).collect();
+        return silent
+            .map(|cell| format!("cell {}", cell.name))
+            .chain(failed_in_all_cells(client))
+            .collect();
     }
     names
 }
 
 /// Returns the failed members of all cells as `CELL/MEMBER`.
 fn failed_in_all_cells(client: &mut Client) -> Vec<String> {
-    let request =
-        Request::MembersFiltered { tags: None, status: MemberStatus::Failed.into(), name: String::new() };
+    let request = Request::MembersFiltered {
+        tags: None,
+        status: MemberStatus::Failed.into(),
+        name: String::new(),
+    };
     let mut names = Vec::new();
     _ = client.ask_cells(&request, |cell, answer| {
         if let Ok(Some(ResponseBody::Members(members))) = answer.map(|it| it.response.body) {
-            names.extend(members.iter().map(|member| format!("{cell}/{}", member.name)));
+            names.extend(
+                members
+                    .iter()
+                    .map(|member| format!("{cell}/{}", member.name)),
+            );
         }
     });
     names.sort();
@@ -239,7 +273,9 @@ fn perform(client: &mut Client, action: KeyAction<'_>) -> Reported {
         }
     }
     match client.keys(action)? {
-        (_, Some(error)) if error.code() == Some(ErrorCode::MembersAbsent) => Err(RpcError::Agent(error)),
+        (_, Some(error)) if error.code() == Some(ErrorCode::MembersAbsent) => {
+            Err(RpcError::Agent(error))
+        }
         (report, error) => Ok((report, error.map(Rejection::from))),
     }
 }
@@ -249,7 +285,9 @@ fn perform(client: &mut Client, action: KeyAction<'_>) -> Reported {
 /// Serf's key lists do not show primary keys, so we cannot detect a member that uses this key even though all members
 /// have another.
 fn would_deafen(report: &KeyReply, key: &str) -> Option<String> {
-    let KeyReply { nodes, responses, .. } = *report;
+    let KeyReply {
+        nodes, responses, ..
+    } = *report;
     if responses < nodes {
         let silent = nodes - responses;
         return Some(format!(
@@ -259,7 +297,9 @@ fn would_deafen(report: &KeyReply, key: &str) -> Option<String> {
     let keys = report.keys.as_ref()?;
     // Removing an unknown key is harmless, and the members report it themselves.
     let is_there = keys.get(key).is_some_and(|count| *count > 0);
-    let has_successor = keys.iter().any(|(other, count)| other != key && *count >= nodes);
+    let has_successor = keys
+        .iter()
+        .any(|(other, count)| other != key && *count >= nodes);
     (is_there && !has_successor).then(|| {
         format!(
             "no other key is known to be on all {nodes} live members, so some may still encrypt with this key; nothing \
@@ -272,8 +312,15 @@ fn would_deafen(report: &KeyReply, key: &str) -> Option<String> {
 /// respond. Serf's agents would make the change anyway, and cut those members off. If all members responded and none
 /// has the key, the request is harmless because they reject it.
 fn would_lock_out(report: &KeyReply, key: &str) -> Option<String> {
-    let KeyReply { nodes, responses, .. } = *report;
-    let having = report.keys.as_ref().and_then(|keys| keys.get(key)).copied().unwrap_or(0);
+    let KeyReply {
+        nodes, responses, ..
+    } = *report;
+    let having = report
+        .keys
+        .as_ref()
+        .and_then(|keys| keys.get(key))
+        .copied()
+        .unwrap_or(0);
     if having >= nodes || (having == 0 && responses >= nodes) {
         return None;
     }
@@ -281,7 +328,9 @@ fn would_lock_out(report: &KeyReply, key: &str) -> Option<String> {
         0 => String::new(),
         silent => format!(", {silent} did not respond"),
     };
-    Some(format!("{having} of {nodes} live members are known to have the key{silent}; nothing was changed"))
+    Some(format!(
+        "{having} of {nodes} live members are known to have the key{silent}; nothing was changed"
+    ))
 }
 
 fn print_result(result: &Reported, words: &Words, output: &mut Output) -> Result<(), Failure> {
@@ -290,8 +339,10 @@ fn print_result(result: &Reported, words: &Words, output: &mut Output) -> Result
             output.line(words.success)?;
             if let Some(keys) = &report.keys {
                 let total = report.nodes;
-                let rows: Vec<[String; 2]> =
-                    keys.iter().map(|(key, count)| [key.clone(), format!("[{count}/{total}]")]).collect();
+                let rows: Vec<[String; 2]> = keys
+                    .iter()
+                    .map(|(key, count)| [key.clone(), format!("[{count}/{total}]")])
+                    .collect();
                 output.line(&format!("\n{}", table(&rows)))?;
             }
             return Ok(());
@@ -302,14 +353,19 @@ fn print_result(result: &Reported, words: &Words, output: &mut Output) -> Result
                     ["failed: ".to_owned(), name.clone(), message.clone()]
                 };
                 let rows: Vec<[String; 3]> = report.messages.iter().map(row).collect();
-                output.table(&rows, 2, |column, _cell| (column == 0).then_some(Style::Bad))?;
+                output.table(&rows, 2, |column, _cell| {
+                    (column == 0).then_some(Style::Bad)
+                })?;
             }
             (rejection.reason.clone(), rejection.hint)
         }
         Err(error) => (error.to_string(), hint(error)),
     };
     output.line("")?;
-    Err(Failure::with_hint(format!("{}: {reason}", words.failure), hint))
+    Err(Failure::with_hint(
+        format!("{}: {reason}", words.failure),
+        hint,
+    ))
 }
 
 fn hint(error: &RpcError) -> &'static str {
@@ -322,13 +378,22 @@ fn hint(error: &RpcError) -> &'static str {
     })
 }
 
-fn document(result: &Reported, words: &Words, absent: &[String], output: &mut Output) -> Result<(), Failure> {
+fn document(
+    result: &Reported,
+    words: &Words,
+    absent: &[String],
+    output: &mut Output,
+) -> Result<(), Failure> {
     let (report, rejection) = result
         .as_ref()
         .map_err(|error| Failure::with_hint(format!("{}: {error}", words.failure), hint(error)))?;
-    let reason = rejection.as_ref().map(|rejection| rejection.reason.as_str());
+    let reason = rejection
+        .as_ref()
+        .map(|rejection| rejection.reason.as_str());
     output.line(&as_json(&KeyringReport::of(report, absent, reason))?)?;
-    rejection.as_ref().map_or(Ok(()), |rejection| Err(Failure::Aside(rejection.hint.to_owned())))
+    rejection.as_ref().map_or(Ok(()), |rejection| {
+        Err(Failure::Aside(rejection.hint.to_owned()))
+    })
 }
 
 #[cfg(test)]
@@ -339,33 +404,73 @@ mod tests {
 
     /// Checks a cluster of three members, of which `having` have the key `k`.
     fn refusal(having: u64, responses: u64) -> Option<String> {
-        let keys = Some(BTreeMap::from([("k".to_owned(), having), ("other".to_owned(), responses)]));
-        would_lock_out(&KeyReply { keys, nodes: 3, responses, ..KeyReply::default() }, "k")
+        let keys = Some(BTreeMap::from([
+            ("k".to_owned(), having),
+            ("other".to_owned(), responses),
+        ]));
+        would_lock_out(
+            &KeyReply {
+                keys,
+                nodes: 3,
+                responses,
+                ..KeyReply::default()
+            },
+            "k",
+        )
     }
 
     #[test]
     fn a_key_without_a_successor_everywhere_is_not_removed() {
         let refusal = |k: u64, other: u64, responses: u64| {
-            let keys = Some(BTreeMap::from([("k".to_owned(), k), ("other".to_owned(), other)]));
-            would_deafen(&KeyReply { keys, nodes: 3, responses, ..KeyReply::default() }, "k")
+            let keys = Some(BTreeMap::from([
+                ("k".to_owned(), k),
+                ("other".to_owned(), other),
+            ]));
+            would_deafen(
+                &KeyReply {
+                    keys,
+                    nodes: 3,
+                    responses,
+                    ..KeyReply::default()
+                },
+                "k",
+            )
         };
         assert_eq!(refusal(3, 3, 3), None);
         assert_eq!(refusal(1, 3, 3), None);
-        assert_eq!(refusal(0, 2, 3), None, "the members reject the request themselves");
+        assert_eq!(
+            refusal(0, 2, 3),
+            None,
+            "the members reject the request themselves"
+        );
         let words = |text: Option<String>| text.expect("a refusal");
-        assert!(words(refusal(3, 2, 3)).starts_with("no other key is known to be on all 3 live members, "));
-        assert!(words(refusal(3, 0, 3)).starts_with("no other key is known to be on all 3 live members, "));
+        assert!(
+            words(refusal(3, 2, 3))
+                .starts_with("no other key is known to be on all 3 live members, ")
+        );
+        assert!(
+            words(refusal(3, 0, 3))
+                .starts_with("no other key is known to be on all 3 live members, ")
+        );
         assert!(words(refusal(2, 2, 2)).starts_with("1 of 3 live members did not respond "));
     }
 
     #[test]
     fn a_key_is_not_used_if_a_live_member_is_missing_it_or_silent() {
         assert_eq!(refusal(3, 3), None);
-        assert_eq!(refusal(0, 3), None, "the members reject the request themselves");
+        assert_eq!(
+            refusal(0, 3),
+            None,
+            "the members reject the request themselves"
+        );
         let words = |text: Option<String>| text.expect("a refusal");
-        assert!(words(refusal(2, 3)).starts_with("2 of 3 live members are known to have the key; "));
+        assert!(
+            words(refusal(2, 3)).starts_with("2 of 3 live members are known to have the key; ")
+        );
         for having in 0..3 {
-            let start = format!("{having} of 3 live members are known to have the key, 1 did not respond; ");
+            let start = format!(
+                "{having} of 3 live members are known to have the key, 1 did not respond; "
+            );
             assert!(words(refusal(having, 2)).starts_with(&start));
         }
     }

@@ -25,11 +25,26 @@ const SHORT_DIGITS: usize = 12;
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command { flags: close::flags, run: Run::Parsed(close::run) },
-    Command { flags: list_flags, run: Run::PerCell(list) },
-    Command { flags: revoke::flags, run: Run::Parsed(revoke::run) },
-    Command { flags: short_lived_flags, run: Run::Parsed(short_lived) },
-    Command { flags: token_flags, run: Run::Parsed(token) },
+    Command {
+        flags: close::flags,
+        run: Run::Parsed(close::run),
+    },
+    Command {
+        flags: list_flags,
+        run: Run::PerCell(list),
+    },
+    Command {
+        flags: revoke::flags,
+        run: Run::Parsed(revoke::run),
+    },
+    Command {
+        flags: short_lived_flags,
+        run: Run::Parsed(short_lived),
+    },
+    Command {
+        flags: token_flags,
+        run: Run::Parsed(token),
+    },
 ];
 
 pub fn flags() -> FlagSet {
@@ -65,19 +80,31 @@ fn token_flags() -> FlagSet {
 
 fn token(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let [names] = parsed.args() else {
-        return Err(Failure::Usage("Specify exactly one name, or one prefix in quotes, such as 'web-*'."));
+        return Err(Failure::Usage(
+            "Specify exactly one name, or one prefix in quotes, such as 'web-*'.",
+        ));
     };
     if parsed.string("role").is_empty() {
-        return Err(Failure::Usage("This command requires -role: member, locks or voter."));
+        return Err(Failure::Usage(
+            "This command requires -role: member, locks or voter.",
+        ));
     }
     let failed = |error: Error| Failure::new(format!("Error creating the token: {error}"));
-    let grant = Grant::new(names, parsed.string("role").parse().map_err(failed)?).map_err(failed)?;
+    let grant =
+        Grant::new(names, parsed.string("role").parse().map_err(failed)?).map_err(failed)?;
     let grant = grant.short_lived(parsed.bool("short-lived"));
-    let token = read_key(parsed)?.join_token(&grant, SystemTime::now()).map_err(failed)?;
-    token.to_secret_text().lines().try_for_each(|line| output.line(line))?;
+    let token = read_key(parsed)?
+        .join_token(&grant, SystemTime::now())
+        .map_err(failed)?;
+    token
+        .to_secret_text()
+        .lines()
+        .try_for_each(|line| output.line(line))?;
     let id = format_key(&token.id());
     let role = grant.role();
-    complain(&for_terminal(&format!("Created token {id} for '{names}' with the role {role}.\n")));
+    complain(&for_terminal(&format!(
+        "Created token {id} for '{names}' with the role {role}.\n"
+    )));
     Ok(())
 }
 
@@ -99,7 +126,10 @@ fn short_lived(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let signed = change.key.set_short_lived(&change.known, &token, is_on);
     change.submit(signed.map(|record| vec![record]))?;
     let now = if is_on { "now" } else { "no longer" };
-    Ok(output.line(&format!("The members of token {} are {now} short-lived.", format_key(&token)))?)
+    Ok(output.line(&format!(
+        "The members of token {} are {now} short-lived.",
+        format_key(&token)
+    ))?)
 }
 
 fn list_flags() -> FlagSet {
@@ -120,23 +150,48 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if list.is_stale {
         warn("the agent is cut off from other members, and may be missing changes");
     }
-    let IdentityList { members, tokens, revoked, .. } = &list;
+    let IdentityList {
+        members,
+        tokens,
+        revoked,
+        ..
+    } = &list;
     let members = members.iter().map(|member| {
-        let [key, token] =
-            [&member.key, &member.token].map(|digits| digits.get(..SHORT_DIGITS).unwrap_or_default());
-        [&*member.name, &member.status, &member.identity, &member.role, key, token]
+        let [key, token] = [&member.key, &member.token]
+            .map(|digits| digits.get(..SHORT_DIGITS).unwrap_or_default());
+        [
+            &*member.name,
+            &member.status,
+            &member.identity,
+            &member.role,
+            key,
+            token,
+        ]
     });
-    table(output, ["member", "status", "identity", "role", "key", "token"], members)?;
+    table(
+        output,
+        ["member", "status", "identity", "role", "key", "token"],
+        members,
+    )?;
     if !tokens.is_empty() {
         let tokens = tokens.iter().map(|token| {
-            [&*token.id, &token.names, &token.role, if token.is_closed { "closed" } else { "open" }]
+            [
+                &*token.id,
+                &token.names,
+                &token.role,
+                if token.is_closed { "closed" } else { "open" },
+            ]
         });
         output.line("")?;
         table(output, ["token", "names", "role", "status"], tokens)?;
     }
     if !revoked.is_empty() {
         output.line("")?;
-        table(output, ["revoked member", "key"], revoked.iter().map(|member| [&*member.name, &member.key]))?;
+        table(
+            output,
+            ["revoked member", "key"],
+            revoked.iter().map(|member| [&*member.name, &member.key]),
+        )?;
     }
     Ok(())
 }
@@ -147,7 +202,11 @@ fn table<'a, const COLUMNS: usize>(
     rows: impl Iterator<Item = [&'a str; COLUMNS]>,
 ) -> Result<(), Failure> {
     let cell = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
-    let rows: Vec<_> = [head].into_iter().chain(rows).map(|row| row.map(cell)).collect();
+    let rows: Vec<_> = [head]
+        .into_iter()
+        .chain(rows)
+        .map(|row| row.map(cell))
+        .collect();
     // The last column wraps, so that an ID in the first can always be copied.
     Ok(output.table(&rows, COLUMNS - 1, |_column, _cell| None)?)
 }

@@ -18,7 +18,9 @@ pub fn flags() -> FlagSet {
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let stats = connect_as_host(parsed)?.stats().map_err(|error| failed("querying agent", &error))?;
+    let stats = connect_as_host(parsed)?
+        .stats()
+        .map_err(|error| failed("querying agent", &error))?;
     let text = match Format::of(parsed)? {
         Format::Text => as_text(&stats),
         Format::Json => as_json(&stats)?,
@@ -32,7 +34,11 @@ fn as_text(stats: &BTreeMap<String, BTreeMap<String, String>>) -> String {
     let mut lines = Vec::new();
     for (section, values) in stats {
         lines.push(format!("{section}:"));
-        lines.extend(values.iter().map(|(key, value)| format!("\t{key} = {value}")));
+        lines.extend(
+            values
+                .iter()
+                .map(|(key, value)| format!("\t{key} = {value}")),
+        );
     }
     lines.join("\n").trim().to_owned()
 }

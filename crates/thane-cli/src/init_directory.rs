@@ -47,7 +47,9 @@ pub(crate) struct InitDirectory {
 impl InitDirectory {
     /// Returns the directory if it has hosts' files that trust its key.
     pub(crate) fn find(parsed: &Parsed) -> Option<Self> {
-        let key_path = path::absolute(key_file(parsed)).ok().filter(|path| path.ends_with(KEY_FILE))?;
+        let key_path = path::absolute(key_file(parsed))
+            .ok()
+            .filter(|path| path.ends_with(KEY_FILE))?;
         let key: OperatorKey = fs::read_to_string(&key_path).ok()?.parse().ok()?;
         let public_key = key.public_key().to_string();
         let path = key_path.parent()?.to_owned();
@@ -55,10 +57,15 @@ impl InitDirectory {
         // Some network file systems have no locks.
         _ = lock.lock();
         let files = folder::documents(&path).ok()?.into_iter();
-        let mut hosts: Vec<_> =
-            files.filter_map(|file| Some((file.clone(), fs::read_to_string(file).ok()?))).collect();
+        let mut hosts: Vec<_> = files
+            .filter_map(|file| Some((file.clone(), fs::read_to_string(file).ok()?)))
+            .collect();
         hosts.retain(|(_, text)| join_token(text).is_some() && text.contains(&public_key));
-        (!hosts.is_empty()).then_some(Self { path, hosts, _lock: lock })
+        (!hosts.is_empty()).then_some(Self {
+            path,
+            hosts,
+            _lock: lock,
+        })
     }
 
     /// Returns the ID of the token in [`ENV_FILE`].
@@ -82,16 +89,27 @@ impl InitDirectory {
                 "Put the new token in that file yourself.",
             )
         })?;
-        complain(&format!("Updated the token in {shown}. Load it again with: . {shown}\n"));
+        complain(&format!(
+            "Updated the token in {shown}. Load it again with: . {shown}\n"
+        ));
         Ok(())
     }
 
     /// Gives the hosts' files the administrator's token, and the current version of the tokens that they already have. Later
     /// records take precedence.
     pub(crate) fn update_tokens(&self, records: &[Record]) {
-        let is_token = |record: &&Record| [kind::TOKEN, kind::REVOKED_TOKEN].contains(&record.kind());
-        let current = |id: &[u8]| records.iter().filter(is_token).rfind(|record| record.id()[..] == *id);
-        let admin = self.admin_token().and_then(|id| current(&id.0)).map(|it| STANDARD.encode(it.as_bytes()));
+        let is_token =
+            |record: &&Record| [kind::TOKEN, kind::REVOKED_TOKEN].contains(&record.kind());
+        let current = |id: &[u8]| {
+            records
+                .iter()
+                .filter(is_token)
+                .rfind(|record| record.id()[..] == *id)
+        };
+        let admin = self
+            .admin_token()
+            .and_then(|id| current(&id.0))
+            .map(|it| STANDARD.encode(it.as_bytes()));
         self.edit(|text| {
             let mut encoded = list(text, "operator_records")?;
             for entry in &mut encoded {
@@ -102,7 +120,11 @@ impl InitDirectory {
             if let Some(admin) = admin.as_ref().filter(|admin| !encoded.contains(admin)) {
                 encoded.push(admin.clone());
             }
-            set_list(text, "operator_records", &format!("{:#}", Value::from(encoded)))
+            set_list(
+                text,
+                "operator_records",
+                &format!("{:#}", Value::from(encoded)),
+            )
         });
     }
 
@@ -116,7 +138,11 @@ impl InitDirectory {
             if let Some(closing) = closing {
                 let mut encoded = list(text, "operator_records")?;
                 encoded.push(STANDARD.encode(closing.as_bytes()));
-                set_list(text, "operator_records", &format!("{:#}", Value::from(encoded)))?;
+                set_list(
+                    text,
+                    "operator_records",
+                    &format!("{:#}", Value::from(encoded)),
+                )?;
             }
             set_list(text, "voters", &voters)
         });
@@ -124,8 +150,10 @@ impl InitDirectory {
 
     /// Returns the file with the join token for exactly this name, and that token.
     pub(crate) fn file_of(&self, name: &str) -> Option<(&Path, JoinToken)> {
-        let mut tokens =
-            self.hosts.iter().filter_map(|(path, text)| Some((path.as_path(), join_token(text)?)));
+        let mut tokens = self
+            .hosts
+            .iter()
+            .filter_map(|(path, text)| Some((path.as_path(), join_token(text)?)));
         tokens.find(|(_, token)| token.grant().names() == name)
     }
 
@@ -147,25 +175,39 @@ impl InitDirectory {
             }
         }
         if is_changed {
-            complain(&format!("Updated the hosts' files in {}. Back it up again.\n", shell_word(&self.path)));
+            complain(&format!(
+                "Updated the hosts' files in {}. Back it up again.\n",
+                shell_word(&self.path)
+            ));
         }
     }
 }
 
 fn join_token(text: &str) -> Option<JoinToken> {
-    text.lines().find_map(|line| line.strip_prefix("join_token = \""))?.split('"').next()?.parse().ok()
+    text.lines()
+        .find_map(|line| line.strip_prefix("join_token = \""))?
+        .split('"')
+        .next()?
+        .parse()
+        .ok()
 }
 
 /// Locates a list as `thane init` writes it, in which form it is also valid JSON.
 fn span(text: &str, name: &str) -> anyhow::Result<Range<usize>> {
     let prefix = format!("\n{name} = ");
-    let start = text.find(&prefix).with_context(|| format!("it does not set {name}"))? + prefix.len();
-    let length = text[start..].find(']').with_context(|| format!("{name} is not a list"))?;
+    let start = text
+        .find(&prefix)
+        .with_context(|| format!("it does not set {name}"))?
+        + prefix.len();
+    let length = text[start..]
+        .find(']')
+        .with_context(|| format!("{name} is not a list"))?;
     Ok(start..start + length + 1)
 }
 
 fn list(text: &str, name: &str) -> anyhow::Result<Vec<String>> {
-    serde_json::from_str(&text[span(text, name)?]).with_context(|| format!("{name} has been reformatted"))
+    serde_json::from_str(&text[span(text, name)?])
+        .with_context(|| format!("{name} has been reformatted"))
 }
 
 fn set_list(text: &mut String, name: &str, value: &str) -> anyhow::Result<()> {

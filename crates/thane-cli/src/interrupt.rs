@@ -14,7 +14,11 @@ use thane_term::output::Output;
 pub fn exit_on_sigterm_as_process_1() {
     if process::id() == 1 {
         // This fails only for a signal that cannot be handled.
-        _ = signal_hook::flag::register_conditional_shutdown(SIGTERM, 128 + SIGTERM, Arc::new(true.into()));
+        _ = signal_hook::flag::register_conditional_shutdown(
+            SIGTERM,
+            128 + SIGTERM,
+            Arc::new(true.into()),
+        );
     }
 }
 
@@ -49,7 +53,12 @@ fn listen(then: impl Fn() + Send + 'static) {
     let (listening, is_listening) = mpsc::channel();
     // If the runtime or the handler cannot be set up, the default action remains and the signal kills the process.
     thread::spawn(move || {
-        let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_io().build() else { return };
+        let Ok(runtime) = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .build()
+        else {
+            return;
+        };
         let mut listening = Some(listening);
         loop {
             let interrupted = runtime.block_on(async {

@@ -30,7 +30,9 @@ pub fn flags() -> FlagSet {
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if parsed.args().is_empty() {
-        return Err(Failure::Usage("At least one address to join must be specified."));
+        return Err(Failure::Usage(
+            "At least one address to join must be specified.",
+        ));
     }
     let format = Format::of(parsed)?;
     let mut client = connect(parsed)?;
@@ -54,7 +56,11 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         ));
     }
     if let Some(addr) = unreached_addr(&mut client) {
-        complain(&format!("Warning: {}. {}\n", reach::problem(&addr), reach::remedy(&addr)));
+        complain(&format!(
+            "Warning: {}. {}\n",
+            reach::problem(&addr),
+            reach::remedy(&addr)
+        ));
     }
     Ok(())
 }

@@ -18,8 +18,8 @@ use thane_term::exit::Exit;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output, complain};
 use thane_wire::rpc::{
-    ConsistentKeysStatus, DELETE_TREE, EditAction, ExportKeys, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates,
-    KeyValue, KeysStatus,
+    ConsistentKeysStatus, DELETE_TREE, EditAction, ExportKeys, KeyEdit, KeyEntry, KeyUpdate,
+    KeyUpdates, KeyValue, KeysStatus,
 };
 
 pub use self::import::consul_value;
@@ -32,16 +32,46 @@ use super::{Command, Run};
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command { flags: count_flags, run: Run::PerCell(count) },
-    Command { flags: delete_flags, run: Run::PerCell(delete) },
-    Command { flags: export::flags, run: Run::Parsed(export::run) },
-    Command { flags: get_flags, run: Run::PerCell(get) },
-    Command { flags: import::flags, run: Run::Parsed(import::run) },
-    Command { flags: list_flags, run: Run::PerCell(list) },
-    Command { flags: transfer::flags, run: Run::Parsed(transfer::run) },
-    Command { flags: put_flags, run: Run::PerCell(put) },
-    Command { flags: status_flags, run: Run::PerCell(status) },
-    Command { flags: watch_flags, run: Run::Parsed(watch) },
+    Command {
+        flags: count_flags,
+        run: Run::PerCell(count),
+    },
+    Command {
+        flags: delete_flags,
+        run: Run::PerCell(delete),
+    },
+    Command {
+        flags: export::flags,
+        run: Run::Parsed(export::run),
+    },
+    Command {
+        flags: get_flags,
+        run: Run::PerCell(get),
+    },
+    Command {
+        flags: import::flags,
+        run: Run::Parsed(import::run),
+    },
+    Command {
+        flags: list_flags,
+        run: Run::PerCell(list),
+    },
+    Command {
+        flags: transfer::flags,
+        run: Run::Parsed(transfer::run),
+    },
+    Command {
+        flags: put_flags,
+        run: Run::PerCell(put),
+    },
+    Command {
+        flags: status_flags,
+        run: Run::PerCell(status),
+    },
+    Command {
+        flags: watch_flags,
+        run: Run::Parsed(watch),
+    },
 ];
 
 pub fn flags() -> FlagSet {
@@ -55,7 +85,11 @@ pub fn flags() -> FlagSet {
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    if parsed.args().is_empty() { fan_out::each(parsed, output, status) } else { Err(Failure::NothingToDo) }
+    if parsed.args().is_empty() {
+        fan_out::each(parsed, output, status)
+    } else {
+        Err(Failure::NothingToDo)
+    }
 }
 
 /// Adds the flags that select a key space.
@@ -69,10 +103,16 @@ pub fn consul_space(client: &mut Client, prefix: &str) -> Result<Option<KeySpace
     // Every page of an export names the key space, even a page without keys.
     let mut probe = |space: KeySpace| {
         let prefix = format!("{prefix}{}", char::MAX);
-        client.call(&ExportKeys { space: space.name().to_owned(), prefix, ..ExportKeys::default() })
+        client.call(&ExportKeys {
+            space: space.name().to_owned(),
+            prefix,
+            ..ExportKeys::default()
+        })
     };
     let page = match probe(KeySpace::Store) {
-        Err(RpcError::Agent(error)) if error.kind() == ErrorKind::Disabled && error.code().is_none() => {
+        Err(RpcError::Agent(error))
+            if error.kind() == ErrorKind::Disabled && error.code().is_none() =>
+        {
             probe(KeySpace::Consistent)
         }
         page => page,
@@ -81,16 +121,26 @@ pub fn consul_space(client: &mut Client, prefix: &str) -> Result<Option<KeySpace
 }
 
 fn with_stale(flags: FlagSet) -> FlagSet {
-    flags.bool("stale", false, "For consistent keys: use this agent's local copy, even without a quorum.")
+    flags.bool(
+        "stale",
+        false,
+        "For consistent keys: use this agent's local copy, even without a quorum.",
+    )
 }
 
 /// Adds `-field` and `-element`.
 fn with_part(flags: FlagSet) -> FlagSet {
-    flags.string("field", "", "Treat the key as a map, and operate on this field.").string(
-        "element",
-        "",
-        "Treat the key as a set, and operate on this element.",
-    )
+    flags
+        .string(
+            "field",
+            "",
+            "Treat the key as a map, and operate on this field.",
+        )
+        .string(
+            "element",
+            "",
+            "Treat the key as a set, and operate on this element.",
+        )
 }
 
 // ---- get ----
@@ -112,10 +162,15 @@ fn get(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let key = the_key(parsed)?;
     let format = Format::of(parsed)?;
     let mut keys = Keys::connect(parsed, "reading the key")?;
-    let found = keys.get(key).map_err(|error| failed("reading the key", &error))?;
+    let found = keys
+        .get(key)
+        .map_err(|error| failed("reading the key", &error))?;
     warn_if_stale(&keys.client);
     let Some(entry) = &found else {
-        let hint = keys.hint(key, true).map(|hint| format!("\n{hint}")).unwrap_or_default();
+        let hint = keys
+            .hint(key, true)
+            .map(|hint| format!("\n{hint}"))
+            .unwrap_or_default();
         return Err(Failure::Aside(format!("There is no key '{key}'.{hint}")));
     };
     if format == Format::Json {
@@ -127,8 +182,15 @@ fn get(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         _ if !field.is_empty() => None,
         value => Some(shown(value)),
     };
-    let others: &[KeyValue] = if parsed.bool("all") { &entry.others } else { &[] };
-    let mut values = std::iter::once(&entry.value).chain(others).filter_map(text).peekable();
+    let others: &[KeyValue] = if parsed.bool("all") {
+        &entry.others
+    } else {
+        &[]
+    };
+    let mut values = std::iter::once(&entry.value)
+        .chain(others)
+        .filter_map(text)
+        .peekable();
     if values.peek().is_none() {
         return Err(Failure::Aside(format!("'{key}' has no field '{field}'.")));
     }
@@ -166,16 +228,19 @@ fn put_flags() -> FlagSet {
 }
 
 fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
-    let [key, rest @ ..] = parsed.args() else { return Err(Failure::Usage("Expected a key and a value.")) };
+    let [key, rest @ ..] = parsed.args() else {
+        return Err(Failure::Usage("Expected a key and a value."));
+    };
     let field = parsed.string("field");
     let element = parsed.string("element");
     let file = parsed.string("file");
     let value = match rest {
-        [] if parsed.is_set("file") && element.is_empty() => {
-            std::fs::read(file).map_err(|error| Failure::new(format!("Cannot read '{file}': {error}")))?
-        }
+        [] if parsed.is_set("file") && element.is_empty() => std::fs::read(file)
+            .map_err(|error| Failure::new(format!("Cannot read '{file}': {error}")))?,
         _ if parsed.is_set("file") => {
-            return Err(Failure::Usage("-file cannot be combined with a value or -element."));
+            return Err(Failure::Usage(
+                "-file cannot be combined with a value or -element.",
+            ));
         }
         [] if element.is_empty() => return Err(Failure::Usage("Expected a key and a value.")),
         [] => Vec::new(),
@@ -190,15 +255,19 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
             bytes
         }
         [value] => {
-            let misplaced =
-                parsed.doubtful_payload().and_then(|flag| flag.trim_start_matches('-').strip_prefix("file="));
+            let misplaced = parsed
+                .doubtful_payload()
+                .and_then(|flag| flag.trim_start_matches('-').strip_prefix("file="));
             if misplaced.is_some_and(|file| Path::new(file).is_file()) {
                 return Err(Failure::Usage(
                     "Put -file before the key. To store the flag as text, put -- before the key.",
                 ));
             }
             // Consul reads such a file, but here the argument has always been the value itself.
-            if let Some(file) = value.strip_prefix('@').filter(|file| Path::new(file).is_file()) {
+            if let Some(file) = value
+                .strip_prefix('@')
+                .filter(|file| Path::new(file).is_file())
+            {
                 complain(&format!(
                     "Warning: the value is the text '{value}'. To store the file's contents, put -file={file} before the key.\n"
                 ));
@@ -211,7 +280,11 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
             ));
         }
     };
-    let (action, name) = part(field, element, [EditAction::Put, EditAction::PutField, EditAction::Insert])?;
+    let (action, name) = part(
+        field,
+        element,
+        [EditAction::Put, EditAction::PutField, EditAction::Insert],
+    )?;
     let expects = match parsed.string("cas") {
         "" => None,
         text => Some(text.parse().map_err(|_error| {
@@ -251,22 +324,28 @@ fn part<'a>(
         ("", "") => Ok((whole, "")),
         (field, "") => Ok((of_field, field)),
         ("", element) => Ok((of_element, element)),
-        _ => Err(Failure::Usage("-field (for maps) and -element (for sets) cannot be used together.")),
+        _ => Err(Failure::Usage(
+            "-field (for maps) and -element (for sets) cannot be used together.",
+        )),
     }
 }
 
 /// Applies an edit, and returns the connection and the counter's total.
 fn write(parsed: &Parsed, edit: KeyEdit) -> Result<(Keys, Option<i64>), Failure> {
     let mut keys = Keys::connect(parsed, "writing the key")?;
-    let is_plain =
-        matches!(edit.action(), Some(EditAction::Put | EditAction::Delete) | None) && edit.lasts_ms == 0;
+    let is_plain = matches!(
+        edit.action(),
+        Some(EditAction::Put | EditAction::Delete) | None
+    ) && edit.lasts_ms == 0;
     if keys.is_consistent() && !is_plain {
         return Err(Failure::with_hint(
             "A consistent key holds a single value and cannot expire.",
             "Counters, sets, maps and -ttl are available only in the store; select it with -store.",
         ));
     }
-    let sums = keys.write(vec![edit]).map_err(|error| failed("writing the key", &error))?;
+    let sums = keys
+        .write(vec![edit])
+        .map_err(|error| failed("writing the key", &error))?;
     Ok((keys, sums.first().copied()))
 }
 
@@ -282,7 +361,10 @@ fn count_flags() -> FlagSet {
 
 fn count(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let key = the_key(parsed)?.to_owned();
-    let edit = KeyEdit { by: parsed.int("by"), ..KeyEdit::new(key, EditAction::Count) };
+    let edit = KeyEdit {
+        by: parsed.int("by"),
+        ..KeyEdit::new(key, EditAction::Count)
+    };
     let (_, sum) = write(parsed, edit)?;
     Ok(output.line(&sum.unwrap_or_default().to_string())?)
 }
@@ -304,13 +386,25 @@ fn delete(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
     let key = the_key(parsed)?.to_owned();
     let field = parsed.string("field");
     let element = parsed.string("element");
-    let (action, name) =
-        part(field, element, [EditAction::Delete, EditAction::RemoveField, EditAction::Remove])?;
-    let mut edit = KeyEdit { name: name.to_owned(), ..KeyEdit::new(&key, action) };
+    let (action, name) = part(
+        field,
+        element,
+        [
+            EditAction::Delete,
+            EditAction::RemoveField,
+            EditAction::Remove,
+        ],
+    )?;
+    let mut edit = KeyEdit {
+        name: name.to_owned(),
+        ..KeyEdit::new(&key, action)
+    };
     let is_tree = parsed.bool("recurse");
     if is_tree {
         if action != EditAction::Delete {
-            return Err(Failure::Usage("-recurse cannot be combined with -field or -element."));
+            return Err(Failure::Usage(
+                "-recurse cannot be combined with -field or -element.",
+            ));
         }
         // An empty prefix is most often an unset variable.
         if key.is_empty() && !parsed.bool("force") {
@@ -332,11 +426,13 @@ fn delete(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
 // ---- list ----
 
 fn list_flags() -> FlagSet {
-    with_stale(with_format(with_cells(with_space(with_connection(FlagSet::new(
-        "kv list [flags] [PREFIX]",
-        "List keys",
-        "Lists all keys, or the keys with a prefix, one per line.",
-    ))))))
+    with_stale(with_format(with_cells(with_space(with_connection(
+        FlagSet::new(
+            "kv list [flags] [PREFIX]",
+            "List keys",
+            "Lists all keys, or the keys with a prefix, one per line.",
+        ),
+    )))))
     .mixed()
     .bool("values", false, "Print a table that includes the values.")
     .example("thane kv list config/")
@@ -347,20 +443,27 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     let mut rows = Vec::new();
     let mut documents = Vec::new();
-    for_each_page(&mut Keys::connect(parsed, "reading keys")?, prefix, |entries: &[KeyEntry]| {
-        match format {
-            Format::Json => documents.extend(entries.iter().map(KeyDocument::of)),
-            Format::Text if parsed.bool("values") => rows.extend(entries.iter().map(|entry| {
-                let value = String::from_utf8_lossy(&shown(&entry.value)).into_owned();
-                [entry.key.clone(), value.replace('\n', " ")]
-            })),
-            Format::Text => {
-                let keys: Vec<&str> = entries.iter().map(|entry: &KeyEntry| entry.key.as_str()).collect();
-                output.line(&keys.join("\n"))?;
+    for_each_page(
+        &mut Keys::connect(parsed, "reading keys")?,
+        prefix,
+        |entries: &[KeyEntry]| {
+            match format {
+                Format::Json => documents.extend(entries.iter().map(KeyDocument::of)),
+                Format::Text if parsed.bool("values") => rows.extend(entries.iter().map(|entry| {
+                    let value = String::from_utf8_lossy(&shown(&entry.value)).into_owned();
+                    [entry.key.clone(), value.replace('\n', " ")]
+                })),
+                Format::Text => {
+                    let keys: Vec<&str> = entries
+                        .iter()
+                        .map(|entry: &KeyEntry| entry.key.as_str())
+                        .collect();
+                    output.line(&keys.join("\n"))?;
+                }
             }
-        }
-        Ok(())
-    })?;
+            Ok(())
+        },
+    )?;
     if format == Format::Json {
         output.line(&as_json(&documents)?)?;
     } else if !rows.is_empty() {
@@ -377,7 +480,9 @@ fn for_each_page(
 ) -> Result<(), Failure> {
     let mut after = String::new();
     loop {
-        let entries = keys.page(prefix, &after).map_err(|error| failed("reading keys", &error))?;
+        let entries = keys
+            .page(prefix, &after)
+            .map_err(|error| failed("reading keys", &error))?;
         warn_if_stale(&keys.client);
         let Some(last) = entries.last() else {
             if after.is_empty() {
@@ -412,9 +517,12 @@ fn watch(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let mut number = 0;
     let mut is_shown = !parsed.bool("only-changes");
     loop {
-        let KeyUpdates { watch, updates } =
-            keys.watch(prefix, number).map_err(|error| failed("watching keys", &error))?;
-        if std::mem::replace(&mut number, watch) == 0 && updates.first() == Some(&KeyUpdate::Complete) {
+        let KeyUpdates { watch, updates } = keys
+            .watch(prefix, number)
+            .map_err(|error| failed("watching keys", &error))?;
+        if std::mem::replace(&mut number, watch) == 0
+            && updates.first() == Some(&KeyUpdate::Complete)
+        {
             // The search has its own connection, so that it neither delays the watch nor ends it.
             let mut search = Keys::in_space(parsed, keys.space)?;
             let prefix = prefix.to_owned();
@@ -479,13 +587,21 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         keys.ask_store(KeysStatus)
     };
     let found = found.map_err(|error| failed(what, &error))?;
-    let number = |name: &str| found.get(name).and_then(|text| text.parse::<u64>().ok()).unwrap_or_default();
+    let number = |name: &str| {
+        found
+            .get(name)
+            .and_then(|text| text.parse::<u64>().ok())
+            .unwrap_or_default()
+    };
     if format == Format::Json {
         return Ok(output.line(&as_json(&StoreStatus::of(&found))?)?);
     }
     let state = match (number("complete"), number("to_come"), number("differs")) {
         _ if found.contains_key("stale_seconds") => {
-            format!("stale for {} s: the other members are unreachable", number("stale_seconds"))
+            format!(
+                "stale for {} s: the other members are unreachable",
+                number("stale_seconds")
+            )
         }
         (0, 0, _) => "not yet synchronized with another member".to_owned(),
         (0, to_come, _) => format!("loading; about {to_come} keys remaining"),
@@ -510,7 +626,10 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         rows.truncate(3);
     }
     if number("kept") == 0 {
-        rows.push(["disk".to_owned(), "writes are failing; see the agent's log".to_owned()]);
+        rows.push([
+            "disk".to_owned(),
+            "writes are failing; see the agent's log".to_owned(),
+        ]);
     }
     Ok(output.table(&rows, 1, |_column, _cell| None)?)
 }

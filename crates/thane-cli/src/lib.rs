@@ -10,8 +10,17 @@
 //! mistakes an error for a value. They parse all their arguments themselves, since an argument may be data too: `-h`
 //! requests help only in a position where a flag is allowed.
 
-#![allow(missing_docs, missing_debug_implementations, unnameable_types, reason = "an internal crate")]
-#![allow(clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "an internal crate")]
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    unnameable_types,
+    reason = "an internal crate"
+)]
+#![allow(
+    clippy::missing_errors_doc,
+    clippy::missing_panics_doc,
+    reason = "an internal crate"
+)]
 
 pub mod acl;
 pub mod backup;
@@ -84,7 +93,10 @@ pub enum Run {
     /// The command receives its arguments unparsed, and prints everything itself.
     Raw(fn(&[String]) -> Exit),
     /// The first argument selects a subcommand. Without one, the command itself runs like [`Run::Parsed`].
-    Group(fn(&Parsed, &mut Output) -> Result<(), Failure>, &'static [Command]),
+    Group(
+        fn(&Parsed, &mut Output) -> Result<(), Failure>,
+        &'static [Command],
+    ),
 }
 
 /// The commands that Serf also has, sorted by name. Their arguments and output match Serf's.
@@ -109,7 +121,11 @@ pub const SERFS: [&str; 15] = [
 impl Command {
     /// The word that selects the command: `put` for `kv put`.
     pub fn name(&self) -> &'static str {
-        (self.flags)().command().rsplit(' ').next().unwrap_or_default()
+        (self.flags)()
+            .command()
+            .rsplit(' ')
+            .next()
+            .unwrap_or_default()
     }
 
     pub fn synopsis(&self) -> &'static str {
@@ -137,13 +153,17 @@ impl Command {
         if subcommands.is_empty() {
             return None;
         }
-        let flags: Vec<FlagSet> =
-            std::iter::once(self).chain(subcommands).map(|command| (command.flags)()).collect();
+        let flags: Vec<FlagSet> = std::iter::once(self)
+            .chain(subcommands)
+            .map(|command| (command.flags)())
+            .collect();
         let mut place = 0;
         while let Some(argument) = arguments.get(place) {
             match argument.strip_prefix('-') {
                 None => {
-                    let named = subcommands.iter().find(|command| command.name() == argument);
+                    let named = subcommands
+                        .iter()
+                        .find(|command| command.name() == argument);
                     return named.map(|command| (place, command));
                 }
                 Some("-") => return None,
@@ -163,20 +183,33 @@ impl Command {
             return help;
         }
         let commands = listed(self.subcommands(), width);
-        format!("{help}\nCommands:\n\n{commands}\n  Run 'thane help {} COMMAND' for details.\n", self.name())
+        format!(
+            "{help}\nCommands:\n\n{commands}\n  Run 'thane help {} COMMAND' for details.\n",
+            self.name()
+        )
     }
 
     /// Returns the help, wrapped for the stream that [`Self::fail`] writes to and without the final newline.
     fn help_after_error(&self) -> String {
-        let width = if self.is_serfs() { Width::of_stdout() } else { Width::of_stderr() };
+        let width = if self.is_serfs() {
+            Width::of_stdout()
+        } else {
+            Width::of_stderr()
+        };
         self.help(width).trim_end().to_owned()
     }
 
     /// Runs the command. `arguments` and `raw_arguments` are the same arguments, as strings and as raw bytes.
     pub fn run(&self, arguments: &[String], raw_arguments: &[OsString]) -> Exit {
-        let flags = if self.is_serfs() { (self.flags)() } else { (self.flags)().mixed() };
+        let flags = if self.is_serfs() {
+            (self.flags)()
+        } else {
+            (self.flags)().mixed()
+        };
         let (run, parsed) = match self.run {
-            Run::Parsed(run) | Run::PerCell(run) | Run::Group(run, _) => (run, flags.parse(arguments)),
+            Run::Parsed(run) | Run::PerCell(run) | Run::Group(run, _) => {
+                (run, flags.parse(arguments))
+            }
             Run::Lenient(run) => {
                 let parsed = flags.parse(arguments).or_else(|_misunderstood| {
                     complain(&unused(&flags, arguments));
@@ -221,22 +254,36 @@ impl Command {
             && let Some(line) = self.failure_as_json(failure)
         {
             print_failure(&line);
-            return if let Failure::Message { exit, .. } = failure { *exit } else { Exit::Failure };
+            return if let Failure::Message { exit, .. } = failure {
+                *exit
+            } else {
+                Exit::Failure
+            };
         }
         match result {
             Ok(()) => Exit::Success,
-            Err(Failure::Message { message, hint, exit }) => {
+            Err(Failure::Message {
+                message,
+                hint,
+                exit,
+            }) => {
                 self.fail(&message);
                 if let Some(hint) = hint {
                     complain(&format!("{hint}\n"));
                 }
                 exit
             }
-            Err(Failure::Usage(message)) => self.fail(&format!("{message}\n\n{}", self.help_after_error())),
+            Err(Failure::Usage(message)) => {
+                self.fail(&format!("{message}\n\n{}", self.help_after_error()))
+            }
             Err(Failure::NothingToDo) => {
                 let exit = self.fail(&self.help_after_error());
                 if let (Run::Group(_, commands), Some(word)) = (&self.run, parsed.args().first()) {
-                    complain(&no_such_command(&format!("{} {word}", self.name()), word, commands));
+                    complain(&no_such_command(
+                        &format!("{} {word}", self.name()),
+                        word,
+                        commands,
+                    ));
                 }
                 exit
             }
@@ -277,7 +324,9 @@ fn unused(flags: &FlagSet, words: &[String]) -> String {
     let (list, hint) = (
         words.join(" "),
         match name {
-            "tags" if first.contains('=') => format!("each tag needs a separate flag, as in -set {first}"),
+            "tags" if first.contains('=') => {
+                format!("each tag needs a separate flag, as in -set {first}")
+            }
             "tags" => format!("each tag needs a separate flag, as in -delete {first}"),
             "members" => format!("to list one member, write -name={first}"),
             "info" | "monitor" => "use -rpc-addr to select the agent".to_owned(),
@@ -287,7 +336,11 @@ fn unused(flags: &FlagSet, words: &[String]) -> String {
             _ => "this command takes no arguments".to_owned(),
         },
     );
-    format!("Not used: {}; {}.\n", for_terminal(&list), for_terminal(&hint))
+    format!(
+        "Not used: {}; {}.\n",
+        for_terminal(&list),
+        for_terminal(&hint)
+    )
 }
 
 /// Prints an error message on standard output.
@@ -311,15 +364,24 @@ pub fn no_such_command(name: &str, word: &str, commands: &[Command]) -> String {
         return format!("Unknown command '{name}', which is Consul's. {advice}\n");
     }
     let meant = nearest(word, commands.iter().map(Command::name));
-    let meant = meant.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
+    let meant = meant
+        .map(|near| format!("; did you mean '{near}'?"))
+        .unwrap_or_default();
     format!("Unknown command '{}'{meant}\n", for_terminal(name))
 }
 
 /// Lists commands and their descriptions in two columns.
 pub fn listed(commands: &[Command], width: Width) -> String {
-    let name_columns = commands.iter().map(|command| command.name().len()).max().unwrap_or(0);
+    let name_columns = commands
+        .iter()
+        .map(|command| command.name().len())
+        .max()
+        .unwrap_or(0);
     let entry = |command: &Command| {
-        width.entry(&format!("    {:<name_columns$}    ", command.name()), command.synopsis())
+        width.entry(
+            &format!("    {:<name_columns$}    ", command.name()),
+            command.synopsis(),
+        )
     };
     commands.iter().map(entry).collect()
 }

@@ -79,28 +79,60 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
             ));
         }
     };
-    let wait = parsed.duration("wait").to_std().ok_or(Failure::Usage("-wait must not be negative."))?;
-    let claim = Claim::new(lease, Some(wait).filter(|wait| !wait.is_zero()), lease_time());
+    let wait = parsed
+        .duration("wait")
+        .to_std()
+        .ok_or(Failure::Usage("-wait must not be negative."))?;
+    let claim = Claim::new(
+        lease,
+        Some(wait).filter(|wait| !wait.is_zero()),
+        lease_time(),
+    );
     let holder = format!("{program} (process {} on {})", process::id(), host::name());
     let (sender, events) = mpsc::channel();
     signals::listen(sender.clone())
         .map_err(|error| Failure::new(format!("Cannot handle signals: {error}.")))?;
     let requests = Requests::new(parsed, name, holder, sender);
-    let mut lock = Lock { name, claim, requests, events };
+    let mut lock = Lock {
+        name,
+        claim,
+        requests,
+        events,
+    };
 
     let fence = lock.acquire(parsed)?;
     let mut command = Command::new(OsStr::from_bytes(parsed.arg_bytes(1)));
     command.args((2..parsed.args().len()).map(|at| OsStr::from_bytes(parsed.arg_bytes(at))));
-    let background = if parsed.bool("ignore-background") { Background::Ignored } else { Background::Awaited };
+    let background = if parsed.bool("ignore-background") {
+        Background::Ignored
+    } else {
+        Background::Awaited
+    };
     let limit = lock.claim.last_safe_moment().unwrap_or_else(lease_time);
-    let code = match Job::start(command, name, fence, background, lock.claim.kill_grace(), limit) {
+    let code = match Job::start(
+        command,
+        name,
+        fence,
+        background,
+        lock.claim.kill_grace(),
+        limit,
+    ) {
         Ok(job) => {
             let status = lock.supervise(job);
-            status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default())
+            status
+                .code()
+                .unwrap_or_else(|| 128 + status.signal().unwrap_or_default())
         }
         Err(error) => {
-            complain(&format!("Cannot run '{}': {error}.\n", for_terminal(program)));
-            if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUN }
+            complain(&format!(
+                "Cannot run '{}': {error}.\n",
+                for_terminal(program)
+            ));
+            if error.kind() == io::ErrorKind::NotFound {
+                NOT_FOUND
+            } else {
+                NOT_RUN
+            }
         }
     };
     if lock.claim.is_lost(lease_time()) {
@@ -138,7 +170,9 @@ impl Lock<'_> {
                 break outcome;
             }
             if let Some(error) = self.claim.problem().filter(|_| !is_outage_reported) {
-                report(&format!("Still waiting for the lock '{name}' after an error: {error}\n"));
+                report(&format!(
+                    "Still waiting for the lock '{name}' after an error: {error}\n"
+                ));
                 is_outage_reported = true;
             }
             match self.next_event(self.claim.give_up_at()) {
@@ -155,8 +189,14 @@ impl Lock<'_> {
             Outcome::Acquired(fence) => return Ok(fence),
             Outcome::NotFree(holder) => {
                 let holder = String::from_utf8_lossy(&holder).into_owned();
-                let holder = if holder.is_empty() { "another session".into() } else { for_terminal(&holder) };
-                complain(&format!("The lock '{name}' was not free within {wait}: {holder} holds it.\n"));
+                let holder = if holder.is_empty() {
+                    "another session".into()
+                } else {
+                    for_terminal(&holder)
+                };
+                complain(&format!(
+                    "The lock '{name}' was not free within {wait}: {holder} holds it.\n"
+                ));
                 self.end_session(WITHDRAW_MAX);
                 process::exit(NOT_FREE);
             }
@@ -176,21 +216,27 @@ impl Lock<'_> {
         let mut limit = None;
         loop {
             let now = lease_time();
-            if let Some(until) =
-                self.claim.last_safe_moment().filter(|until| limit.replace(*until) != Some(*until))
+            if let Some(until) = self
+                .claim
+                .last_safe_moment()
+                .filter(|until| limit.replace(*until) != Some(*until))
             {
                 job.limit(until);
             }
             if !is_lost && self.claim.is_lost(now) {
                 job.terminate(self.claim.kill_at(now));
-                report(&format!("The lock '{}' is lost; stopping the command.\n", for_terminal(self.name)));
+                report(&format!(
+                    "The lock '{}' is lost; stopping the command.\n",
+                    for_terminal(self.name)
+                ));
                 is_lost = true;
             }
             if let Some(status) = job.poll(now) {
                 return status;
             }
             let lost_at = self.claim.lost_at().filter(|_| !is_lost);
-            if let Some(Event::Signal(received)) = self.next_event(earliest([lost_at, job.poll_timeout(now)]))
+            if let Some(Event::Signal(received)) =
+                self.next_event(earliest([lost_at, job.poll_timeout(now)]))
             {
                 job.forward(received);
             }
@@ -213,8 +259,13 @@ impl Lock<'_> {
 
     fn receive(&self, until: Option<Instant>) -> Option<Event> {
         loop {
-            let left = until.map_or(Duration::MAX, |until| until.saturating_duration_since(lease_time()));
-            match self.events.recv_timeout(left.min(suspension::CHECK_INTERVAL)) {
+            let left = until.map_or(Duration::MAX, |until| {
+                until.saturating_duration_since(lease_time())
+            });
+            match self
+                .events
+                .recv_timeout(left.min(suspension::CHECK_INTERVAL))
+            {
                 Err(RecvTimeoutError::Timeout) if left > suspension::CHECK_INTERVAL => {}
                 received => return received.ok(),
             }
@@ -224,11 +275,18 @@ impl Lock<'_> {
     /// Ends the session, which releases the lock or leaves its queue. Retries while the agent restarts, and returns whether
     /// it succeeded in time.
     fn end_session(&mut self, timeout: Duration) -> bool {
-        let Some(session) = self.claim.session() else { return true };
+        let Some(session) = self.claim.session() else {
+            return true;
+        };
         self.requests.send(Request::End(session.to_owned()));
         let until = lease_time() + timeout;
         while let Some(event) = self.receive(Some(until)) {
-            let Event::Response(Response { request: request @ Request::End(_), result, .. }) = event else {
+            let Event::Response(Response {
+                request: request @ Request::End(_),
+                result,
+                ..
+            }) = event
+            else {
                 continue;
             };
             match result {

@@ -62,13 +62,22 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     list.members.sort_by(|a, b| a.name.cmp(&b.name));
     let members = &list.members;
     match Format::of(parsed)? {
-        Format::Text if parsed.bool("detailed") => output.table(&detailed_rows(members), TAGS, colour)?,
-        Format::Text => output.table(&members.iter().map(columns).collect::<Vec<_>>(), TAGS, colour)?,
+        Format::Text if parsed.bool("detailed") => {
+            output.table(&detailed_rows(members), TAGS, colour)?
+        }
+        Format::Text => output.table(
+            &members.iter().map(columns).collect::<Vec<_>>(),
+            TAGS,
+            colour,
+        )?,
         Format::Json => return Ok(output.line(&as_json(&Members::of(&list))?)?),
     }
     // Scripts parse the table, so the mark goes to standard error.
     for name in &list.unreachable {
-        complain(&format!("Note: {} is unreachable, but has not been declared failed.\n", one_line(name)));
+        complain(&format!(
+            "Note: {} is unreachable, but has not been declared failed.\n",
+            one_line(name)
+        ));
     }
     Ok(())
 }
@@ -80,7 +89,11 @@ fn of_cells(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
-    let request = Request::MembersFiltered { tags: Some(tags), status, name };
+    let request = Request::MembersFiltered {
+        tags: Some(tags),
+        status,
+        name,
+    };
     let mut cells = BTreeMap::new();
     let report = fan_out::gather(parsed, "retrieving members", &request, |responses, _| {
         for (cell, answer) in responses {
@@ -105,7 +118,9 @@ fn print_cells(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let rows = cells.iter().flat_map(|(cell, members)| {
-        detailed_rows(members).into_iter().map(|[a, b, c, d, e, f]| [cell.clone(), a, b, c, d, e, f])
+        detailed_rows(members)
+            .into_iter()
+            .map(|[a, b, c, d, e, f]| [cell.clone(), a, b, c, d, e, f])
     });
     let colour = |column: usize, text: &str| colour(column.checked_sub(1)?, text);
     if cells.values().all(Vec::is_empty) {
@@ -113,7 +128,11 @@ fn print_cells(
     } else if parsed.bool("detailed") {
         Ok(output.table(&rows.collect::<Vec<_>>(), TAGS + 1, colour)?)
     } else {
-        Ok(output.table(&rows.map(|[brief @ .., _, _]| brief).collect::<Vec<_>>(), TAGS + 1, colour)?)
+        Ok(output.table(
+            &rows.map(|[brief @ .., _, _]| brief).collect::<Vec<_>>(),
+            TAGS + 1,
+            colour,
+        )?)
     }
 }
 
@@ -122,8 +141,17 @@ const STATUS: usize = 2;
 const TAGS: usize = 3;
 
 fn columns(member: &Member) -> [String; 4] {
-    let tags: Vec<String> = member.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
-    [member.name.clone(), address(member), member.status.clone(), tags.join(",")]
+    let tags: Vec<String> = member
+        .tags
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
+    [
+        member.name.clone(),
+        address(member),
+        member.status.clone(),
+        tags.join(","),
+    ]
 }
 
 fn detailed_rows(members: &[Member]) -> Vec<[String; 6]> {
@@ -138,5 +166,9 @@ fn detailed_rows(members: &[Member]) -> Vec<[String; 6]> {
 }
 
 fn colour(column: usize, cell: &str) -> Option<Style> {
-    if column == STATUS { Style::of_status(cell) } else { None }
+    if column == STATUS {
+        Style::of_status(cell)
+    } else {
+        None
+    }
 }

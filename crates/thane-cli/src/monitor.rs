@@ -30,13 +30,19 @@ pub fn flags() -> FlagSet {
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     let mut client = connect(parsed)?;
-    client.stream(parsed.string("filter")).map_err(|error| failed("starting stream", &error))?;
-    client.monitor(parsed.string("log-level")).map_err(|error| failed("starting monitor", &error))?;
+    client
+        .stream(parsed.string("filter"))
+        .map_err(|error| failed("starting stream", &error))?;
+    client
+        .monitor(parsed.string("log-level"))
+        .map_err(|error| failed("starting monitor", &error))?;
     when_interrupted(Exit::Success, None);
     while let Ok(record) = client.next_record(None) {
         match (record, format) {
             (None, _) => {}
-            (Some(record), Format::Json) => output.line(&as_json_line(&EventDocument::of(&record))?)?,
+            (Some(record), Format::Json) => {
+                output.line(&as_json_line(&EventDocument::of(&record))?)?
+            }
             (Some(Record::Log(line)), Format::Text) => output.line(&line)?,
             (Some(record), Format::Text) => output.line(&event_info(&record))?,
         }
@@ -48,14 +54,18 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 /// Formats an event as Serf does, with each field in Go syntax. Serf prints the fields in random order; we sort them.
 fn event_info(record: &Record) -> String {
-    let payload =
-        |bytes: Option<&[u8]>| bytes.map_or_else(|| "<nil>".to_owned(), |bytes| go_bytes("byte", bytes));
+    let payload = |bytes: Option<&[u8]>| {
+        bytes.map_or_else(|| "<nil>".to_owned(), |bytes| go_bytes("byte", bytes))
+    };
     let fields = match record {
         Record::Members(event) => {
             let members: Vec<String> = event.members.iter().map(go_member).collect();
             vec![
                 ("Event", go_quote(event.event.name())),
-                ("Members", format!("[]interface {{}}{{{}}}", members.join(", "))),
+                (
+                    "Members",
+                    format!("[]interface {{}}{{{}}}", members.join(", ")),
+                ),
             ]
         }
         Record::User(event) => vec![
@@ -82,14 +92,26 @@ fn event_info(record: &Record) -> String {
 }
 
 fn go_member(member: &Member) -> String {
-    let [protocol_min, protocol_max, protocol_cur, delegate_min, delegate_max, delegate_cur] =
-        member.versions;
-    let tags: Vec<String> =
-        member.tags.iter().map(|(key, value)| format!("{}:{}", go_quote(key), go_quote(value))).collect();
+    let [
+        protocol_min,
+        protocol_max,
+        protocol_cur,
+        delegate_min,
+        delegate_max,
+        delegate_cur,
+    ] = member.versions;
+    let tags: Vec<String> = member
+        .tags
+        .iter()
+        .map(|(key, value)| format!("{}:{}", go_quote(key), go_quote(value)))
+        .collect();
     let fields = [
         (
             "Addr",
-            member.addr.as_deref().map_or_else(|| "interface {}(nil)".to_owned(), |ip| go_bytes("uint8", ip)),
+            member.addr.as_deref().map_or_else(
+                || "interface {}(nil)".to_owned(),
+                |ip| go_bytes("uint8", ip),
+            ),
         ),
         ("DelegateCur", go_number(delegate_cur)),
         ("DelegateMax", go_number(delegate_max)),
@@ -100,9 +122,15 @@ fn go_member(member: &Member) -> String {
         ("ProtocolMax", go_number(protocol_max)),
         ("ProtocolMin", go_number(protocol_min)),
         ("Status", go_quote(&member.status)),
-        ("Tags", format!("map[interface {{}}]interface {{}}{{{}}}", tags.join(", "))),
+        (
+            "Tags",
+            format!("map[interface {{}}]interface {{}}{{{}}}", tags.join(", ")),
+        ),
     ];
-    let fields: Vec<String> = fields.into_iter().map(|(key, value)| format!("\"{key}\":{value}")).collect();
+    let fields: Vec<String> = fields
+        .into_iter()
+        .map(|(key, value)| format!("\"{key}\":{value}"))
+        .collect();
     format!("map[interface {{}}]interface {{}}{{{}}}", fields.join(", "))
 }
 
@@ -148,7 +176,11 @@ mod tests {
             status: "alive".to_owned(),
             versions: [1, 5, 2, 2, 5, 5],
         };
-        let event = MemberEvent { event: EventName::MemberUpdate, members: vec![member], by: None };
+        let event = MemberEvent {
+            event: EventName::MemberUpdate,
+            members: vec![member],
+            by: None,
+        };
         assert_eq!(
             event_info(&Record::Members(event)),
             "Event Info:\n\tEvent: \"member-update\"\n\tMembers: []interface {}{map[interface {}]interface {}{\

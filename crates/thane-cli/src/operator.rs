@@ -18,9 +18,18 @@ use super::{Command, Run};
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command { flags: checkpoint::flags, run: Run::Parsed(checkpoint::run) },
-    Command { flags: keygen_flags, run: Run::Parsed(keygen) },
-    Command { flags: resign_flags, run: Run::Parsed(resign) },
+    Command {
+        flags: checkpoint::flags,
+        run: Run::Parsed(checkpoint::run),
+    },
+    Command {
+        flags: keygen_flags,
+        run: Run::Parsed(keygen),
+    },
+    Command {
+        flags: resign_flags,
+        run: Run::Parsed(resign),
+    },
 ];
 
 pub fn flags() -> FlagSet {
@@ -46,9 +55,11 @@ fn keygen_flags() -> FlagSet {
 }
 
 fn keygen(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let [file] = parsed.args() else { return Err(Failure::Usage("Specify exactly one file.")) };
-    let key =
-        OperatorKey::generate().map_err(|error| Failure::new(format!("Error generating a key: {error}")))?;
+    let [file] = parsed.args() else {
+        return Err(Failure::Usage("Specify exactly one file."));
+    };
+    let key = OperatorKey::generate()
+        .map_err(|error| Failure::new(format!("Error generating a key: {error}")))?;
     create_private(file, &key.to_secret_text()).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => Failure::with_hint(
             format!("'{file}' already exists."),
@@ -64,7 +75,9 @@ fn create_private(path: &str, text: &str) -> io::Result<()> {
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     let mut file = options.write(true).create_new(true).open(path)?;
-    let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+    let written = file
+        .write_all(text.as_bytes())
+        .and_then(|()| file.sync_all());
     written.inspect_err(|_incomplete| _ = std::fs::remove_file(path))
 }
 
@@ -85,9 +98,16 @@ fn resign(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let change = SignedChange::begin(parsed, WHAT)?;
     let known = &change.known;
     let own = change.key.public_key();
-    let signed = change.key.resign(known).map_err(|error| Failure::new(format!("Error {WHAT}: {error}")))?;
-    let of_others = known.records().iter().filter(|record| OperatorPublicKey(*record.signer()) != own);
-    let (in_effect, void): (Vec<_>, Vec<_>) = of_others.partition(|record| known.is_in_effect(record));
+    let signed = change
+        .key
+        .resign(known)
+        .map_err(|error| Failure::new(format!("Error {WHAT}: {error}")))?;
+    let of_others = known
+        .records()
+        .iter()
+        .filter(|record| OperatorPublicKey(*record.signer()) != own);
+    let (in_effect, void): (Vec<_>, Vec<_>) =
+        of_others.partition(|record| known.is_in_effect(record));
     if !void.is_empty() {
         warn(&format!(
             "skipping {} records whose key is no longer trusted; to keep them, add that key to operator_public_keys again",
@@ -119,7 +139,9 @@ fn resign(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     output.table(&rows, 1, |_column, _cell| None)?;
     let count = counted(signed.len(), "record", "records");
     if parsed.bool("dry-run") {
-        output.line(&format!("To sign these records only if they are unchanged, use -reviewed={digest}"))?;
+        output.line(&format!(
+            "To sign these records only if they are unchanged, use -reviewed={digest}"
+        ))?;
         return Ok(output.line(&format!("Would sign {count}."))?);
     }
     change.ensure_key_is_deployed(parsed, None)?;

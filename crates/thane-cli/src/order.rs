@@ -14,34 +14,42 @@ use super::{Command, Run};
 pub const COMMANDS: &[Command] = &[
     Command {
         flags: || {
-            voters::add_flags().under_older_name("order add [flags] MEMBER", "Older name of 'voters add'.")
+            voters::add_flags()
+                .under_older_name("order add [flags] MEMBER", "Older name of 'voters add'.")
         },
         run: Run::Parsed(voters::add),
     },
     Command {
         flags: || {
-            voters::recover_flags()
-                .under_older_name("order recover [flags] DIRECTORY", "Older name of 'voters recover'.")
+            voters::recover_flags().under_older_name(
+                "order recover [flags] DIRECTORY",
+                "Older name of 'voters recover'.",
+            )
         },
         run: Run::Parsed(voters::recover),
     },
     Command {
         flags: || {
-            voters::remove_flags()
-                .under_older_name("order remove [flags] MEMBER", "Older name of 'voters remove'.")
+            voters::remove_flags().under_older_name(
+                "order remove [flags] MEMBER",
+                "Older name of 'voters remove'.",
+            )
         },
         run: Run::Parsed(voters::remove),
     },
     Command {
         flags: || {
-            voters::status_flags().under_older_name("order status [flags]", "Older form of 'voters status'.")
+            voters::status_flags()
+                .under_older_name("order status [flags]", "Older form of 'voters status'.")
         },
         run: Run::Parsed(status),
     },
     Command {
         flags: || {
-            voters::transfer_flags()
-                .under_older_name("order transfer [flags] MEMBER", "Older name of 'voters transfer'.")
+            voters::transfer_flags().under_older_name(
+                "order transfer [flags] MEMBER",
+                "Older name of 'voters transfer'.",
+            )
         },
         run: Run::Parsed(|parsed, output| voters::change(parsed, output, "lead", "'{}' leads.")),
     },
@@ -52,11 +60,22 @@ pub fn flags() -> FlagSet {
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    if parsed.args().is_empty() { status(parsed, output) } else { Err(Failure::NothingToDo) }
+    if parsed.args().is_empty() {
+        status(parsed, output)
+    } else {
+        Err(Failure::NothingToDo)
+    }
 }
 
 fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    voters::status_in(&Layout { print, outage: "Nothing can be ordered at the moment." }, parsed, output)
+    voters::status_in(
+        &Layout {
+            print,
+            outage: "Nothing can be ordered at the moment.",
+        },
+        parsed,
+        output,
+    )
 }
 
 fn print(voters: &[OrderVoter], outlook: &Outlook, output: &mut Output) -> io::Result<()> {
@@ -67,8 +86,22 @@ fn print(voters: &[OrderVoter], outlook: &Outlook, output: &mut Output) -> io::R
 }
 
 fn row(voter: &OrderVoter, has_groups: bool) -> [String; 5] {
-    let OrderVoter { group, member, state, behind, sync, slowest, free, problem, .. } = voter;
-    let member = if has_groups { format!("{member} (group {group})") } else { member.clone() };
+    let OrderVoter {
+        group,
+        member,
+        state,
+        behind,
+        sync,
+        slowest,
+        free,
+        problem,
+        ..
+    } = voter;
+    let member = if has_groups {
+        format!("{member} (group {group})")
+    } else {
+        member.clone()
+    };
     let behind = match behind {
         // The lag of an unreachable voter is stale: it was measured before contact was lost.
         lag if *lag < 0 || voter.state == VoterState::Unreachable => String::new(),
@@ -76,14 +109,21 @@ fn row(voter: &OrderVoter, has_groups: bool) -> [String; 5] {
         behind => format!("{behind} behind"),
     };
     let millis = |micros: u64| format!("{:.1}", micros as f64 / 1000.0);
-    let disk =
-        if *sync == 0 { String::new() } else { format!("disk {}/{} ms", millis(*sync), millis(*slowest)) };
+    let disk = if *sync == 0 {
+        String::new()
+    } else {
+        format!("disk {}/{} ms", millis(*sync), millis(*slowest))
+    };
     let free = if *free == 0 {
         String::new()
     } else {
         format!("{:.1} GiB free", *free as f64 / (1_u64 << 30) as f64)
     };
-    let state = if problem.is_empty() { state.clone() } else { format!("{state}: {problem}") };
+    let state = if problem.is_empty() {
+        state.clone()
+    } else {
+        format!("{state}: {problem}")
+    };
     [member, state, behind, disk, free]
 }
 
@@ -100,7 +140,11 @@ mod tests {
             ("unreachable", 0, ""),
             ("unreachable", 3, ""),
         ] {
-            let voter = OrderVoter { state: state.to_owned(), behind, ..OrderVoter::default() };
+            let voter = OrderVoter {
+                state: state.to_owned(),
+                behind,
+                ..OrderVoter::default()
+            };
             assert_eq!(row(&voter, false)[2], shown, "{state}, {behind}");
         }
     }

@@ -42,11 +42,21 @@ impl Progress {
     }
 
     fn on(out: Box<dyn Write + Send>, text: &str, interval: Duration) -> Self {
-        let line = Line { out, text: text.to_owned(), is_shown: false, is_over: false };
-        let shared = Arc::new(Shared { line: Mutex::new(line), over: Condvar::new() });
+        let line = Line {
+            out,
+            text: text.to_owned(),
+            is_shown: false,
+            is_over: false,
+        };
+        let shared = Arc::new(Shared {
+            line: Mutex::new(line),
+            over: Condvar::new(),
+        });
         let telling = Arc::clone(&shared);
         thread::spawn(move || show_updates(&telling, interval));
-        Self { shared: Some(shared) }
+        Self {
+            shared: Some(shared),
+        }
     }
 
     /// Sets the status text, which appears with the next update.
@@ -80,7 +90,9 @@ fn show_updates(shared: &Shared, interval: Duration) {
     let start = Instant::now();
     let mut line = lock(&shared.line);
     loop {
-        let waited = shared.over.wait_timeout_while(line, interval, |line| !line.is_over);
+        let waited = shared
+            .over
+            .wait_timeout_while(line, interval, |line| !line.is_over);
         (line, _) = waited.unwrap_or_else(PoisonError::into_inner);
         if line.is_over {
             return;
@@ -88,7 +100,10 @@ fn show_updates(shared: &Shared, interval: Duration) {
         line.erase();
         let text = format!("{} ({} s)", line.text, start.elapsed().as_secs());
         // Losing the terminal is not a reason to fail.
-        _ = line.out.write_all(text.as_bytes()).and_then(|()| line.out.flush());
+        _ = line
+            .out
+            .write_all(text.as_bytes())
+            .and_then(|()| line.out.flush());
         line.is_shown = true;
     }
 }
@@ -117,7 +132,11 @@ mod tests {
         fn wait_for(&self, part: &str) {
             let deadline = Instant::now() + Duration::from_secs(60);
             while !self.text().contains(part) {
-                assert!(Instant::now() < deadline, "{part:?} never appeared: {:?}", self.text());
+                assert!(
+                    Instant::now() < deadline,
+                    "{part:?} never appeared: {:?}",
+                    self.text()
+                );
                 thread::yield_now();
             }
         }
@@ -137,7 +156,11 @@ mod tests {
     #[test]
     fn the_line_is_updated_and_finally_erased() {
         let screen = Screen::default();
-        let progress = Progress::on(Box::new(screen.clone()), "waiting", Duration::from_millis(1));
+        let progress = Progress::on(
+            Box::new(screen.clone()),
+            "waiting",
+            Duration::from_millis(1),
+        );
         screen.wait_for("waiting (0 s)");
         progress.note("2 answers");
         screen.wait_for("\r\x1b[K2 answers (0 s)");
@@ -148,7 +171,11 @@ mod tests {
     #[test]
     fn a_fast_command_shows_no_progress() {
         let screen = Screen::default();
-        drop(Progress::on(Box::new(screen.clone()), "waiting", Duration::from_secs(3600)));
+        drop(Progress::on(
+            Box::new(screen.clone()),
+            "waiting",
+            Duration::from_secs(3600),
+        ));
         assert_eq!(screen.text(), "");
     }
 }

@@ -45,18 +45,26 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         Feed::new(parsed, topic, client).run()?
     } else {
         let key = parsed.string("key").into();
-        let publish = Publish { topic: topic.to_owned(), messages: vec![payload.to_vec()], key };
+        let publish = Publish {
+            topic: topic.to_owned(),
+            messages: vec![payload.to_vec()],
+            key,
+        };
         let published = client.call(&publish).map_err(|error| refused(&error))?;
         let doubt = Doubt::of(&published);
         doubt.complain();
         (Some(published), 1, doubt)
     };
     if format == Format::Json {
-        let first = first.as_ref().map(|published| PublishedDocument::of(topic, published, count, &doubt.by));
+        let first = first
+            .as_ref()
+            .map(|published| PublishedDocument::of(topic, published, count, &doubt.by));
         output.line(&as_json(&first)?)?;
     }
     if doubt.is_by_all {
-        return Err(Failure::Aside("No other member accepts the message yet.".to_owned()));
+        return Err(Failure::Aside(
+            "No other member accepts the message yet.".to_owned(),
+        ));
     }
     Ok(())
 }
@@ -72,8 +80,17 @@ struct Doubt {
 
 impl Doubt {
     fn of(published: &Published) -> Self {
-        let Published { member, doubted_by, is_doubted_by_all, .. } = published.clone();
-        Self { member, by: doubted_by, is_by_all: is_doubted_by_all }
+        let Published {
+            member,
+            doubted_by,
+            is_doubted_by_all,
+            ..
+        } = published.clone();
+        Self {
+            member,
+            by: doubted_by,
+            is_by_all: is_doubted_by_all,
+        }
     }
 
     /// Lists the members on standard error, along with the fix.

@@ -86,8 +86,10 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         if !is_json {
             output.line(&format!("Query '{name}' dispatched"))?;
         }
-        let mut answers =
-            Answers { enough: Some(first.max(quorum)).filter(|count| *count > 0), ..Answers::default() };
+        let mut answers = Answers {
+            enough: Some(first.max(quorum)).filter(|count| *count > 0),
+            ..Answers::default()
+        };
         answers.collect(next, (!is_json).then_some(&mut *output))?;
         answers.report(is_json, query.request_ack, output)?;
         let count = answers.responses.len();
@@ -106,11 +108,16 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             output,
             |answer, output| {
                 let mut records = answer.records.into_iter();
-                show(&mut || records.next().map(Some).ok_or(RpcError::Unexpected), output)
+                show(
+                    &mut || records.next().map(Some).ok_or(RpcError::Unexpected),
+                    output,
+                )
             },
         );
     }
-    client.query(&query).map_err(|error| failed("sending query", &error))?;
+    client
+        .query(&query)
+        .map_err(|error| failed("sending query", &error))?;
     show(&mut || client.next_record(None), output)
 }
 
@@ -138,11 +145,25 @@ struct Answers {
 
 impl Answers {
     /// Reads records until the query finishes or enough responses have arrived, and prints each to `output`.
-    fn collect(&mut self, next: &mut Records<'_>, mut output: Option<&mut Output>) -> Result<(), Failure> {
+    fn collect(
+        &mut self,
+        next: &mut Records<'_>,
+        mut output: Option<&mut Output>,
+    ) -> Result<(), Failure> {
         let progress = Progress::start("waiting for responses");
-        while self.enough.is_none_or(|enough| self.responses.len() < enough) {
+        while self
+            .enough
+            .is_none_or(|enough| self.responses.len() < enough)
+        {
             let record = next().map_err(|error| failed("waiting for responses", &error))?;
-            let Some(Record::Result(QueryRecord { kind, from, payload })) = record else { continue };
+            let Some(Record::Result(QueryRecord {
+                kind,
+                from,
+                payload,
+            })) = record
+            else {
+                continue;
+            };
             let payload = payload.unwrap_or_default();
             match kind {
                 QueryRecordKind::Done => break,
@@ -166,7 +187,9 @@ impl Answers {
             }
             let acks = self.acks.len();
             let responses = self.responses.len();
-            progress.note(&format!("{acks} acks, {responses} responses, waiting for more"));
+            progress.note(&format!(
+                "{acks} acks, {responses} responses, waiting for more"
+            ));
         }
         Ok(())
     }

@@ -46,30 +46,51 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     let is_verbose = parsed.bool("verbose") && format == Format::Text;
     let mut client = connect(parsed)?;
-    let members = client.members().map_err(|error| failed("getting members", &error))?;
+    let members = client
+        .members()
+        .map_err(|error| failed("getting members", &error))?;
     let live: BTreeSet<String> = members
         .iter()
         .filter(|member| member.status == MemberStatus::Alive)
         .map(|member| member.name.clone())
         .collect();
     if format == Format::Text {
-        output.line(&format!("Total members: {}, live members: {}", members.len(), live.len()))?;
+        output.line(&format!(
+            "Total members: {}, live members: {}",
+            members.len(),
+            live.len()
+        ))?;
     }
-    when_interrupted(Exit::Failure, (format == Format::Text).then_some("Test interrupted"));
+    when_interrupted(
+        Exit::Failure,
+        (format == Format::Text).then_some("Test interrupted"),
+    );
     let may_end_early = client.is_thane();
-    let query = Query { name: PING.to_owned(), request_ack: true, ..Query::default() };
+    let query = Query {
+        name: PING.to_owned(),
+        request_ack: true,
+        ..Query::default()
+    };
     let start = Instant::now();
-    client.query(&query).map_err(|error| failed("sending query", &error))?;
+    client
+        .query(&query)
+        .map_err(|error| failed("sending query", &error))?;
     if format == Format::Text {
         output.line("Starting reachability test...")?;
     }
-    let mut test = Test { live, may_end_early, ..Test::default() };
+    let mut test = Test {
+        live,
+        may_end_early,
+        ..Test::default()
+    };
     test.collect(&mut client, start, is_verbose.then_some(&mut *output))?;
     let took = start.elapsed();
     if is_verbose {
         let query = took.as_secs_f64();
         let last = test.last.as_secs_f64();
-        output.line(&format!("Query time: {query:.2} sec, time to last response: {last:.2} sec"))?;
+        output.line(&format!(
+            "Query time: {query:.2} sec, time to last response: {last:.2} sec"
+        ))?;
     }
     match format {
         Format::Text => test.verdict(output),
@@ -97,7 +118,9 @@ impl Test {
         let progress = Progress::start("waiting for acks");
         let mut deadline = None;
         loop {
-            let record = client.next_record(deadline).map_err(|error| failed("waiting for acks", &error))?;
+            let record = client
+                .next_record(deadline)
+                .map_err(|error| failed("waiting for acks", &error))?;
             let (kind, from) = match record {
                 Some(Record::Result(QueryRecord { kind, from, .. })) => (kind, from),
                 Some(_) => continue,
@@ -124,16 +147,24 @@ impl Test {
             }
             let acks = self.acks.len();
             let live = self.live.len();
-            progress.note(&format!("{acks} of {live} live members have responded, waiting for more"));
+            progress.note(&format!(
+                "{acks} of {live} live members have responded, waiting for more"
+            ));
         }
     }
 
     fn missing(&self) -> Vec<&str> {
-        self.live.difference(&self.acks).map(String::as_str).collect()
+        self.live
+            .difference(&self.acks)
+            .map(String::as_str)
+            .collect()
     }
 
     fn unexpected(&self) -> Vec<&str> {
-        self.acks.difference(&self.live).map(String::as_str).collect()
+        self.acks
+            .difference(&self.live)
+            .map(String::as_str)
+            .collect()
     }
 
     fn verdict(&self, output: &mut Output) -> Result<(), Failure> {
@@ -145,7 +176,12 @@ impl Test {
                 "Duplicate responses means there is a misconfiguration. Verify that node names are unique.",
             )?;
         }
-        let list = |names: &[&str]| names.iter().flat_map(|name| ["\t", name, "\n"]).collect::<String>();
+        let list = |names: &[&str]| {
+            names
+                .iter()
+                .flat_map(|name| ["\t", name, "\n"])
+                .collect::<String>()
+        };
         let missing = self.missing();
         let unexpected = self.unexpected();
         if !missing.is_empty() {

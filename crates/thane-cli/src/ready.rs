@@ -24,7 +24,10 @@ pub fn flags() -> FlagSet {
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let wait = parsed.duration("wait").to_std().ok_or(Failure::Usage("-wait must not be negative."))?;
+    let wait = parsed
+        .duration("wait")
+        .to_std()
+        .ok_or(Failure::Usage("-wait must not be negative."))?;
     let started = Instant::now();
     while let Err(failure) = check(parsed.string("rpc-addr")) {
         if started.elapsed() >= wait {
@@ -37,9 +40,15 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 fn check(address: &str) -> Result<(), Failure> {
     let mut client = Client::connect(address, "").map_err(|error| unconnected(address, &error))?;
-    if client.call(&CheckReady).map_err(|error| failed("checking readiness", &error))? {
+    if client
+        .call(&CheckReady)
+        .map_err(|error| failed("checking readiness", &error))?
+    {
         Ok(())
     } else {
-        Err(Failure::with_hint("The agent is not ready.", "Run 'thane doctor' to see why."))
+        Err(Failure::with_hint(
+            "The agent is not ready.",
+            "Run 'thane doctor' to see why.",
+        ))
     }
 }

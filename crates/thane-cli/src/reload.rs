@@ -39,6 +39,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if reloaded.errors.is_empty() {
         Ok(())
     } else {
-        Err(Failure::Aside("Some settings were rejected. The agent applied the rest.".to_owned()))
+        Err(Failure::Aside(
+            "Some settings were rejected. The agent applied the rest.".to_owned(),
+        ))
     }
 }

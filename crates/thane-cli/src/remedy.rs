@@ -9,7 +9,11 @@ use thane_wire::legacy_errors;
 /// Builds the failure for a command whose request failed with `error`.
 pub(super) fn failure(message: String, error: &RpcError) -> Failure {
     let (exit, hint) = remedy(error);
-    Failure::Message { message, hint: hint.map(str::to_owned), exit }
+    Failure::Message {
+        message,
+        hint: hint.map(str::to_owned),
+        exit,
+    }
 }
 
 /// The exit status for a failed request, and a hint if there is a useful one.
@@ -46,12 +50,14 @@ fn for_kind(kind: ErrorKind) -> (Exit, Option<&'static str>) {
         | ErrorKind::Internal => (Exit::Failure, None),
         // This must not recommend running the command again: its earlier requests, or those to other cells, may have
         // succeeded.
-        ErrorKind::Unavailable | ErrorKind::Unreachable => {
-            (Exit::Failure, Some("If this error persists, run 'thane doctor'."))
-        }
-        ErrorKind::InDoubt => {
-            (Exit::Failure, Some("The request may have taken effect. Check the result before you repeat it."))
-        }
+        ErrorKind::Unavailable | ErrorKind::Unreachable => (
+            Exit::Failure,
+            Some("If this error persists, run 'thane doctor'."),
+        ),
+        ErrorKind::InDoubt => (
+            Exit::Failure,
+            Some("The request may have taken effect. Check the result before you repeat it."),
+        ),
     }
 }
 
@@ -120,16 +126,28 @@ mod tests {
             Some("'thane members' lists the names.")
         );
         let from_old_agent = Error::invalid(r#"unknown action "delete-tree" for the store"#);
-        assert!(hint(from_old_agent).unwrap().contains("older Thane release"));
+        assert!(
+            hint(from_old_agent)
+                .unwrap()
+                .contains("older Thane release")
+        );
         let stopped = Error::coded(ErrorCode::Stopped, "stopped");
         assert!(hint(stopped.clone()).unwrap().contains("thane doctor"));
-        assert!(hint(stopped.with_kind(ErrorKind::InDoubt)).unwrap().contains("may have taken effect"));
+        assert!(
+            hint(stopped.with_kind(ErrorKind::InDoubt))
+                .unwrap()
+                .contains("may have taken effect")
+        );
     }
 
     #[test]
     fn every_kind_keeps_the_exit_status_that_scripts_know() {
         for kind in ErrorKind::ALL {
-            assert_eq!(remedy(&RpcError::Agent(Error::new(*kind, "no"))).0, Exit::Failure, "{kind}");
+            assert_eq!(
+                remedy(&RpcError::Agent(Error::new(*kind, "no"))).0,
+                Exit::Failure,
+                "{kind}"
+            );
         }
     }
 }

@@ -28,16 +28,26 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         _ => return Err(Failure::Usage("One or two node names must be specified")),
     };
     let format = Format::of(parsed)?;
-    let [a, b] = [coordinate(&mut client, &from)?, coordinate(&mut client, &to)?];
+    let [a, b] = [
+        coordinate(&mut client, &from)?,
+        coordinate(&mut client, &to)?,
+    ];
     let Some(round_trip) = RoundTrip::between((&from, &a), (&to, &b)) else {
         return Err(Failure::with_hint(
-            format!("Cannot compare the coordinates of {} and {}", go_quote(&from), go_quote(&to)),
+            format!(
+                "Cannot compare the coordinates of {} and {}",
+                go_quote(&from),
+                go_quote(&to)
+            ),
             "Their coordinates have different dimensions; run the same version on all agents.",
         ));
     };
     match format {
         Format::Text => {
-            output.line(&format!("Estimated {from} <-> {to} rtt: {:.3} ms", round_trip.rtt_ms))?;
+            output.line(&format!(
+                "Estimated {from} <-> {to} rtt: {:.3} ms",
+                round_trip.rtt_ms
+            ))?;
         }
         Format::Json => output.line(&as_json(&round_trip)?)?,
     }
@@ -45,12 +55,20 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 fn own_name(client: &mut Client) -> Result<String, Failure> {
-    let stats = client.stats().map_err(|error| failed("querying agent", &error))?;
-    Ok(stats.get("agent").and_then(|agent| agent.get("name")).cloned().unwrap_or_default())
+    let stats = client
+        .stats()
+        .map_err(|error| failed("querying agent", &error))?;
+    Ok(stats
+        .get("agent")
+        .and_then(|agent| agent.get("name"))
+        .cloned()
+        .unwrap_or_default())
 }
 
 fn coordinate(client: &mut Client, name: &str) -> Result<Coordinate, Failure> {
-    let found = client.coordinate(name).map_err(|error| failed("getting coordinates", &error))?;
+    let found = client
+        .coordinate(name)
+        .map_err(|error| failed("getting coordinates", &error))?;
     found.ok_or_else(|| {
         Failure::with_hint(
             format!("Could not find a coordinate for node {}", go_quote(name)),

@@ -10,7 +10,9 @@ use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::hostport;
 use thane_term::output::{Failure, Output};
 use thane_term::terminal::Style;
-use thane_wire::rpc::{DeregisterService, ListServices, MaintainService, RegisterServices, ServiceEntry};
+use thane_wire::rpc::{
+    DeregisterService, ListServices, MaintainService, RegisterServices, ServiceEntry,
+};
 
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};
@@ -25,7 +27,11 @@ pub fn flags() -> FlagSet {
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    if parsed.args().is_empty() { list(parsed, output) } else { Err(Failure::NothingToDo) }
+    if parsed.args().is_empty() {
+        list(parsed, output)
+    } else {
+        Err(Failure::NothingToDo)
+    }
 }
 
 // ---- listing ----
@@ -100,12 +106,21 @@ const HEALTH: usize = 3;
 const TAGS: usize = 4;
 
 pub fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let [name] = parsed.args() else { return Err(Failure::Usage("Specify exactly one service name.")) };
+    let [name] = parsed.args() else {
+        return Err(Failure::Usage("Specify exactly one service name."));
+    };
     let format = Format::of(parsed)?;
-    let entries = call(parsed, "listing services", &ListServices { name: name.clone() })?;
+    let entries = call(
+        parsed,
+        "listing services",
+        &ListServices { name: name.clone() },
+    )?;
     if entries.is_empty() {
         let message = format!("There is no service '{name}'.");
-        return Err(Failure::with_hint(message, "Run 'thane services' to list the services."));
+        return Err(Failure::with_hint(
+            message,
+            "Run 'thane services' to list the services.",
+        ));
     }
     if format == Format::Json {
         let entries: Vec<_> = entries.iter().map(Entry::of).collect();
@@ -126,11 +141,13 @@ pub fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         ]
     };
     let rows: Vec<_> = entries.iter().map(row).collect();
-    Ok(output.table(
-        &rows,
-        TAGS,
-        |column, cell| if column == HEALTH { Style::of_health(cell) } else { None },
-    )?)
+    Ok(output.table(&rows, TAGS, |column, cell| {
+        if column == HEALTH {
+            Style::of_health(cell)
+        } else {
+            None
+        }
+    })?)
 }
 
 /// An instance in JSON output.
@@ -148,8 +165,26 @@ struct Entry<'a> {
 
 impl<'a> Entry<'a> {
     fn of(entry: &'a ServiceEntry) -> Self {
-        let ServiceEntry { name, id, node, address, port, health, tags, meta } = entry;
-        Self { name, id, node, address, port: *port, health, tags, meta }
+        let ServiceEntry {
+            name,
+            id,
+            node,
+            address,
+            port,
+            health,
+            tags,
+            meta,
+        } = entry;
+        Self {
+            name,
+            id,
+            node,
+            address,
+            port: *port,
+            health,
+            tags,
+            meta,
+        }
     }
 }
 
@@ -194,15 +229,27 @@ pub fn register(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             let text = service.to_string().into_bytes();
             // The agent's error would refer to positions in a generated file that the user has never seen.
             if let Err(problems) = read_spec_contents(FLAGS_FILE, &text) {
-                return Err(Failure::new(problems.iter().map(flag_problem).collect::<Vec<_>>().join("\n")));
+                return Err(Failure::new(
+                    problems
+                        .iter()
+                        .map(flag_problem)
+                        .collect::<Vec<_>>()
+                        .join("\n"),
+                ));
             }
-            requests.push(RegisterServices { file: FLAGS_FILE.to_owned(), text });
+            requests.push(RegisterServices {
+                file: FLAGS_FILE.to_owned(),
+                text,
+            });
         }
         (None, files) => {
             for file in files {
                 let text = std::fs::read(file)
                     .map_err(|error| Failure::new(format!("Error reading {file}: {error}")))?;
-                requests.push(RegisterServices { file: file.clone(), text });
+                requests.push(RegisterServices {
+                    file: file.clone(),
+                    text,
+                });
             }
         }
     }
@@ -227,17 +274,21 @@ fn flag_problem(problem: &Problem) -> String {
 /// Builds a definition from the flags. Returns `None` if no name was given.
 fn described(parsed: &Parsed) -> Result<Option<Value>, Failure> {
     let text = |flag: &str| Some(parsed.string(flag)).filter(|text| !text.is_empty());
-    let Some(name) = text("name") else { return Ok(None) };
+    let Some(name) = text("name") else {
+        return Ok(None);
+    };
     if u16::try_from(parsed.int("port")).is_err() {
         return Err(Failure::Usage("Specify a -port from 0 to 65535."));
     }
     if parsed.is_set("check-interval") && text("check-http").or(text("check-tcp")).is_none() {
-        return Err(Failure::Usage("Specify -check-http or -check-tcp with -check-interval."));
+        return Err(Failure::Usage(
+            "Specify -check-http or -check-tcp with -check-interval.",
+        ));
     }
-    let meta =
-        parsed.tags("meta").map_err(|invalid| Failure::with_hint(invalid, "Write -meta KEY=VALUE."))?;
-    let mut service =
-        json!({ "name": name, "port": parsed.int("port"), "tags": parsed.list("tag"), "meta": meta });
+    let meta = parsed
+        .tags("meta")
+        .map_err(|invalid| Failure::with_hint(invalid, "Write -meta KEY=VALUE."))?;
+    let mut service = json!({ "name": name, "port": parsed.int("port"), "tags": parsed.list("tag"), "meta": meta });
     for key in ["id", "address"] {
         if let Some(text) = text(key) {
             service[key] = text.into();
@@ -267,7 +318,11 @@ pub fn deregister(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         let usage = "Specify exactly one service ID. List the IDs with 'thane services show NAME'.";
         return Err(Failure::Usage(usage));
     };
-    call(parsed, "removing the service", &DeregisterService { id: id.clone() })?;
+    call(
+        parsed,
+        "removing the service",
+        &DeregisterService { id: id.clone() },
+    )?;
     Ok(output.line(&format!("Deregistered service '{id}'."))?)
 }
 
@@ -290,8 +345,19 @@ pub fn maint(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         _ => return Err(Failure::Usage("Specify at most one service ID.")),
     };
     let begins = !parsed.bool("disable");
-    let request = MaintainService { id: id.to_owned(), begins, reason: parsed.string("reason").to_owned() };
+    let request = MaintainService {
+        id: id.to_owned(),
+        begins,
+        reason: parsed.string("reason").to_owned(),
+    };
     call(parsed, "setting maintenance mode", &request)?;
-    let what = if id.is_empty() { "This node".to_owned() } else { format!("Service '{id}'") };
-    Ok(output.line(&format!("{what} is {}.", if begins { "in maintenance" } else { "back" }))?)
+    let what = if id.is_empty() {
+        "This node".to_owned()
+    } else {
+        format!("Service '{id}'")
+    };
+    Ok(output.line(&format!(
+        "{what} is {}.",
+        if begins { "in maintenance" } else { "back" }
+    ))?)
 }

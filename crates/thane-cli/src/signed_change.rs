@@ -16,8 +16,8 @@ use thane_term::hostport::error_text;
 use thane_term::output::{Failure, complain};
 use thane_term::secret_files::is_readable_by_others;
 use thane_wire::rpc::{
-    Diagnose, ListIdentityRecords, ListOperatorRecords, OperatorRecordPage, OperatorSubmission, Request,
-    ResponseBody, RpcCommand, Stats, SubmitOperatorRecords,
+    Diagnose, ListIdentityRecords, ListOperatorRecords, OperatorRecordPage, OperatorSubmission,
+    Request, ResponseBody, RpcCommand, Stats, SubmitOperatorRecords,
 };
 
 use super::connection::{
@@ -84,7 +84,10 @@ impl SignedChange {
         let key = read_key(parsed)?;
         let mut client = connect(parsed)?;
         let known = fetch_pages(&mut client, what, |from| ListIdentityRecords { from })?;
-        let change = Self { is_dry_run: parsed.is_on("dry-run"), ..Self::new(key, known, client, what) };
+        let change = Self {
+            is_dry_run: parsed.is_on("dry-run"),
+            ..Self::new(key, known, client, what)
+        };
         change.warn_of_other_key();
         Ok(change)
     }
@@ -95,7 +98,10 @@ impl SignedChange {
     }
 
     /// Like [`Self::begin_edit`], but authenticates with the operator key if the agent does not accept the token.
-    pub(super) fn begin_with_any_token(parsed: &Parsed, what: &'static str) -> Result<Self, Failure> {
+    pub(super) fn begin_with_any_token(
+        parsed: &Parsed,
+        what: &'static str,
+    ) -> Result<Self, Failure> {
         let key = read_key(parsed)?;
         let refusal = match try_connect(parsed) {
             Ok(mut client) => match fetch(&mut client, what) {
@@ -108,9 +114,15 @@ impl SignedChange {
         let mut client = log_in(parsed, &key).ok_or(refusal)?;
         let known = fetch(&mut client, what)?;
         if !token(parsed).is_empty() {
-            warn("the agent does not accept your token for this, so the operator key was used instead");
+            warn(
+                "the agent does not accept your token for this, so the operator key was used instead",
+            );
         }
-        Self { uses_key: true, ..Self::new(key, known, client, what) }.checked(parsed)
+        Self {
+            uses_key: true,
+            ..Self::new(key, known, client, what)
+        }
+        .checked(parsed)
     }
 
     fn checked(self, parsed: &Parsed) -> Result<Self, Failure> {
@@ -121,7 +133,10 @@ impl SignedChange {
 
     /// Opens another connection with the same credentials.
     pub(super) fn connect(&self, parsed: &Parsed) -> Result<Client, Failure> {
-        self.uses_key.then(|| log_in(parsed, &self.key)).flatten().map_or_else(|| connect(parsed), Ok)
+        self.uses_key
+            .then(|| log_in(parsed, &self.key))
+            .flatten()
+            .map_or_else(|| connect(parsed), Ok)
     }
 
     /// Warns if the operator key may be about to be replaced.
@@ -152,18 +167,28 @@ impl SignedChange {
         let ignored = parsed.list("ignore-member");
         let mut lagging = Vec::new();
         for diagnosis in diagnoses(&mut self.connect(parsed)?) {
-            let Diagnosis { operator_keys, survey, .. } = match diagnosis {
+            let Diagnosis {
+                operator_keys,
+                survey,
+                ..
+            } = match diagnosis {
                 Ok(stats) => Diagnosis::from_wire(stats),
                 Err(error) => {
-                    warn(&format!("cannot check that all members trust this operator key: {error}"));
+                    warn(&format!(
+                        "cannot check that all members trust this operator key: {error}"
+                    ));
                     continue;
                 }
             };
             if survey.skipped > 0 {
-                warn(&format!("{} live members were not checked for this operator key", survey.skipped));
+                warn(&format!(
+                    "{} live members were not checked for this operator key",
+                    survey.skipped
+                ));
             }
-            let without =
-                operator_keys.into_iter().filter(|(_, keys)| !keys.is_empty() && !keys.contains(&own));
+            let without = operator_keys
+                .into_iter()
+                .filter(|(_, keys)| !keys.is_empty() && !keys.contains(&own));
             lagging.extend(without.map(|(name, _)| name));
         }
         lagging.retain(|name| Some(name.as_str()) != revoked && !ignored.contains(name));
@@ -185,17 +210,28 @@ impl SignedChange {
     }
 
     /// Like [`Self::submit`], for a change with several steps.
-    pub(super) fn submit_part(&mut self, signed: Result<Vec<Record>, Error>) -> Result<(), Failure> {
+    pub(super) fn submit_part(
+        &mut self,
+        signed: Result<Vec<Record>, Error>,
+    ) -> Result<(), Failure> {
         let what = self.what;
         let records = signed.map_err(|error| Failure::new(format!("Error {what}: {error}")))?;
         if self.is_dry_run {
             return Ok(());
         }
-        let mut total = OperatorSubmission { is_durable: true, ..OperatorSubmission::default() };
+        let mut total = OperatorSubmission {
+            is_durable: true,
+            ..OperatorSubmission::default()
+        };
         for page in Record::pages(&records) {
-            let records = page.iter().map(|record| record.as_bytes().to_vec()).collect();
-            let done =
-                self.client.call(&SubmitOperatorRecords { records }).map_err(|error| failed(what, &error))?;
+            let records = page
+                .iter()
+                .map(|record| record.as_bytes().to_vec())
+                .collect();
+            let done = self
+                .client
+                .call(&SubmitOperatorRecords { records })
+                .map_err(|error| failed(what, &error))?;
             total.outdated += done.outdated;
             total.missed_cells.extend(done.missed_cells);
             total.is_durable = done.is_durable;
@@ -203,12 +239,17 @@ impl SignedChange {
         }
         if total.outdated > 0 {
             return Err(Failure::with_hint(
-                format!("Error {what}: a concurrent change has replaced {} of the records", total.outdated),
+                format!(
+                    "Error {what}: a concurrent change has replaced {} of the records",
+                    total.outdated
+                ),
                 "Check the result with 'thane acl list' or 'thane identity list', and repeat the command if necessary.",
             ));
         }
         let gaps = gaps(&total);
-        gaps.iter().filter(|gap| !self.warned.contains(gap)).for_each(|gap| warn(gap));
+        gaps.iter()
+            .filter(|gap| !self.warned.contains(gap))
+            .for_each(|gap| warn(gap));
         self.warned = gaps;
         self.missed_cells = total.missed_cells.into_keys().collect();
         Ok(())
@@ -216,7 +257,9 @@ impl SignedChange {
 
     /// Returns whether the previous step may not have reached this other cell.
     pub(super) fn has_missed(&self, cell: &str) -> bool {
-        self.missed_cells.iter().any(|missed| missed == cell || missed == "*")
+        self.missed_cells
+            .iter()
+            .any(|missed| missed == cell || missed == "*")
     }
 }
 
@@ -228,7 +271,10 @@ fn log_in(parsed: &Parsed, key: &OperatorKey) -> Option<Client> {
 /// Returns the diagnosis of the agent, or of one agent in each cell.
 fn diagnoses(client: &mut Client) -> Vec<Result<Stats, RpcError>> {
     let own = client.call(&Diagnose);
-    if !own.as_ref().is_ok_and(|stats| Diagnosis::from_wire(stats.clone()).cell.has_fleet == Some(true)) {
+    if !own
+        .as_ref()
+        .is_ok_and(|stats| Diagnosis::from_wire(stats.clone()).cell.has_fleet == Some(true))
+    {
         return vec![own];
     }
     let decode = |remote: Remote| match remote.response.body {
@@ -254,12 +300,16 @@ fn fetch_pages<C: RpcCommand<Answer = OperatorRecordPage>>(
     request: fn(u64) -> C,
 ) -> Result<Snapshot, Failure> {
     let invalid = |reason: &dyn std::fmt::Display| {
-        Failure::new(format!("Error {what}: the agent sent an invalid operator record or key: {reason}"))
+        Failure::new(format!(
+            "Error {what}: the agent sent an invalid operator record or key: {reason}"
+        ))
     };
     let mut records = BTreeMap::new();
     let mut from = 0;
     loop {
-        let page = client.call(&request(from)).map_err(|error| failed(what, &error))?;
+        let page = client
+            .call(&request(from))
+            .map_err(|error| failed(what, &error))?;
         for encoded in &page.records {
             let record = Record::decode(encoded).map_err(|error| invalid(&error))?;
             records.insert((record.kind().to_owned(), record.id().clone()), record);
@@ -272,25 +322,34 @@ fn fetch_pages<C: RpcCommand<Answer = OperatorRecordPage>>(
             warn("the agent is cut off from other members, and may be missing changes");
         }
         let keys: Result<_, Error> = page.keys.iter().map(|key| key.parse()).collect();
-        return Ok(Snapshot::new(keys.map_err(|error| invalid(&error))?, records.into_values().collect()));
+        return Ok(Snapshot::new(
+            keys.map_err(|error| invalid(&error))?,
+            records.into_values().collect(),
+        ));
     }
 }
 
 /// Returns the path of the operator key, or an empty string.
 pub(super) fn key_file(parsed: &Parsed) -> String {
-    let default = from_environment(&["THANE_OPERATOR_KEY"]).filter(|_| !parsed.is_set("operator-key"));
+    let default =
+        from_environment(&["THANE_OPERATOR_KEY"]).filter(|_| !parsed.is_set("operator-key"));
     default.unwrap_or_else(|| parsed.string("operator-key").to_owned())
 }
 
 pub(super) fn read_key(parsed: &Parsed) -> Result<OperatorKey, Failure> {
     let file = &key_file(parsed);
     if file.is_empty() {
-        return Err(Failure::Usage("This command requires -operator-key or THANE_OPERATOR_KEY."));
+        return Err(Failure::Usage(
+            "This command requires -operator-key or THANE_OPERATOR_KEY.",
+        ));
     }
-    let key =
-        read_text(file)?.parse().map_err(|error| Failure::new(format!("Cannot use '{file}': {error}")))?;
+    let key = read_text(file)?
+        .parse()
+        .map_err(|error| Failure::new(format!("Cannot use '{file}': {error}")))?;
     if is_readable_by_others(Path::new(file)) {
-        warn(&format!("every user of this machine can read the operator key; run: chmod 600 {file}"));
+        warn(&format!(
+            "every user of this machine can read the operator key; run: chmod 600 {file}"
+        ));
     }
     Ok(key)
 }
@@ -298,15 +357,27 @@ pub(super) fn read_key(parsed: &Parsed) -> Result<OperatorKey, Failure> {
 /// Reads a text file, or standard input if `file` is `-`.
 pub fn read_text(file: &str) -> Result<String, Failure> {
     let unreadable = |reason: String| Failure::new(format!("Cannot read '{file}': {reason}"));
-    let bytes = if file == "-" { read_stdin() } else { contents(Path::new(file), FILE_BYTES_MAX) };
+    let bytes = if file == "-" {
+        read_stdin()
+    } else {
+        contents(Path::new(file), FILE_BYTES_MAX)
+    };
     let bytes = bytes.map_err(|error| unreadable(error_text(&error)))?;
-    Ok(thane_wire::text::decode(&bytes).map_err(|error| unreadable(error.to_string()))?.into_owned())
+    Ok(thane_wire::text::decode(&bytes)
+        .map_err(|error| unreadable(error.to_string()))?
+        .into_owned())
 }
 
 fn read_stdin() -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let read = io::stdin().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    if read as u64 > FILE_BYTES_MAX { Err(ErrorKind::FileTooLarge.into()) } else { Ok(bytes) }
+    let read = io::stdin()
+        .take(FILE_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)?;
+    if read as u64 > FILE_BYTES_MAX {
+        Err(ErrorKind::FileTooLarge.into())
+    } else {
+        Ok(bytes)
+    }
 }
 
 /// Describes where a change has not arrived yet.
@@ -326,7 +397,9 @@ fn gaps(submission: &OperatorSubmission) -> Vec<String> {
     }
     let cells = submission.missed_cells.iter();
     gaps.extend(
-        cells.map(|(cell, reason)| format!("the cell '{cell}' does not have the change yet: {reason}")),
+        cells.map(|(cell, reason)| {
+            format!("the cell '{cell}' does not have the change yet: {reason}")
+        }),
     );
     gaps
 }
@@ -343,7 +416,10 @@ pub(super) fn is_on_terminal() -> bool {
 /// Stops a person from making a risky change. A script gets a warning instead.
 pub(super) fn refuse_on_terminal(risk: &str, remedy: &str) -> Result<(), Failure> {
     if is_on_terminal() {
-        return Err(Failure::with_hint(format!("Nothing was changed, because {risk}."), remedy));
+        return Err(Failure::with_hint(
+            format!("Nothing was changed, because {risk}."),
+            remedy,
+        ));
     }
     warn(risk);
     Ok(())

@@ -19,7 +19,11 @@ pub(super) fn keys_flags() -> FlagSet {
 }
 
 pub(super) fn keys(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    show(parsed, output, &call(parsed, "listing signing keys", &MemberKeys)?)
+    show(
+        parsed,
+        output,
+        &call(parsed, "listing signing keys", &MemberKeys)?,
+    )
 }
 
 pub(super) fn trust_flags() -> FlagSet {
@@ -36,9 +40,17 @@ pub(super) fn trust(parsed: &Parsed, output: &mut Output) -> Result<(), Failure>
     let (member, key) = match parsed.args() {
         [member] => (member.clone(), String::new()),
         [member, key] => (member.clone(), key.clone()),
-        _ => return Err(Failure::Usage("Expected a member name and an optional key.")),
+        _ => {
+            return Err(Failure::Usage(
+                "Expected a member name and an optional key.",
+            ));
+        }
     };
-    show(parsed, output, &call(parsed, "trusting a key", &TrustMemberKey { member, key })?)
+    show(
+        parsed,
+        output,
+        &call(parsed, "trusting a key", &TrustMemberKey { member, key })?,
+    )
 }
 
 pub(super) fn distrust_flags() -> FlagSet {
@@ -54,7 +66,10 @@ pub(super) fn distrust(parsed: &Parsed, output: &mut Output) -> Result<(), Failu
     let [member, key] = parsed.args() else {
         return Err(Failure::Usage("Expected a member name and a key."));
     };
-    let asked = DistrustMemberKey { member: member.clone(), key: key.clone() };
+    let asked = DistrustMemberKey {
+        member: member.clone(),
+        key: key.clone(),
+    };
     show(parsed, output, &call(parsed, "distrusting a key", &asked)?)
 }
 
@@ -68,7 +83,11 @@ pub(super) fn renew_flags() -> FlagSet {
 }
 
 pub(super) fn renew(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    show(parsed, output, &call(parsed, "renewing the key", &RenewMemberKey)?)
+    show(
+        parsed,
+        output,
+        &call(parsed, "renewing the key", &RenewMemberKey)?,
+    )
 }
 
 fn show(parsed: &Parsed, output: &mut Output, keys: &[MemberKey]) -> Result<(), Failure> {
@@ -78,7 +97,12 @@ fn show(parsed: &Parsed, output: &mut Output, keys: &[MemberKey]) -> Result<(), 
     }
     let row = |member_key: &MemberKey| {
         let made = key_made_at(member_key).map_or_else(String::new, |at| format!("made {at}"));
-        [member_key.member.clone(), member_key.key.clone(), member_key.trust.clone(), made]
+        [
+            member_key.member.clone(),
+            member_key.key.clone(),
+            member_key.trust.clone(),
+            made,
+        ]
     };
     let rows: Vec<_> = keys.iter().map(row).collect();
     Ok(output.table(&rows, 2, |_column, _cell| None)?)

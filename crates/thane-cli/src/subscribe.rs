@@ -46,11 +46,20 @@ pub fn flags() -> FlagSet {
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let [topic] = parsed.args() else { return Err(Failure::Usage("Expected one topic name.")) };
+    let [topic] = parsed.args() else {
+        return Err(Failure::Usage("Expected one topic name."));
+    };
     let format = Format::of(parsed)?;
-    let count = u64::try_from(parsed.int("count")).ok().filter(|count| *count > 0);
-    let timeout = parsed.duration("timeout").to_std().filter(|time| !time.is_zero());
-    let file = Some(parsed.string("cursor-file")).filter(|path| !path.is_empty()).map(Path::new);
+    let count = u64::try_from(parsed.int("count"))
+        .ok()
+        .filter(|count| *count > 0);
+    let timeout = parsed
+        .duration("timeout")
+        .to_std()
+        .filter(|time| !time.is_zero());
+    let file = Some(parsed.string("cursor-file"))
+        .filter(|path| !path.is_empty())
+        .map(Path::new);
     // Two commands that shared a cursor would each miss what the other printed.
     let _claim = file.map(claim).transpose()?;
     let saved_cursor = file.map(saved_cursor).transpose()?.flatten();
@@ -58,9 +67,15 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let mut from = saved_cursor.unwrap_or_else(|| parsed.string("from").to_owned());
     let reconnects = parsed.bool("reconnect");
     if reconnects && parsed.bool("until-now") {
-        return Err(Failure::Usage("-reconnect and -until-now cannot be used together."));
+        return Err(Failure::Usage(
+            "-reconnect and -until-now cannot be used together.",
+        ));
     }
-    let mut client = if reconnects { None } else { Some(connect(parsed)?) };
+    let mut client = if reconnects {
+        None
+    } else {
+        Some(connect(parsed)?)
+    };
     let mut is_waiting = false;
     when_interrupted(Exit::Success, None);
     let mut shown = 0;
@@ -68,7 +83,11 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let shows_portable = parsed.bool("portable");
     let is_portable = shows_portable || file.is_some() || reconnects;
     let ends = parsed.bool("until-now");
-    let end = client.as_mut().filter(|_| ends).map(|client| latest(client, topic)).transpose()?;
+    let end = client
+        .as_mut()
+        .filter(|_| ends)
+        .map(|client| latest(client, topic))
+        .transpose()?;
     loop {
         let left = match timeout {
             // "now" must become a cursor before the connection can break.
@@ -135,7 +154,9 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         }
         from = part.cursor;
         // If others keep publishing, we may never get an empty response.
-        let is_at_end = end.as_ref().is_some_and(|end| part.messages.is_empty() || is_reached(end, &from));
+        let is_at_end = end
+            .as_ref()
+            .is_some_and(|end| part.messages.is_empty() || is_reached(end, &from));
         if count == Some(shown) || is_at_end {
             return Ok(());
         }
@@ -165,7 +186,10 @@ fn reconnect(parsed: &Parsed) -> Result<Client, RpcError> {
 fn may_pass(error: &RpcError) -> bool {
     use thane::ErrorKind::{NotFound, Overloaded, Unavailable, Unreachable};
     match error {
-        RpcError::Agent(error) => matches!(error.kind(), NotFound | Overloaded | Unavailable | Unreachable),
+        RpcError::Agent(error) => matches!(
+            error.kind(),
+            NotFound | Overloaded | Unavailable | Unreachable
+        ),
         RpcError::Closed | RpcError::Silent(_) | RpcError::Io(_) => true,
         RpcError::Malformed(_) | RpcError::Unexpected => false,
     }
@@ -179,7 +203,10 @@ fn latest(client: &mut Client, topic: &str) -> Result<String, Failure> {
         catches_up: true,
         ..ReadTopic::default()
     };
-    client.call(&read).map(|part| part.cursor).map_err(|error| failed("reading the topic", &error))
+    client
+        .call(&read)
+        .map(|part| part.cursor)
+        .map_err(|error| failed("reading the topic", &error))
 }
 
 /// Whether everything before `end` has been read, as far as the two cursors can be compared.
@@ -189,7 +216,9 @@ fn is_reached(end: &str, read: &str) -> bool {
         // The highest bit is not part of the position.
         Some((cursor.log, cursor.position << 1))
     };
-    place(end).zip(place(read)).is_some_and(|(end, read)| end.0 == read.0 && end.1 <= read.1)
+    place(end)
+        .zip(place(read))
+        .is_some_and(|(end, read)| end.0 == read.0 && end.1 <= read.1)
 }
 
 /// Locks the cursor file, waiting briefly in case another command is just exiting.
@@ -209,14 +238,18 @@ fn saved_cursor(file: &Path) -> Result<Option<String>, Failure> {
         Ok(text) => text.trim_start_matches('\u{feff}').trim().to_owned(),
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => {
-            return Err(Failure::new(format!("Cannot read the cursor in '{}': {error}", file.display())));
+            return Err(Failure::new(format!(
+                "Cannot read the cursor in '{}': {error}",
+                file.display()
+            )));
         }
     };
     // The file with the version vector is optional. If its position differs from the cursor's, an earlier release has
     // advanced the cursor without updating that file.
     let portable = fs::read_to_string(vector_file(file)).map(|text| text.trim().to_owned());
-    let portable =
-        portable.ok().filter(|candidate| has_vector(candidate) && without_vector(candidate) == cursor);
+    let portable = portable
+        .ok()
+        .filter(|candidate| has_vector(candidate) && without_vector(candidate) == cursor);
     Ok(Some(portable.unwrap_or(cursor)).filter(|text| !text.is_empty()))
 }
 
@@ -224,8 +257,12 @@ fn saved_cursor(file: &Path) -> Result<Option<String>, Failure> {
 /// cursor.
 fn keep(file: &Path, cursor: &str) -> Result<(), Failure> {
     let replace = |file: &Path, cursor: &str| {
-        thane::files::replace(file, format!("{cursor}\n").as_bytes())
-            .map_err(|error| Failure::new(format!("Cannot save the cursor in '{}': {error}", file.display())))
+        thane::files::replace(file, format!("{cursor}\n").as_bytes()).map_err(|error| {
+            Failure::new(format!(
+                "Cannot save the cursor in '{}': {error}",
+                file.display()
+            ))
+        })
     };
     if has_vector(cursor) {
         // The cursor is valid without the vector.
@@ -241,16 +278,25 @@ fn vector_file(file: &Path) -> PathBuf {
 }
 
 fn has_vector(cursor: &str) -> bool {
-    cursor.parse::<PortableCursor>().is_ok_and(|it| it.read.is_some())
+    cursor
+        .parse::<PortableCursor>()
+        .is_ok_and(|it| it.read.is_some())
 }
 
 /// Converts a cursor to the form that all releases can read.
 fn without_vector(cursor: &str) -> String {
-    cursor.parse::<PortableCursor>().map_or_else(|_| cursor.to_owned(), |it| it.cursor.to_string())
+    cursor
+        .parse::<PortableCursor>()
+        .map_or_else(|_| cursor.to_owned(), |it| it.cursor.to_string())
 }
 
 /// Appends a message as a line. Gaps go to standard error, or into the JSON.
-fn show(topic: &str, message: &Message, format: Format, lines: &mut Vec<u8>) -> Result<(), Failure> {
+fn show(
+    topic: &str,
+    message: &Message,
+    format: Format,
+    lines: &mut Vec<u8>,
+) -> Result<(), Failure> {
     match (&message.payload, format) {
         (_, Format::Json) => {
             lines.extend_from_slice(as_json_line(&MessageDocument::of(topic, message))?.as_bytes());

@@ -30,16 +30,23 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let set = tag_map(parsed, "set")?;
     let deleted = parsed.list("delete");
     let progress = Progress::start("waiting for the broadcast");
-    client.tags(&set, deleted).map_err(|error| failed("setting tags", &error))?;
+    client
+        .tags(&set, deleted)
+        .map_err(|error| failed("setting tags", &error))?;
     drop(progress);
     let text = match format {
         Format::Text => "Successfully updated agent tags".to_owned(),
-        Format::Json => as_json(&TagsChange { set, deleted: deleted.to_vec() })?,
+        Format::Json => as_json(&TagsChange {
+            set,
+            deleted: deleted.to_vec(),
+        })?,
     };
     Ok(output.line(&text)?)
 }
 
 /// Parses a flag's values as tags.
 pub(super) fn tag_map(parsed: &Parsed, flag: &str) -> Result<Tags, Failure> {
-    parsed.tags(flag).map_err(|invalid| Failure::with_hint(invalid, format!("Write -{flag} KEY=VALUE.")))
+    parsed
+        .tags(flag)
+        .map_err(|invalid| Failure::with_hint(invalid, format!("Write -{flag} KEY=VALUE.")))
 }

@@ -45,33 +45,59 @@ pub fn flags() -> FlagSet {
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let check = Some(parsed.string("check")).filter(|command| !command.is_empty());
-    let timeout = Some(duration(parsed, "timeout", TIMEOUT_DEFAULT)).filter(|limit| !limit.is_zero());
-    let jobs = parsed.args().iter().map(|text| Target::parse(text, check, timeout).map(Job::new));
+    let timeout =
+        Some(duration(parsed, "timeout", TIMEOUT_DEFAULT)).filter(|limit| !limit.is_zero());
+    let jobs = parsed
+        .args()
+        .iter()
+        .map(|text| Target::parse(text, check, timeout).map(Job::new));
     let mut jobs = jobs.collect::<Result<Vec<_>, _>>()?;
     if jobs.is_empty() {
         return Err(Failure::Usage("Specify at least one IN:OUT."));
     }
-    if parsed.bool("once") { run_once(parsed, &mut jobs, output) } else { follow(parsed, &mut jobs, output) }
+    if parsed.bool("once") {
+        run_once(parsed, &mut jobs, output)
+    } else {
+        follow(parsed, &mut jobs, output)
+    }
 }
 
 fn duration(parsed: &Parsed, flag: &str, default: Duration) -> Duration {
-    if parsed.is_set(flag) { parsed.duration(flag).to_std().unwrap_or_default() } else { default }
+    if parsed.is_set(flag) {
+        parsed.duration(flag).to_std().unwrap_or_default()
+    } else {
+        default
+    }
 }
 
 fn run_once(parsed: &Parsed, jobs: &mut [Job], output: &mut Output) -> Result<(), Failure> {
     let data = Data::connect(parsed)?;
-    let started: Vec<_> = jobs.iter_mut().map(|job| job.update(&data, output, || {})).collect();
-    let ended = jobs.iter_mut().zip(started).map(|(job, progress)| job.finish(output).unwrap_or(progress));
-    match ended.filter(|progress| *progress == Progress::Failed).count() {
+    let started: Vec<_> = jobs
+        .iter_mut()
+        .map(|job| job.update(&data, output, || {}))
+        .collect();
+    let ended = jobs
+        .iter_mut()
+        .zip(started)
+        .map(|(job, progress)| job.finish(output).unwrap_or(progress));
+    match ended
+        .filter(|progress| *progress == Progress::Failed)
+        .count()
+    {
         0 => Ok(()),
-        failed => Err(Failure::Aside(format!("{failed} of the files could not be updated."))),
+        failed => Err(Failure::Aside(format!(
+            "{failed} of the files could not be updated."
+        ))),
     }
 }
 
 fn follow(parsed: &Parsed, jobs: &mut [Job], output: &mut Output) -> Result<(), Failure> {
     let quiet = duration(parsed, "quiet", QUIET_DEFAULT);
     // Start watching first, so that a change during the first render is not missed.
-    let mut watch = Watch::start(parsed, jobs.iter().map(|job| job.target.template.clone()).collect())?;
+    let mut watch = Watch::start(
+        parsed,
+        jobs.iter().map(|job| job.target.template.clone()).collect(),
+    )?;
     loop {
         let mut has_failed = false;
         match Data::connect(parsed) {

@@ -14,14 +14,38 @@ use super::{Command, Run, signing_keys};
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command { flags: create_flags, run: Run::PerCell(create) },
-    Command { flags: delete_flags, run: Run::PerCell(delete) },
-    Command { flags: signing_keys::distrust_flags, run: Run::Parsed(signing_keys::distrust) },
-    Command { flags: signing_keys::keys_flags, run: Run::Parsed(signing_keys::keys) },
-    Command { flags: list_flags, run: Run::PerCell(list) },
-    Command { flags: signing_keys::renew_flags, run: Run::Parsed(signing_keys::renew) },
-    Command { flags: show_flags, run: Run::PerCell(show) },
-    Command { flags: signing_keys::trust_flags, run: Run::Parsed(signing_keys::trust) },
+    Command {
+        flags: create_flags,
+        run: Run::PerCell(create),
+    },
+    Command {
+        flags: delete_flags,
+        run: Run::PerCell(delete),
+    },
+    Command {
+        flags: signing_keys::distrust_flags,
+        run: Run::Parsed(signing_keys::distrust),
+    },
+    Command {
+        flags: signing_keys::keys_flags,
+        run: Run::Parsed(signing_keys::keys),
+    },
+    Command {
+        flags: list_flags,
+        run: Run::PerCell(list),
+    },
+    Command {
+        flags: signing_keys::renew_flags,
+        run: Run::Parsed(signing_keys::renew),
+    },
+    Command {
+        flags: show_flags,
+        run: Run::PerCell(show),
+    },
+    Command {
+        flags: signing_keys::trust_flags,
+        run: Run::Parsed(signing_keys::trust),
+    },
 ];
 
 pub fn flags() -> FlagSet {
@@ -34,7 +58,11 @@ pub fn flags() -> FlagSet {
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    if parsed.args().is_empty() { fan_out::each(parsed, output, list) } else { Err(Failure::NothingToDo) }
+    if parsed.args().is_empty() {
+        fan_out::each(parsed, output, list)
+    } else {
+        Err(Failure::NothingToDo)
+    }
 }
 
 fn create_flags() -> FlagSet {
@@ -70,14 +98,24 @@ fn create(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     for text in texts.into_iter().filter(|flag| parsed.is_set(flag)) {
         settings.insert(text.to_owned(), parsed.string(text).to_owned());
     }
-    for number in ["keep", "keep-bytes"].into_iter().filter(|flag| parsed.is_set(flag)) {
+    for number in ["keep", "keep-bytes"]
+        .into_iter()
+        .filter(|flag| parsed.is_set(flag))
+    {
         settings.insert(number.to_owned(), parsed.int(number).to_string());
     }
     if parsed.is_set("keep-age") {
         let age = parsed.duration("keep-age").to_std().unwrap_or_default();
         settings.insert("keep-seconds".to_owned(), age.as_secs().to_string());
     }
-    call(parsed, "creating the topic", &CreateTopic { name: name.to_owned(), settings })?;
+    call(
+        parsed,
+        "creating the topic",
+        &CreateTopic {
+            name: name.to_owned(),
+            settings,
+        },
+    )?;
     Ok(output.line(&format!("Created topic '{name}'."))?)
 }
 
@@ -92,7 +130,13 @@ fn delete_flags() -> FlagSet {
 
 fn delete(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let name = the_name(parsed)?;
-    call(parsed, "deleting the topic", &DeleteTopic { name: name.to_owned() })?;
+    call(
+        parsed,
+        "deleting the topic",
+        &DeleteTopic {
+            name: name.to_owned(),
+        },
+    )?;
     Ok(output.line(&format!("Deleted topic '{name}'."))?)
 }
 
@@ -116,7 +160,12 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         let order = setting(topic, "order");
         let token = setting(topic, "token");
         let messages = format!("{} messages", topic.messages);
-        [topic.name.clone(), format!("order={order}"), format!("token={token}"), messages]
+        [
+            topic.name.clone(),
+            format!("order={order}"),
+            format!("token={token}"),
+            messages,
+        ]
     };
     let rows: Vec<_> = topics.iter().map(row).collect();
     Ok(output.table(&rows, 2, |_column, _cell| None)?)
@@ -144,11 +193,18 @@ fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if format == Format::Json {
         return Ok(output.line(&as_json(&TopicEntry::of(topic))?)?);
     }
-    let mut rows: Vec<_> = topic.settings.iter().map(|(name, value)| [name.clone(), value.clone()]).collect();
+    let mut rows: Vec<_> = topic
+        .settings
+        .iter()
+        .map(|(name, value)| [name.clone(), value.clone()])
+        .collect();
     rows.push(["defined by".to_owned(), topic.by.clone()]);
     rows.push(["messages".to_owned(), topic.messages.to_string()]);
     rows.push(["bytes".to_owned(), topic.bytes.to_string()]);
-    rows.push(["waiting for earlier ones".to_owned(), topic.waiting.to_string()]);
+    rows.push([
+        "waiting for earlier ones".to_owned(),
+        topic.waiting.to_string(),
+    ]);
     Ok(output.table(&rows, 2, |_column, _cell| None)?)
 }
 

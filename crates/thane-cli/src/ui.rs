@@ -20,7 +20,11 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let address = call(parsed, "getting the web UI's address", &PageAddress)?;
     // Put the token in the URL fragment, which never reaches logs or other sites.
     let token = token(parsed);
-    let token = if token.is_empty() { token } else { format!("#token={}", percent_encoded(&token)) };
+    let token = if token.is_empty() {
+        token
+    } else {
+        format!("#token={}", percent_encoded(&token))
+    };
     let address = format!("{address}/ui/{token}");
     output.line(&address)?;
     if !parsed.bool("print") {

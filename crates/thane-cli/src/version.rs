@@ -36,7 +36,11 @@ pub fn run(commit: &'static str, parsed: &Parsed, output: &mut Output) -> Result
             format!("{}\nCommit: {commit}", text())
         }
         Format::Text => text(),
-        Format::Json => as_json(&Document { version: VERSION, protocol: PROTOCOL, commit })?,
+        Format::Json => as_json(&Document {
+            version: VERSION,
+            protocol: PROTOCOL,
+            commit,
+        })?,
     };
     Ok(output.line(&text)?)
 }

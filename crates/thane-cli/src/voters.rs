@@ -13,7 +13,9 @@ use thane_api::documents::order::{MissingVoter, OrderDocument};
 use thane_api::quorum::Outlook;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
-use thane_wire::rpc::{ChangeOrder, Explain, ListSessions, LockEntry, OrderStatus, OrderVoter, SessionEntry};
+use thane_wire::rpc::{
+    ChangeOrder, Explain, ListSessions, LockEntry, OrderStatus, OrderVoter, SessionEntry,
+};
 
 use self::directory::Change;
 use super::connection::{call, connect, failed, with_connection};
@@ -24,12 +26,30 @@ use super::{Command, Run};
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command { flags: add_flags, run: Run::Parsed(add) },
-    Command { flags: recover_flags, run: Run::Parsed(recover) },
-    Command { flags: remove_flags, run: Run::Parsed(remove) },
-    Command { flags: resize::flags, run: Run::Parsed(resize::run) },
-    Command { flags: status_flags, run: Run::Parsed(status) },
-    Command { flags: transfer_flags, run: Run::Parsed(transfer) },
+    Command {
+        flags: add_flags,
+        run: Run::Parsed(add),
+    },
+    Command {
+        flags: recover_flags,
+        run: Run::Parsed(recover),
+    },
+    Command {
+        flags: remove_flags,
+        run: Run::Parsed(remove),
+    },
+    Command {
+        flags: resize::flags,
+        run: Run::Parsed(resize::run),
+    },
+    Command {
+        flags: status_flags,
+        run: Run::Parsed(status),
+    },
+    Command {
+        flags: transfer_flags,
+        run: Run::Parsed(transfer),
+    },
 ];
 
 pub fn flags() -> FlagSet {
@@ -43,7 +63,11 @@ pub fn flags() -> FlagSet {
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    if parsed.args().is_empty() { status(parsed, output) } else { Err(Failure::NothingToDo) }
+    if parsed.args().is_empty() {
+        status(parsed, output)
+    } else {
+        Err(Failure::NothingToDo)
+    }
 }
 
 pub(super) fn status_flags() -> FlagSet {
@@ -68,21 +92,34 @@ pub(super) struct Layout {
 
 fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     status_in(
-        &Layout { print: table::print, outage: "Locks, consistent keys and ordered topics are unavailable." },
+        &Layout {
+            print: table::print,
+            outage: "Locks, consistent keys and ordered topics are unavailable.",
+        },
         parsed,
         output,
     )
 }
 
-pub(super) fn status_in(layout: &Layout, parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn status_in(
+    layout: &Layout,
+    parsed: &Parsed,
+    output: &mut Output,
+) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     let mut client = connect(parsed)?;
-    let voters = client.call(&OrderStatus).map_err(|error| failed("getting the voters' status", &error))?;
+    let voters = client
+        .call(&OrderStatus)
+        .map_err(|error| failed("getting the voters' status", &error))?;
     let outlook = Outlook::of(&voters);
     let mut missing = Vec::new();
     for voter in outlook.missing(&voters) {
         // An agent that has forgotten the member cannot explain it.
-        let why = client.call(&Explain { node: voter.member.clone() }).ok();
+        let why = client
+            .call(&Explain {
+                node: voter.member.clone(),
+            })
+            .ok();
         missing.push(MissingVoter::of(voter, why.as_ref()));
     }
     let sessions = match client.call(&ListSessions) {
@@ -99,7 +136,9 @@ pub(super) fn status_in(layout: &Layout, parsed: &Parsed, output: &mut Output) -
     };
     match format {
         Format::Json => {
-            output.line(&as_json(&OrderDocument::of(&voters, &outlook, &missing, &sessions))?)?;
+            output.line(&as_json(&OrderDocument::of(
+                &voters, &outlook, &missing, &sessions,
+            ))?)?;
         }
         Format::Text => {
             (layout.print)(&voters, &outlook, output)?;
@@ -119,7 +158,11 @@ pub(super) fn status_in(layout: &Layout, parsed: &Parsed, output: &mut Output) -
     if outlook.works {
         Ok(())
     } else {
-        Err(Failure::Aside(format!("{} {}", layout.outage, outlook.remedy(&missing))))
+        Err(Failure::Aside(format!(
+            "{} {}",
+            layout.outage,
+            outlook.remedy(&missing)
+        )))
     }
 }
 
@@ -127,19 +170,39 @@ pub(super) fn status_in(layout: &Layout, parsed: &Parsed, output: &mut Output) -
 fn locks(session: &SessionEntry) -> Vec<[String; 3]> {
     let holder = format!(
         "{} on {}",
-        if session.name.is_empty() { &session.id } else { &session.name },
+        if session.name.is_empty() {
+            &session.id
+        } else {
+            &session.name
+        },
         session.member
     );
-    let row = |lock: &LockEntry| [lock.key.clone(), holder.clone(), format!("fence {}", lock.fence)];
+    let row = |lock: &LockEntry| {
+        [
+            lock.key.clone(),
+            holder.clone(),
+            format!("fence {}", lock.fence),
+        ]
+    };
     if session.locks.is_empty() {
         return vec![["no lock".to_owned(), holder, String::new()]];
     }
     session.locks.iter().map(row).collect()
 }
 
-pub(super) fn change(parsed: &Parsed, output: &mut Output, change: &str, done: &str) -> Result<(), Failure> {
-    let [member] = parsed.args() else { return Err(Failure::Usage("Expected one member name.")) };
-    let asked = ChangeOrder { change: change.to_owned(), member: member.clone() };
+pub(super) fn change(
+    parsed: &Parsed,
+    output: &mut Output,
+    change: &str,
+    done: &str,
+) -> Result<(), Failure> {
+    let [member] = parsed.args() else {
+        return Err(Failure::Usage("Expected one member name."));
+    };
+    let asked = ChangeOrder {
+        change: change.to_owned(),
+        member: member.clone(),
+    };
     call(parsed, "changing the voters", &asked)?;
     Ok(output.line(&done.replace("{}", member))?)
 }
@@ -209,16 +272,24 @@ pub(super) fn recover_flags() -> FlagSet {
 }
 
 pub(super) fn recover(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let [folder] = parsed.args() else { return Err(Failure::Usage("Expected the -data-dir of one agent.")) };
+    let [folder] = parsed.args() else {
+        return Err(Failure::Usage("Expected the -data-dir of one agent."));
+    };
     let name = parsed.string("node");
     let only_looks = parsed.bool("look");
     if name.is_empty() && !only_looks {
-        return Err(Failure::Usage("-node is required: give the agent's node name."));
+        return Err(Failure::Usage(
+            "-node is required: give the agent's node name.",
+        ));
     }
     if parsed.is_set("above") {
-        let Some(taken) = u64::try_from(parsed.int("above")).ok().filter(|number| *number > 0 && !only_looks)
+        let Some(taken) = u64::try_from(parsed.int("above"))
+            .ok()
+            .filter(|number| *number > 0 && !only_looks)
         else {
-            return Err(Failure::Usage("-above must be at least 1, and cannot be combined with -look."));
+            return Err(Failure::Usage(
+                "-above must be at least 1, and cannot be combined with -look.",
+            ));
         };
         thane_order::begin_anew(Path::new(folder), name, taken)
             .map_err(|problem| Failure::new(format!("Cannot start a new log: {problem}")))?;
@@ -229,17 +300,23 @@ pub(super) fn recover(parsed: &Parsed, output: &mut Output) -> Result<(), Failur
     }
     if !only_looks
         && !parsed.bool("rename")
-        && let Some(known) = thane_order::voter_name(Path::new(folder)).filter(|known| known != name)
+        && let Some(known) =
+            thane_order::voter_name(Path::new(folder)).filter(|known| known != name)
     {
         return Err(Failure::new(format!(
             "Cannot recover: {folder} belongs to voter '{known}', not '{name}'. Use -node={known}, or add -rename if \
              the agent will run as '{name}' from now on."
         )));
     }
-    let thane_order::Recovered { last, .. } = thane_order::recover(Path::new(folder), name, only_looks)
-        .map_err(|problem| Failure::new(format!("Cannot recover: {problem}")))?;
+    let thane_order::Recovered { last, .. } =
+        thane_order::recover(Path::new(folder), name, only_looks)
+            .map_err(|problem| Failure::new(format!("Cannot recover: {problem}")))?;
     for (group, last) in last.iter().enumerate() {
-        let of = if group == 0 { String::new() } else { format!(" of group {group}") };
+        let of = if group == 0 {
+            String::new()
+        } else {
+            format!(" of group {group}")
+        };
         output.line(&format!("Last entry{of}: {last}"))?;
     }
     if !only_looks {

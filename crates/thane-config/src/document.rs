@@ -47,8 +47,14 @@ impl Format {
                 .checked_sub(ending.len())
                 .is_some_and(|at| name[at..].eq_ignore_ascii_case(ending.as_bytes()))
         };
-        let endings = [(".json", Self::Json), (".toml", Self::Toml), (".hcl", Self::Hcl)];
-        endings.into_iter().find_map(|(ending, format)| has_ending(ending).then_some(format))
+        let endings = [
+            (".json", Self::Json),
+            (".toml", Self::Toml),
+            (".hcl", Self::Hcl),
+        ];
+        endings
+            .into_iter()
+            .find_map(|(ending, format)| has_ending(ending).then_some(format))
     }
 }
 
@@ -66,12 +72,19 @@ pub struct SyntaxError {
 
 impl SyntaxError {
     fn new(message: impl Into<String>, at: usize) -> Self {
-        Self { message: message.into(), remedy: None, at: Some(at) }
+        Self {
+            message: message.into(),
+            remedy: None,
+            at: Some(at),
+        }
     }
 
     /// Formats the error with its position in the file named `shown`. Quotes the line unless it may contain a secret.
     pub fn in_file(&self, shown: &str, text: &str) -> String {
-        let remedy = self.remedy.map(|remedy| format!(": {remedy}")).unwrap_or_default();
+        let remedy = self
+            .remedy
+            .map(|remedy| format!(": {remedy}"))
+            .unwrap_or_default();
         match self.at {
             None => format!("Error decoding '{shown}': {}", self.message),
             Some(at) => format!(
@@ -100,15 +113,23 @@ pub fn parse(text: &str, format: Format) -> Result<Tree, SyntaxError> {
 
 /// Differs from Serf, which parses the first value and ignores the rest, even if that includes an `encrypt_key`.
 fn json_document(text: &str) -> Result<Tree, SyntaxError> {
-    let whole = |message: &str| SyntaxError { message: message.to_owned(), remedy: None, at: None };
+    let whole = |message: &str| SyntaxError {
+        message: message.to_owned(),
+        remedy: None,
+        at: None,
+    };
     json::only_value(text.as_bytes()).map_err(|fault| match fault {
-        json::Fault::End { is_blank: true } => whole("EOF; the file is empty, but must contain at least {}"),
-        json::Fault::End { is_blank: false } => {
-            whole("unexpected EOF; the file ends in the middle of a value: check for a missing bracket")
+        json::Fault::End { is_blank: true } => {
+            whole("EOF; the file is empty, but must contain at least {}")
         }
-        json::Fault::Syntax { message, at } => {
-            SyntaxError { remedy: hint::remedy(text, at, &message), message, at: Some(at) }
-        }
+        json::Fault::End { is_blank: false } => whole(
+            "unexpected EOF; the file ends in the middle of a value: check for a missing bracket",
+        ),
+        json::Fault::Syntax { message, at } => SyntaxError {
+            remedy: hint::remedy(text, at, &message),
+            message,
+            at: Some(at),
+        },
     })
 }
 

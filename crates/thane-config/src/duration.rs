@@ -32,7 +32,9 @@ pub enum DurationError {
 /// If the string is not a valid duration, or is negative.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
     let nanos = nanoseconds(text)?;
-    u64::try_from(nanos).map(Duration::from_nanos).map_err(|_negative| DurationError::Invalid)
+    u64::try_from(nanos)
+        .map(Duration::from_nanos)
+        .map_err(|_negative| DurationError::Invalid)
 }
 
 /// Parses an optional sign, followed by decimal numbers that each have a unit: `ns`, `us` (or `µs`), `ms`, `s`, `m` or
@@ -61,7 +63,10 @@ pub fn nanoseconds(text: &str) -> Result<i64, DurationError> {
 pub fn parse_unsigned(text: &str) -> Result<Duration, DurationError> {
     const SECOND: u128 = 1_000_000_000;
     let nanos = sum_of_terms(text, Duration::MAX.as_nanos())?;
-    Ok(Duration::new((nanos / SECOND) as u64, (nanos % SECOND) as u32))
+    Ok(Duration::new(
+        (nanos / SECOND) as u64,
+        (nanos % SECOND) as u32,
+    ))
 }
 
 /// Formats nanoseconds as Go does.
@@ -84,7 +89,12 @@ pub fn format(nanos: i64) -> String {
         (0, ..1_000_000_000) => format!("{sign}{}ms", decimal(rest, 6)),
         (0, _) => format!("{sign}{}s", decimal(rest, 9)),
         (..60, _) => format!("{sign}{minutes}m{}s", decimal(rest, 9)),
-        _ => format!("{sign}{}h{}m{}s", minutes / 60, minutes % 60, decimal(rest, 9)),
+        _ => format!(
+            "{sign}{}h{}m{}s",
+            minutes / 60,
+            minutes % 60,
+            decimal(rest, 9)
+        ),
     }
 }
 
@@ -109,7 +119,9 @@ fn sum_of_terms(mut rest: &str, nanos_max: u128) -> Result<u128, DurationError> 
     while !rest.is_empty() {
         let number = Number::read(rest).filter(|(number, _)| number.whole <= nanos_max);
         let (number, after) = number.ok_or(DurationError::Invalid)?;
-        let unit_end = after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len());
+        let unit_end = after
+            .find(|c: char| c == '.' || c.is_ascii_digit())
+            .unwrap_or(after.len());
         let (unit, after) = after.split_at(unit_end);
         if unit.is_empty() {
             return Err(DurationError::NoUnit);
@@ -148,20 +160,34 @@ struct Number {
 impl Number {
     /// Parses a number at the start of `text`. Returns `None` if there are no digits, or the integer part is too large.
     fn read(text: &str) -> Option<(Self, &str)> {
-        let digits_end = |text: &str| text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+        let digits_end = |text: &str| {
+            text.find(|c: char| !c.is_ascii_digit())
+                .unwrap_or(text.len())
+        };
         let (whole_digits, mut rest) = text.split_at(digits_end(text));
-        let mut number = Self { whole: 0, fraction: 0, scale: 1.0 };
+        let mut number = Self {
+            whole: 0,
+            fraction: 0,
+            scale: 1.0,
+        };
         for digit in whole_digits.bytes() {
-            number.whole = number.whole.checked_mul(10)?.checked_add(u128::from(digit - b'0'))?;
+            number.whole = number
+                .whole
+                .checked_mul(10)?
+                .checked_add(u128::from(digit - b'0'))?;
         }
         let mut has_digits = !whole_digits.is_empty();
         if let Some(after_point) = rest.strip_prefix('.') {
             let (digits, after) = after_point.split_at(digits_end(after_point));
             has_digits |= !digits.is_empty();
             for digit in digits.bytes() {
-                let next =
-                    number.fraction.checked_mul(10).and_then(|f| f.checked_add(u64::from(digit - b'0')));
-                let Some(next) = next.filter(|next| *next <= 1 << 63) else { break };
+                let next = number
+                    .fraction
+                    .checked_mul(10)
+                    .and_then(|f| f.checked_add(u64::from(digit - b'0')));
+                let Some(next) = next.filter(|next| *next <= 1 << 63) else {
+                    break;
+                };
                 number.fraction = next;
                 number.scale *= 10.0;
             }
@@ -199,8 +225,14 @@ mod tests {
 
     #[test]
     fn unsigned_durations_need_a_unit_and_may_be_very_long() {
-        assert_eq!(parse_unsigned("3000000h"), Ok(Duration::from_secs(3_000_000 * 3600)));
-        assert_eq!(parse_unsigned("18446744073709551615s999999999ns"), Ok(Duration::MAX));
+        assert_eq!(
+            parse_unsigned("3000000h"),
+            Ok(Duration::from_secs(3_000_000 * 3600))
+        );
+        assert_eq!(
+            parse_unsigned("18446744073709551615s999999999ns"),
+            Ok(Duration::MAX)
+        );
         for text in ["", "0", "+1s", "-0s", "18446744073709551616s"] {
             assert!(parse_unsigned(text).is_err(), "{text:?}");
         }
@@ -208,7 +240,16 @@ mod tests {
 
     #[test]
     fn formatted_durations_parse_to_the_same_value() {
-        for nanos in [0, 999, 1_000, 999_999_999, 60_000_000_001, 3_600_000_000_000, i64::MAX, i64::MIN] {
+        for nanos in [
+            0,
+            999,
+            1_000,
+            999_999_999,
+            60_000_000_001,
+            3_600_000_000_000,
+            i64::MAX,
+            i64::MIN,
+        ] {
             assert_eq!(nanoseconds(&format(nanos)), Ok(nanos), "{}", format(nanos));
         }
     }

@@ -18,8 +18,16 @@ pub fn nearest<'a>(typed: &str, candidates: impl Iterator<Item = &'a str>) -> Op
 
 /// Like [`nearest`], but tolerates two edits in any name and up to a third of the letters of a long one, such as the name of a
 /// region. Distances are those of [`edit_distance`].
-pub fn nearest_lenient<'a>(typed: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    closest(typed, candidates, Swap::TwoEdits, (typed.chars().count() / 3).max(2))
+pub fn nearest_lenient<'a>(
+    typed: &str,
+    candidates: impl Iterator<Item = &'a str>,
+) -> Option<&'a str> {
+    closest(
+        typed,
+        candidates,
+        Swap::TwoEdits,
+        (typed.chars().count() / 3).max(2),
+    )
 }
 
 /// Returns the Levenshtein distance between the first 64 characters of two words.
@@ -41,7 +49,9 @@ fn closest<'a>(
     swap: Swap,
     edits_max: usize,
 ) -> Option<&'a str> {
-    let (edits, closest) = candidates.map(|candidate| (distance(typed, candidate, swap), candidate)).min()?;
+    let (edits, closest) = candidates
+        .map(|candidate| (distance(typed, candidate, swap), candidate))
+        .min()?;
     (edits <= edits_max).then_some(closest)
 }
 
@@ -53,8 +63,15 @@ fn distance(a: &str, b: &str, swap: Swap) -> usize {
         let mut row = vec![i; b.len() + 1];
         for j in 1..=b.len() {
             let changed = usize::from(a[i - 1] != b[j - 1]);
-            row[j] = (rows[i - 1][j - 1] + changed).min(rows[i - 1][j] + 1).min(row[j - 1] + 1);
-            if swap == Swap::OneEdit && i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
+            row[j] = (rows[i - 1][j - 1] + changed)
+                .min(rows[i - 1][j] + 1)
+                .min(row[j - 1] + 1);
+            if swap == Swap::OneEdit
+                && i > 1
+                && j > 1
+                && a[i - 1] == b[j - 2]
+                && a[i - 2] == b[j - 1]
+            {
                 row[j] = row[j].min(rows[i - 2][j - 2] + 1);
             }
         }
@@ -95,7 +112,11 @@ mod tests {
             ("t", Some("tag")),
             ("Japan", None),
         ] {
-            assert_eq!(nearest_lenient(typed, names.into_iter()), expected, "{typed}");
+            assert_eq!(
+                nearest_lenient(typed, names.into_iter()),
+                expected,
+                "{typed}"
+            );
         }
         assert_eq!(edit_distance("nodse", "nodes"), 2);
     }

@@ -30,21 +30,30 @@ impl Colours {
     /// Applies a vote in the form `name number colour`, and returns the outcome.
     fn take(&mut self, vote: &str) -> Heard {
         let mut words = vote.splitn(3, ' ');
-        let (Some(name), Some(number), Some(colour)) = (words.next(), words.next(), words.next()) else {
+        let (Some(name), Some(number), Some(colour)) = (words.next(), words.next(), words.next())
+        else {
             return Heard::Malformed;
         };
-        let Ok(number) = number.parse::<u32>() else { return Heard::Malformed };
-        if self.votes.get(name).is_some_and(|(last, _)| *last >= number) {
+        let Ok(number) = number.parse::<u32>() else {
+            return Heard::Malformed;
+        };
+        if self
+            .votes
+            .get(name)
+            .is_some_and(|(last, _)| *last >= number)
+        {
             return Heard::Again;
         }
-        self.votes.insert(name.to_owned(), (number, colour.to_owned()));
+        self.votes
+            .insert(name.to_owned(), (number, colour.to_owned()));
         Heard::News
     }
 
     /// Returns all votes, one per line.
     fn all(&self) -> String {
-        let line =
-            |(name, (number, colour)): (&String, &(u32, String))| format!("{name} {number} {colour}\n");
+        let line = |(name, (number, colour)): (&String, &(u32, String))| {
+            format!("{name} {number} {colour}\n")
+        };
         self.votes.iter().map(line).collect()
     }
 
@@ -54,7 +63,10 @@ impl Colours {
         for (_, colour) in self.votes.values() {
             *counts.entry(colour).or_default() += 1;
         }
-        let counts: Vec<String> = counts.iter().map(|(colour, count)| format!("{colour} {count}")).collect();
+        let counts: Vec<String> = counts
+            .iter()
+            .map(|(colour, count)| format!("{colour} {count}"))
+            .collect();
         counts.join(", ")
     }
 }
@@ -65,14 +77,21 @@ impl Layer for Colours {
     }
 
     /// Handles an incoming vote. If the vote is new, the node forwards it.
-    fn on_message(&mut self, _cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
+    fn on_message(
+        &mut self,
+        _cx: &mut LayerContext<'_>,
+        _from: SocketAddr,
+        message: &[u8],
+    ) -> Heard {
         str::from_utf8(message).map_or(Heard::Malformed, |vote| self.take(vote))
     }
 
     /// Compares state with a peer: first only a summary, then all votes if the summaries differ.
     fn exchange(&mut self, _cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
         let cast: u32 = self.votes.values().map(|(number, _)| number).sum();
-        let Some(heard) = heard else { return Some(cast.to_string().into()) };
+        let Some(heard) = heard else {
+            return Some(cast.to_string().into());
+        };
         let heard = str::from_utf8(heard).ok()?;
         if heard == cast.to_string() {
             return None;
@@ -87,13 +106,15 @@ impl Layer for Colours {
 
     /// Votes for a color. An empty command requests the result.
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        let colour = str::from_utf8(command).map_err(|_error| "a color is valid UTF-8".to_owned())?;
+        let colour =
+            str::from_utf8(command).map_err(|_error| "a color is valid UTF-8".to_owned())?;
         if !colour.is_empty() {
             let name = cx.own_name();
             let number = self.votes.get(&*name).map_or(1, |(last, _)| last + 1);
             let vote = format!("{name} {number} {colour}");
             self.take(&vote);
-            cx.spread(vote.as_bytes()).map_err(|refused| refused.to_string())?;
+            cx.spread(vote.as_bytes())
+                .map_err(|refused| refused.to_string())?;
         }
         Ok(self.result().into())
     }
@@ -102,8 +123,12 @@ impl Layer for Colours {
 /// Returns the result as this member sees it.
 fn result_at(world: &mut World, host: HostId) -> String {
     let result = world.command(host, |node, now| node.command_layer(now, COLOURS, b""));
-    String::from_utf8_lossy(&result.expect("the process is running").expect("the layer accepts the command"))
-        .into_owned()
+    String::from_utf8_lossy(
+        &result
+            .expect("the process is running")
+            .expect("the layer accepts the command"),
+    )
+    .into_owned()
 }
 
 /// Has the members vote, and then adds one more member. Returns the result as each member sees it.
@@ -122,12 +147,18 @@ fn vote() -> Vec<(String, String)> {
     }
     world.run_for(Duration::from_secs(2));
     for (host, colour) in early.iter().zip(["green", "blue", "green", "green"]) {
-        world.command(*host, |node, now| node.command_layer(now, COLOURS, colour.as_bytes()));
+        world.command(*host, |node, now| {
+            node.command_layer(now, COLOURS, colour.as_bytes())
+        });
     }
     world.start(*late);
     world.command(*late, |node, now| node.join(now, &[seed], Replay::Ignore));
     world.run_for(Duration::from_secs(60));
-    names.iter().zip(&hosts).map(|(name, host)| ((*name).to_owned(), result_at(&mut world, *host))).collect()
+    names
+        .iter()
+        .zip(&hosts)
+        .map(|(name, host)| ((*name).to_owned(), result_at(&mut world, *host)))
+        .collect()
 }
 
 fn main() {
@@ -142,6 +173,11 @@ mod tests {
     fn every_member_learns_the_result() {
         let results = super::vote();
         assert_eq!(results.len(), 5);
-        assert!(results.iter().all(|(_, result)| result == "blue 1, green 3"), "{results:?}");
+        assert!(
+            results
+                .iter()
+                .all(|(_, result)| result == "blue 1, green 3"),
+            "{results:?}"
+        );
     }
 }

@@ -324,8 +324,14 @@ impl Config {
         let at_least_one: [(&'static str, u64); 8] = [
             ("retransmit_mult", self.retransmit_mult.into()),
             ("suspicion_mult", self.suspicion_mult.into()),
-            ("suspicion_max_timeout_mult", self.suspicion_max_timeout_mult.into()),
-            ("awareness_max_multiplier", self.awareness_max_multiplier.into()),
+            (
+                "suspicion_max_timeout_mult",
+                self.suspicion_max_timeout_mult.into(),
+            ),
+            (
+                "awareness_max_multiplier",
+                self.awareness_max_multiplier.into(),
+            ),
             ("event_buffer_size", self.event_buffer_size as u64),
             ("query_buffer_size", self.query_buffer_size as u64),
             ("query_timeout_mult", self.query_timeout_mult.into()),
@@ -335,7 +341,12 @@ impl Config {
             check(value >= 1, field, value.to_string(), "must be at least 1");
         }
         for (field, value) in self.factors() {
-            check(value <= FACTOR_MAX, field, value.to_string(), "must be at most 10000");
+            check(
+                value <= FACTOR_MAX,
+                field,
+                value.to_string(),
+                "must be at most 10000",
+            );
         }
         check(
             (512..=65_000).contains(&self.udp_buffer_size),
@@ -355,10 +366,20 @@ impl Config {
             ("reconnect_interval", self.reconnect_interval),
             ("queue_check_interval", self.queue_check_interval),
         ] {
-            check(!span.is_zero(), field, format!("{span:?}"), "must be greater than zero");
+            check(
+                !span.is_zero(),
+                field,
+                format!("{span:?}"),
+                "must be greater than zero",
+            );
         }
         for (field, span) in self.spans() {
-            check(span <= SPAN_MAX, field, format!("{span:?}"), "must be at most 292 years");
+            check(
+                span <= SPAN_MAX,
+                field,
+                format!("{span:?}"),
+                "must be at most 292 years",
+            );
         }
         if wrong.is_empty() { Ok(()) } else { Err(wrong) }
     }
@@ -368,8 +389,14 @@ impl Config {
         [
             ("retransmit_mult", self.retransmit_mult.into()),
             ("suspicion_mult", self.suspicion_mult.into()),
-            ("suspicion_max_timeout_mult", self.suspicion_max_timeout_mult.into()),
-            ("awareness_max_multiplier", self.awareness_max_multiplier.into()),
+            (
+                "suspicion_max_timeout_mult",
+                self.suspicion_max_timeout_mult.into(),
+            ),
+            (
+                "awareness_max_multiplier",
+                self.awareness_max_multiplier.into(),
+            ),
             ("query_timeout_mult", self.query_timeout_mult.into()),
             ("indirect_checks", self.indirect_checks as u64),
             ("gossip_nodes", self.gossip_nodes as u64),
@@ -399,10 +426,27 @@ impl Config {
     }
 
     fn check_cell(&self, check: &mut impl FnMut(bool, &'static str, String, &'static str)) {
-        let Some(Cell { fleet, name, .. }) = &self.cell else { return };
-        check(cell::is_name(name), "cell", format!("{name:?}"), cell::NAME_RULE);
-        check(fleet.is_empty() || cell::is_name(fleet), "fleet", format!("{fleet:?}"), cell::NAME_RULE);
-        check(self.protocol >= 3, "protocol", self.protocol.to_string(), "must be at least 3 in a cell");
+        let Some(Cell { fleet, name, .. }) = &self.cell else {
+            return;
+        };
+        check(
+            cell::is_name(name),
+            "cell",
+            format!("{name:?}"),
+            cell::NAME_RULE,
+        );
+        check(
+            fleet.is_empty() || cell::is_name(fleet),
+            "fleet",
+            format!("{fleet:?}"),
+            cell::NAME_RULE,
+        );
+        check(
+            self.protocol >= 3,
+            "protocol",
+            self.protocol.to_string(),
+            "must be at least 3 in a cell",
+        );
     }
 
     fn check_networks(&self, check: &mut impl FnMut(bool, &'static str, String, &'static str)) {
@@ -433,7 +477,9 @@ impl Config {
     /// Encodes tags as node metadata. Serf protocol 2 carries only the role, unframed.
     pub(crate) fn encode_meta(&self, own: &Tags) -> Vec<u8> {
         if self.protocol < 3 {
-            own.get("role").map(|role| role.clone().into_bytes()).unwrap_or_default()
+            own.get("role")
+                .map(|role| role.clone().into_bytes())
+                .unwrap_or_default()
         } else {
             let mut announced = announced_tags(own, &self.networks);
             if let Some(cell) = &self.cell {

@@ -170,7 +170,11 @@ impl Context {
         let own = table.add(&ourselves, now, &mut rng);
         let next_seq = rng.u32();
         // Without LHA-Probe, the only possible score is healthy.
-        let worst = if config.detector.lha_probe { config.awareness_max_multiplier } else { 1 };
+        let worst = if config.detector.lha_probe {
+            config.awareness_max_multiplier
+        } else {
+            1
+        };
         Self {
             awareness: Awareness::new(worst),
             recent_intents: RecentIntents::new(seed),
@@ -239,7 +243,10 @@ impl Context {
     pub(crate) fn emit(&mut self, id: MemberId, kind: fn(Change) -> Event, cause: Cause) {
         let entry = &self.table[id];
         if entry.status.is_some() {
-            let event = kind(Change { member: entry.view(), cause });
+            let event = kind(Change {
+                member: entry.view(),
+                cause,
+            });
             if let Some(changes) = &mut self.changes {
                 changes.push(event.clone());
             }
@@ -257,7 +264,14 @@ impl Context {
     ) {
         match self.notice_limit.admit(kind, self.now) {
             Some(suppressed) => {
-                let notice = Notice { level, layer, kind, member, text: text(), suppressed };
+                let notice = Notice {
+                    level,
+                    layer,
+                    kind,
+                    member,
+                    text: text(),
+                    suppressed,
+                };
                 self.outputs.push_back(Output::Notice(notice));
             }
             None => self.counters.notices_suppressed += 1,

@@ -45,11 +45,13 @@ pub use crate::api::identity::{IdentityCounters, Mode, PacketFault};
 pub use crate::context::identities::LastRefusal;
 pub use crate::context::identities::refusals::{Exclusion, RefusedPeer};
 pub use crate::input::IdentityInput;
-pub use crate::node::identities::report::{IdentityReport, MemberIdentity, Revocation, Standing, TokenInfo};
+pub use crate::node::identities::report::{
+    IdentityReport, MemberIdentity, Revocation, Standing, TokenInfo,
+};
 pub use crate::trust::credential::{Credential, Identity, JoinToken};
 pub use crate::trust::directory::Bans;
 pub use crate::trust::grant::{
-    Admitted, Grant, Role, close_token, close_token_in_parts, close_token_keeping_messages, is_listed,
-    revoke_member,
+    Admitted, Grant, Role, close_token, close_token_in_parts, close_token_keeping_messages,
+    is_listed, revoke_member,
 };
 pub use crate::trust::signature::PublicKey;

@@ -111,7 +111,12 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
 
     /// Lets the layer add a message to an outgoing packet that has `room` bytes left. The recipient runs the same
     /// layer.
-    fn piggyback(&mut self, cx: &mut LayerContext<'_>, to: &Member, room: usize) -> Option<Vec<u8>> {
+    fn piggyback(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        to: &Member,
+        room: usize,
+    ) -> Option<Vec<u8>> {
         #[allow(deprecated, reason = "applications may still implement the old name")]
         self.say(cx, to, room)
     }

@@ -102,23 +102,27 @@ mod trust;
 mod util;
 pub mod vivaldi;
 
-pub use api::coalesce::{Coalescable, CoalesceConfig, CoalescedEvent, Coalescer, MemberEventKind, Periods};
+pub use api::coalesce::{
+    Coalescable, CoalesceConfig, CoalescedEvent, Coalescer, MemberEventKind, Periods,
+};
 pub use api::delegate::{Candidate, Delegate, Veto};
 pub use api::describe;
 pub use api::event::{
-    AnswerWay, Cause, Change, Comparison, DroppedPacket, Event, Evidence, LastAnswer, Path, ProbeFailure,
-    Relay, TcpProbe, UserEvent,
+    AnswerWay, Cause, Change, Comparison, DroppedPacket, Event, Evidence, LastAnswer, Path,
+    ProbeFailure, Relay, TcpProbe, UserEvent,
 };
 pub use api::freshness::Freshness;
 pub use api::measure::{Measure, Measurement, Measurements};
 pub use api::member::{Member, State, Status, Versions};
 pub use api::notice::{Level, Notice, Subsystem};
 pub use api::output::{
-    BroadcastTimeout, CommandError, ExchangeError, JoinFailure, OpId, Outcome, Output, StopReason, StreamId,
+    BroadcastTimeout, CommandError, ExchangeError, JoinFailure, OpId, Outcome, Output, StopReason,
+    StreamId,
 };
 pub use api::output_hash::OutputHash;
 pub use api::query::{
-    KeyCommand, KeyReport, QueryEnd, QueryEvent, QueryId, QueryParams, QueryReply, QueryToken, RespondError,
+    KeyCommand, KeyReport, QueryEnd, QueryEvent, QueryId, QueryParams, QueryReply, QueryToken,
+    RespondError,
 };
 pub use api::stats::{Counters, Stats};
 pub use config::{Config, ConfigError, NAME_BYTES_MAX, USER_EVENT_BYTES_MAX};

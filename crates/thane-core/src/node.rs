@@ -143,7 +143,11 @@ pub(crate) fn codec(config: &Config) -> Result<Codec, Vec<ConfigError>> {
     })
     .map_err(|_too_long| {
         let value = format!("{} bytes", config.label.len());
-        vec![ConfigError { field: "label", value, rule: "must have at most 255 bytes" }]
+        vec![ConfigError {
+            field: "label",
+            value,
+            rule: "must have at most 255 bytes",
+        }]
     })
 }
 
@@ -172,7 +176,8 @@ impl Node {
             arrival: Arrival::new(now),
             gatekeeper: Gatekeeper::default(),
         };
-        node.detector.announce_ourselves(&mut node.cx, Cause::Started, None);
+        node.detector
+            .announce_ourselves(&mut node.cx, Cause::Started, None);
         node.start_ticking();
         node.cx.quarantine();
         node.settle();
@@ -197,9 +202,17 @@ impl Node {
                 }
             }
         }
-        self.cx.timers.set(self.cx.now + self.cx.config.reap_interval, Timer::ReapTick);
-        self.cx.timers.set(self.cx.now + self.cx.config.reconnect_interval, Timer::ReconnectTick);
-        self.cx.timers.set(self.cx.now + self.cx.config.queue_check_interval, Timer::QueueTick);
+        self.cx
+            .timers
+            .set(self.cx.now + self.cx.config.reap_interval, Timer::ReapTick);
+        self.cx.timers.set(
+            self.cx.now + self.cx.config.reconnect_interval,
+            Timer::ReconnectTick,
+        );
+        self.cx.timers.set(
+            self.cx.now + self.cx.config.queue_check_interval,
+            Timer::QueueTick,
+        );
     }
 
     // ---- polling ----
@@ -254,7 +267,9 @@ impl Node {
     /// Handles a report from the operating system that a packet to this address could not be delivered, such as
     /// "unreachable".
     pub fn handle_send_failed(&mut self, now: Time, to: SocketAddr, error: &str) {
-        self.input(now, |node| node.detector.send_failed(&mut node.cx, to, error));
+        self.input(now, |node| {
+            node.detector.send_failed(&mut node.cx, to, error)
+        });
     }
 
     /// Handles a stream opened by a peer. Returns `None` if too many streams are open, in which case the driver must
@@ -285,7 +300,9 @@ impl Node {
 
     /// Reports that a stream failed to connect or broke. The core forgets the stream, so no [`Output::Close`] follows.
     pub fn handle_stream_failed(&mut self, now: Time, stream: StreamId, failure: StreamFailure) {
-        self.stream_input(now, stream, |node, stream| node.stream_failed(stream, failure));
+        self.stream_input(now, stream, |node, stream| {
+            node.stream_failed(stream, failure)
+        });
     }
 
     // ---- commands ----
@@ -295,7 +312,12 @@ impl Node {
     ///
     /// # Errors
     /// [`CommandError::JoinAfterLeave`].
-    pub fn join(&mut self, now: Time, addrs: &[SocketAddr], replay: Replay) -> Result<OpId, CommandError> {
+    pub fn join(
+        &mut self,
+        now: Time,
+        addrs: &[SocketAddr],
+        replay: Replay,
+    ) -> Result<OpId, CommandError> {
         self.input(now, |node| node.start_join(addrs, replay))
     }
 
@@ -314,7 +336,12 @@ impl Node {
     ///
     /// # Errors
     /// [`CommandError::Stopped`] after a leave.
-    pub fn force_leave(&mut self, now: Time, name: &str, prune: Prune) -> Result<OpId, CommandError> {
+    pub fn force_leave(
+        &mut self,
+        now: Time,
+        name: &str,
+        prune: Prune,
+    ) -> Result<OpId, CommandError> {
         self.input(now, |node| node.start_force_leave(name, prune))
     }
 
@@ -330,7 +357,11 @@ impl Node {
         payload: &[u8],
         coalesce: bool,
     ) -> Result<u64, CommandError> {
-        self.input(now, |node| node.serf.user_events.send(&mut node.cx, name, payload, coalesce))
+        self.input(now, |node| {
+            node.serf
+                .user_events
+                .send(&mut node.cx, name, payload, coalesce)
+        })
     }
 
     /// Replaces this node's tags and announces them. Completes with [`crate::Outcome::SetTags`].
@@ -367,8 +398,15 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the query is unknown, has expired or already has a response, or if the payload is too large.
-    pub fn respond(&mut self, now: Time, query: QueryToken, payload: &[u8]) -> Result<(), RespondError> {
-        self.input(now, |node| node.serf.queries.respond(&mut node.cx, query, payload))
+    pub fn respond(
+        &mut self,
+        now: Time,
+        query: QueryToken,
+        payload: &[u8],
+    ) -> Result<(), RespondError> {
+        self.input(now, |node| {
+            node.serf.queries.respond(&mut node.cx, query, payload)
+        })
     }
 
     /// Changes or lists the keys of all live members. Completes with [`crate::Outcome::Keys`]. For `relay_factor`, see
@@ -376,21 +414,33 @@ impl Node {
     ///
     /// # Errors
     /// Fails if too many queries are in progress.
-    pub fn keys(&mut self, now: Time, command: &KeyCommand, relay_factor: u8) -> Result<OpId, CommandError> {
+    pub fn keys(
+        &mut self,
+        now: Time,
+        command: &KeyCommand,
+        relay_factor: u8,
+    ) -> Result<OpId, CommandError> {
         self.input(now, |node| node.start_keys(command, relay_factor))
     }
 
     /// Reports the result of writing the keyring for [`Output::PersistKeyring`].
     pub fn handle_keyring_persisted(&mut self, now: Time, token: u64, result: Result<(), String>) {
         let result = result.map_err(crate::Error::internal);
-        self.input(now, |node| node.serf.keyring_persisted(&mut node.cx, token, result));
+        self.input(now, |node| {
+            node.serf.keyring_persisted(&mut node.cx, token, result)
+        });
     }
 
     // ---- getters ----
 
     /// Returns all known members in any status, including this node, ordered by name.
     pub fn members(&self) -> impl Iterator<Item = Member> + '_ {
-        let known = self.cx.table.iter().map(|(_, entry)| entry).filter(|entry| entry.status.is_some());
+        let known = self
+            .cx
+            .table
+            .iter()
+            .map(|(_, entry)| entry)
+            .filter(|entry| entry.status.is_some());
         let mut known: Vec<&Entry> = known.collect();
         known.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         known.into_iter().map(Entry::view)
@@ -398,7 +448,12 @@ impl Node {
 
     /// All known members in any status, in no particular order, each with the capabilities that it has announced.
     pub fn member_capabilities(&self) -> impl Iterator<Item = (Member, crate::Capabilities)> + '_ {
-        let known = self.cx.table.iter().map(|(_, entry)| entry).filter(|entry| entry.status.is_some());
+        let known = self
+            .cx
+            .table
+            .iter()
+            .map(|(_, entry)| entry)
+            .filter(|entry| entry.status.is_some());
         known.map(|entry| (entry.view(), entry.abilities))
     }
 
@@ -454,7 +509,10 @@ impl Node {
     /// Returns the node's counters.
     pub fn counters(&self) -> Counters {
         let slept = self.dissemination.gossip_rounds_slept(&self.cx);
-        Counters { gossip_rounds: self.cx.counters.gossip_rounds + slept, ..self.cx.counters }
+        Counters {
+            gossip_rounds: self.cx.counters.gossip_rounds + slept,
+            ..self.cx.counters
+        }
     }
 
     /// Returns the measurements made since the last call. The first call enables measuring, which costs nothing until
@@ -486,9 +544,13 @@ impl Node {
     /// If an invariant is violated, which is a bug in Thane.
     pub fn check_invariants(&self) {
         self.cx.table.check_invariants();
-        for queue in
-            [&self.cx.statements, &self.cx.mark_queue, &self.cx.intents, &self.cx.queries, &self.cx.events]
-        {
+        for queue in [
+            &self.cx.statements,
+            &self.cx.mark_queue,
+            &self.cx.intents,
+            &self.cx.queries,
+            &self.cx.events,
+        ] {
             queue.check_invariants();
         }
         let own = &self.cx.table[self.cx.own];
@@ -497,15 +559,22 @@ impl Node {
             "a node must never consider itself {}; it must refute",
             own.state
         );
-        assert!(own.status.is_some(), "Serf's layer always lists the local node");
         assert!(
-            !self.dissemination.gossip_sleeps() || !Dissemination::gossip_is_wanted(&self.cx, &self.layers),
+            own.status.is_some(),
+            "Serf's layer always lists the local node"
+        );
+        assert!(
+            !self.dissemination.gossip_sleeps()
+                || !Dissemination::gossip_is_wanted(&self.cx, &self.layers),
             "gossip is idle only while there is nothing to send"
         );
         for stream in self.cx.streams.values() {
             stream.check_invariants();
         }
-        assert!(self.cx.marks.keys().all(|id| self.cx.table[*id].is_live()), "only live members are marked");
+        assert!(
+            self.cx.marks.keys().all(|id| self.cx.table[*id].is_live()),
+            "only live members are marked"
+        );
         self.detector.check_invariants(own);
     }
 
@@ -520,8 +589,15 @@ impl Node {
     }
 
     /// Processes an input about a stream, which the driver may know under another ID.
-    fn stream_input(&mut self, now: Time, driver_id: StreamId, handle: impl FnOnce(&mut Self, StreamId)) {
-        self.input(now, |node| node.cx.stream_for(driver_id).map(|id| handle(node, id)));
+    fn stream_input(
+        &mut self,
+        now: Time,
+        driver_id: StreamId,
+        handle: impl FnOnce(&mut Self, StreamId),
+    ) {
+        self.input(now, |node| {
+            node.cx.stream_for(driver_id).map(|id| handle(node, id))
+        });
     }
 
     /// Advances the clock, and treats a late wake-up as a pause of this node rather than a failure of other members.
@@ -531,7 +607,9 @@ impl Node {
         self.cx.inputs += 1;
         self.cx.now = self.cx.now.max(now);
         let late = self.cx.now.since(expected);
-        if self.cx.config.detector.pause_doubt && late > PAUSE_MIN.max(self.cx.config.probe_interval) {
+        if self.cx.config.detector.pause_doubt
+            && late > PAUSE_MIN.max(self.cx.config.probe_interval)
+        {
             self.was_paused(late);
         }
     }
@@ -564,7 +642,9 @@ impl Node {
                 self.review_udp();
             }
             Timer::Heartbeat => self.detector.observation.beat(&mut self.cx),
-            Timer::HeartbeatLate { member } => self.detector.heartbeat_is_late(&mut self.cx, member),
+            Timer::HeartbeatLate { member } => {
+                self.detector.heartbeat_is_late(&mut self.cx, member)
+            }
             Timer::Verification { member } => self.detector.verification_step(&mut self.cx, member),
             Timer::ProbeLook { seq } => self.detector.probe_look(&mut self.cx, seq),
             Timer::ProbeTimeout { seq } => self.detector.probe_timeout(&mut self.cx, seq),
@@ -573,7 +653,9 @@ impl Node {
             Timer::TrialStep { number } => self.detector.trial_step(&mut self.cx, number),
             Timer::SteadyTick => self.detector.steady_tick(&mut self.cx),
             Timer::RelayExpired { seq } => self.detector.relay_expired(&mut self.cx, seq),
-            Timer::GossipTick => self.dissemination.gossip_tick(&mut self.cx, &mut self.layers),
+            Timer::GossipTick => self
+                .dissemination
+                .gossip_tick(&mut self.cx, &mut self.layers),
             Timer::SpreadNow => Dissemination::spread_delayed(&mut self.cx),
             Timer::Rush => self.dissemination.rush_tick(&mut self.cx),
             Timer::MissingEvents => {
@@ -618,7 +700,10 @@ impl Node {
             self.end_questions();
             let mut finished = self.cx.statements.take_finished();
             finished.extend(self.cx.intents.take_finished());
-            if finished.is_empty() && self.cx.gone.is_empty() && !self.serf.queries.questions.are_over() {
+            if finished.is_empty()
+                && self.cx.gone.is_empty()
+                && !self.serf.queries.questions.are_over()
+            {
                 break;
             }
             for op in finished {
@@ -628,7 +713,8 @@ impl Node {
         self.layers.tell_changes(&mut self.cx);
         self.run_errands();
         Dissemination::spread_news(&mut self.cx, &mut self.layers);
-        self.dissemination.wake_gossip(&mut self.cx, &mut self.layers);
+        self.dissemination
+            .wake_gossip(&mut self.cx, &mut self.layers);
         self.dissemination.wake_rush(&mut self.cx);
         self.cx.sealing.input_over();
         if cfg!(debug_assertions) && self.cx.table.len() <= CHECKED_MEMBERS_MAX {

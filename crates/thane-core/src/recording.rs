@@ -75,7 +75,12 @@ pub struct Header {
 impl Header {
     /// Creates the header for a run that starts now under this release.
     pub fn new(config: Config, seed: Seed, started_unix_ns: u64) -> Self {
-        Self { version: env!("CARGO_PKG_VERSION").to_owned(), started_unix_ns, seed, config }
+        Self {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            started_unix_ns,
+            seed,
+            config,
+        }
     }
 }
 

@@ -71,10 +71,15 @@ impl Plan {
         voters: Option<&[String]>,
         mut rows: impl FnMut(u8) -> Result<Vec<(Bytes, Bytes)>, String>,
     ) -> Result<Self, String> {
-        let Some(cell) = &config.cell else { return Ok(Self::default()) };
+        let Some(cell) = &config.cell else {
+            return Ok(Self::default());
+        };
         let claims = rows(cells::NUMBER)?;
         let claim = |row: &str| {
-            claims.iter().find(|(key, _)| key == row).map(|(_, value)| String::from_utf8_lossy(value))
+            claims
+                .iter()
+                .find(|(key, _)| key == row)
+                .map(|(_, value)| String::from_utf8_lossy(value))
         };
         let mut plan = match (claim(FLEET_ROW), claim(CELL_ROW)) {
             (Some(fleet), _) if fleet != cell.fleet => {
@@ -85,23 +90,35 @@ impl Plan {
                 ));
             }
             (_, Some(name)) if name == cell.name => return Ok(Self::default()),
-            (_, Some(name)) if cells::is_name(&name) => Self::moving(Origin::Cell(name.into_owned())),
+            (_, Some(name)) if cells::is_name(&name) => {
+                Self::moving(Origin::Cell(name.into_owned()))
+            }
             (_, Some(_damaged)) => Self::moving(Origin::UnknownCell),
             (Some(_), None) => {
                 let summaries = Summary::persisted(&rows(kv::SHARED_NUMBER)?);
                 let topic_rows = rows(topics::NUMBER)?;
-                infer_origin(config, &cell.name, &summaries, &topics::persisted_members(&topic_rows))
-                    .map(Self::moving)
-                    .unwrap_or_default()
+                infer_origin(
+                    config,
+                    &cell.name,
+                    &summaries,
+                    &topics::persisted_members(&topic_rows),
+                )
+                .map(Self::moving)
+                .unwrap_or_default()
             }
             (None, None) => match voters {
                 Some(voters) => Self::dividing(&config.name, voters, &rows(topics::NUMBER)?),
                 None => Self::default(),
             },
         };
-        let put =
-            |key: &'static str, value: &str| Change::Put { key: key.into(), value: value.to_owned().into() };
-        plan.changes.push((cells::NUMBER, vec![put(FLEET_ROW, &cell.fleet), put(CELL_ROW, &cell.name)]));
+        let put = |key: &'static str, value: &str| Change::Put {
+            key: key.into(),
+            value: value.to_owned().into(),
+        };
+        plan.changes.push((
+            cells::NUMBER,
+            vec![put(FLEET_ROW, &cell.fleet), put(CELL_ROW, &cell.name)],
+        ));
         Ok(plan)
     }
 
@@ -112,7 +129,10 @@ impl Plan {
             (kv::SYSTEM_NUMBER, kv::remove_all()),
             (services::NUMBER, services::remove_external_records()),
         ];
-        Self { set_aside: Some(origin), changes: changes.map(decoded).into() }
+        Self {
+            set_aside: Some(origin),
+            changes: changes.map(decoded).into(),
+        }
     }
 
     /// A new Raft log cannot be created while members remember an old one, so a cell without the voters must forget the
@@ -131,7 +151,11 @@ impl Plan {
 
 fn decoded((layer, changes): (u8, Changes)) -> (u8, Vec<Change>) {
     let record = Bytes::copy_from_slice(changes.record());
-    (layer, crate::layer::rows::changes(&record).expect("invariant: changes decode as they were encoded"))
+    (
+        layer,
+        crate::layer::rows::changes(&record)
+            .expect("invariant: changes decode as they were encoded"),
+    )
 }
 
 /// Looks for evidence of a move in a storage that does not record its cell. `known` are the members whose keys it has.
@@ -142,12 +166,16 @@ fn infer_origin(
     known: &BTreeSet<&str>,
 ) -> Option<Origin> {
     let cells_with = |is_evidence: &dyn Fn(&Peer) -> bool| -> Vec<&str> {
-        let cells = summaries.iter().filter(|(_, summary)| summary.contacts.iter().any(is_evidence));
+        let cells = summaries
+            .iter()
+            .filter(|(_, summary)| summary.contacts.iter().any(is_evidence));
         cells.map(|(name, _)| name.as_str()).collect()
     };
     let is_own_name = |contact: &Peer| *contact.name == *config.name;
-    let as_contact = cells_with(&|contact| is_own_name(contact) && contact.addr == config.advertise);
-    let of_acquaintances = cells_with(&|contact| !is_own_name(contact) && known.contains(&*contact.name));
+    let as_contact =
+        cells_with(&|contact| is_own_name(contact) && contact.addr == config.advertise);
+    let of_acquaintances =
+        cells_with(&|contact| !is_own_name(contact) && known.contains(&*contact.name));
     // An entry with this member's name at a different address may be this member, or another member of that cell with
     // the same name.
     let is_in_doubt = cells_with(&is_own_name).contains(&cell) || of_acquaintances.contains(&cell);
@@ -178,46 +206,91 @@ mod tests {
         let other = |name: &str| Some(Origin::Cell(name.to_owned()));
         for (name, claims, expected) in [
             ("a new or undivided storage", &[][..], Ok(None)),
-            ("the same cell", &[("fleet v1", ""), ("cell v1", "us")], Ok(None)),
-            ("another cell", &[("fleet v1", ""), ("cell v1", "eu")], Ok(other("eu"))),
-            ("a damaged name", &[("fleet v1", ""), ("cell v1", "../eu")], Ok(Some(Origin::UnknownCell))),
+            (
+                "the same cell",
+                &[("fleet v1", ""), ("cell v1", "us")],
+                Ok(None),
+            ),
+            (
+                "another cell",
+                &[("fleet v1", ""), ("cell v1", "eu")],
+                Ok(other("eu")),
+            ),
+            (
+                "a damaged name",
+                &[("fleet v1", ""), ("cell v1", "../eu")],
+                Ok(Some(Origin::UnknownCell)),
+            ),
             ("an earlier release", &[("fleet v1", "")], Ok(None)),
-            ("another fleet", &[("fleet v1", "test"), ("cell v1", "eu")], Err(())),
+            (
+                "another fleet",
+                &[("fleet v1", "test"), ("cell v1", "eu")],
+                Err(()),
+            ),
         ] {
             let rows = |layer| {
                 let rows = claims.iter().filter(|_| layer == cells::NUMBER);
-                Ok(rows.map(|(key, value)| (Bytes::from(*key), Bytes::from(*value))).collect())
+                Ok(rows
+                    .map(|(key, value)| (Bytes::from(*key), Bytes::from(*value)))
+                    .collect())
             };
             let plan = Plan::new(&config("us"), Some(&[]), rows);
-            assert_eq!(plan.map(|plan| plan.set_aside).map_err(drop), expected, "{name}");
+            assert_eq!(
+                plan.map(|plan| plan.set_aside).map_err(drop),
+                expected,
+                "{name}"
+            );
         }
     }
 
     #[test]
     fn the_directory_reveals_a_move_that_coincides_with_an_upgrade() {
         let summary = |cell: &str, contact: &str| {
-            (cell.to_owned(), Summary::parse(format!("v1 live=9 failed=0\n{contact}").as_bytes()).unwrap())
+            (
+                cell.to_owned(),
+                Summary::parse(format!("v1 live=9 failed=0\n{contact}").as_bytes()).unwrap(),
+            )
         };
         let own = "10.0.0.1:7946 web";
         let namesake = "10.0.0.2:7946 web";
         let peer = "10.0.0.3:7946 db";
         for (name, summaries, expected) in [
-            ("a contact of its cell", vec![summary("eu", own), summary("us", own)], None),
-            ("no contact anywhere", vec![summary("eu", namesake), summary("us", namesake)], None),
+            (
+                "a contact of its cell",
+                vec![summary("eu", own), summary("us", own)],
+                None,
+            ),
+            (
+                "no contact anywhere",
+                vec![summary("eu", namesake), summary("us", namesake)],
+                None,
+            ),
             ("no directory", vec![], None),
-            ("it knows contacts of both cells", vec![summary("eu", peer), summary("us", peer)], None),
+            (
+                "it knows contacts of both cells",
+                vec![summary("eu", peer), summary("us", peer)],
+                None,
+            ),
             (
                 "it knows only another cell's contact",
                 vec![summary("eu", peer), summary("us", "10.0.0.4:7946 mail")],
                 Some(Origin::Cell("eu".to_owned())),
             ),
-            ("its address has changed", vec![summary("eu", peer), summary("us", namesake)], None),
+            (
+                "its address has changed",
+                vec![summary("eu", peer), summary("us", namesake)],
+                None,
+            ),
             (
                 "a contact of another cell",
                 vec![summary("eu", own), summary("us", namesake)],
                 Some(Origin::Cell("eu".to_owned())),
             ),
-            ("a cell that did not exist", vec![summary("eu", namesake)], Some(Origin::UnknownCell)),
+            (
+                "a cell that did not exist",
+                vec![summary("eu", namesake)],
+                Some(Origin::UnknownCell),
+            ),
         ] {
             assert_eq!(
                 infer_origin(&config("us"), "us", &summaries, &["web", "db"].into()),

@@ -123,19 +123,28 @@ impl Record {
     /// Returns the record for an event, if it needs one.
     pub fn of(event: &Event) -> Option<Self> {
         // The address at which this node reaches the member, which is what it needs after a restart.
-        let peer =
-            |member: &crate::Member| Peer { name: Arc::clone(&member.name), addr: member.reached_at() };
+        let peer = |member: &crate::Member| Peer {
+            name: Arc::clone(&member.name),
+            addr: member.reached_at(),
+        };
         match event {
             // Differs from Serf: there, a new address is recorded only when the member rejoins.
-            Event::Joined(change) | Event::Updated(change) => Some(Self::Alive(peer(&change.member))),
-            Event::Failed(change) => Some(Self::Failed(peer(&change.member))),
-            Event::Reaped(Change { member, cause: Cause::TimedOut { .. } })
-                if member.status == Status::Failed =>
-            {
-                Some(Self::Lost(peer(member)))
+            Event::Joined(change) | Event::Updated(change) => {
+                Some(Self::Alive(peer(&change.member)))
             }
-            Event::Left(change) | Event::Reaped(change) => Some(Self::Gone(Arc::clone(&change.member.name))),
-            Event::User(event) => Some(Self::Seen(SeenEvent::of(event.ltime, &event.name, &event.payload))),
+            Event::Failed(change) => Some(Self::Failed(peer(&change.member))),
+            Event::Reaped(Change {
+                member,
+                cause: Cause::TimedOut { .. },
+            }) if member.status == Status::Failed => Some(Self::Lost(peer(member))),
+            Event::Left(change) | Event::Reaped(change) => {
+                Some(Self::Gone(Arc::clone(&change.member.name)))
+            }
+            Event::User(event) => Some(Self::Seen(SeenEvent::of(
+                event.ltime,
+                &event.name,
+                &event.payload,
+            ))),
             Event::Suspected(_)
             | Event::Refuted(_)
             | Event::Unreachable(_)
@@ -262,11 +271,15 @@ impl SnapshotLog {
     }
 
     fn read_remark(&mut self, text: &str) {
-        let Some((what, rest)) = text.split_once(": ") else { return };
+        let Some((what, rest)) = text.split_once(": ") else {
+            return;
+        };
         let believed = |ltime: &u64| *ltime <= LAMPORT_JUMP_MAX;
         match what {
             " failed" | " lost" => {
-                let Some((name, addr)) = rest.rsplit_once(' ') else { return };
+                let Some((name, addr)) = rest.rsplit_once(' ') else {
+                    return;
+                };
                 self.failed.remove(name);
                 if what == " lost" {
                     self.insert_lost(name, addr);
@@ -275,7 +288,9 @@ impl SnapshotLog {
                     self.failed.insert(name.to_owned(), addr.to_owned());
                 }
             }
-            " incarnation" => self.marks.incarnation = rest.parse().unwrap_or(self.marks.incarnation),
+            " incarnation" => {
+                self.marks.incarnation = rest.parse().unwrap_or(self.marks.incarnation)
+            }
             " seen" => {
                 if let Some(event) = SeenEvent::parse(rest).filter(|event| believed(&event.ltime)) {
                     self.saw(event);
@@ -301,7 +316,11 @@ impl SnapshotLog {
     /// node had left. In that case, no event up to the clock is delivered again.
     fn dealt_with(&self) -> (u64, u64) {
         let delivered = self.marks.declined.max(self.seen.newest().unwrap_or(0));
-        let declined = if self.marks.event > delivered { self.marks.event } else { self.marks.declined };
+        let declined = if self.marks.event > delivered {
+            self.marks.event
+        } else {
+            self.marks.declined
+        };
         (self.marks.event.max(delivered), declined)
     }
 
@@ -311,17 +330,28 @@ impl SnapshotLog {
             let others = of.iter().filter(|(name, _)| *name != own_name);
             others
                 .filter_map(|(name, addr)| {
-                    Some(Peer { name: name.as_str().into(), addr: addr.parse().ok()? })
+                    Some(Peer {
+                        name: name.as_str().into(),
+                        addr: addr.parse().ok()?,
+                    })
                 })
                 .collect()
         };
         let (event, declined) = self.dealt_with();
         Restored {
-            marks: Marks { event, declined, ..self.marks },
+            marks: Marks {
+                event,
+                declined,
+                ..self.marks
+            },
             alive: peers(&self.alive),
             failed: peers(&self.failed),
             lost: peers(&self.lost),
-            seen: self.seen.iter().filter(|event| event.ltime > declined).collect(),
+            seen: self
+                .seen
+                .iter()
+                .filter(|event| event.ltime > declined)
+                .collect(),
         }
     }
 
@@ -329,7 +359,10 @@ impl SnapshotLog {
     pub fn restored_with_self(&self, own_name: &str) -> Restored {
         let mut restored = self.restored(own_name);
         let former = self.alive.get(own_name).and_then(|addr| addr.parse().ok());
-        restored.alive.extend(former.map(|addr| Peer { name: own_name.into(), addr }));
+        restored.alive.extend(former.map(|addr| Peer {
+            name: own_name.into(),
+            addr,
+        }));
         restored
     }
 
@@ -368,7 +401,10 @@ impl SnapshotLog {
         if !has_failed && self.alive.get(&*peer.name) == Some(&addr) {
             return;
         }
-        if self.write(Line::Alive { name: &peer.name, addr: &addr }) {
+        if self.write(Line::Alive {
+            name: &peer.name,
+            addr: &addr,
+        }) {
             self.alive.insert(peer.name.to_string(), addr);
         }
     }
@@ -423,7 +459,10 @@ impl SnapshotLog {
         self.write(Line::Leave);
         // Reading a leave discards the clocks before it, so write them again after it. Differs from Serf, where a node
         // that leaves and returns may accept old user events again.
-        self.written = Marks { incarnation: self.written.incarnation, ..Marks::default() };
+        self.written = Marks {
+            incarnation: self.written.incarnation,
+            ..Marks::default()
+        };
     }
 
     /// Records the differences between `state` and the known state.
@@ -437,8 +476,15 @@ impl SnapshotLog {
         }
         let listed = state.alive.iter().chain(&state.failed).chain(&state.lost);
         let listed: BTreeSet<&str> = listed.map(|peer| &*peer.name).collect();
-        let known = self.alive.keys().chain(self.failed.keys()).chain(self.lost.keys());
-        let gone: Vec<String> = known.filter(|name| !listed.contains(name.as_str())).cloned().collect();
+        let known = self
+            .alive
+            .keys()
+            .chain(self.failed.keys())
+            .chain(self.lost.keys());
+        let gone: Vec<String> = known
+            .filter(|name| !listed.contains(name.as_str()))
+            .cloned()
+            .collect();
         for name in gone {
             self.gone(&name);
         }
@@ -530,7 +576,8 @@ impl SnapshotLog {
     /// [`SnapshotLog::replaced`].
     pub fn compacted(&self) -> Vec<u8> {
         let mut text = Vec::new();
-        let lines = |line: Line<'_>, text: &mut Vec<u8>| -> Result<(), LineError> { line.encode(text) };
+        let lines =
+            |line: Line<'_>, text: &mut Vec<u8>| -> Result<(), LineError> { line.encode(text) };
         for (name, addr) in &self.alive {
             // These names were written before, so they have no line breaks.
             _ = lines(Line::Alive { name, addr }, &mut text);
@@ -544,14 +591,24 @@ impl SnapshotLog {
         if self.left {
             _ = lines(Line::Leave, &mut text);
         }
-        let Marks { member, event, query, incarnation, declined } = self.marks;
+        let Marks {
+            member,
+            event,
+            query,
+            incarnation,
+            declined,
+        } = self.marks;
         if !self.seen.is_empty() {
             _ = lines(Line::Comment(&declined_remark(declined)), &mut text);
         }
         for event in self.seen.iter() {
             _ = lines(Line::Comment(&event.remark()), &mut text);
         }
-        for line in [Line::Clock(member), Line::EventClock(event), Line::QueryClock(query)] {
+        for line in [
+            Line::Clock(member),
+            Line::EventClock(event),
+            Line::QueryClock(query),
+        ] {
             _ = lines(line, &mut text);
         }
         if incarnation > 0 {

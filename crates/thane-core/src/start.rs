@@ -60,7 +60,11 @@ fn complete(
             || number == services::NUMBER && config.services;
         if !is_known || taken.has(Capabilities::layer(number)) {
             let rule = "must be from 32 to 63, and unique among the layers";
-            return Err(vec![ConfigError { field: "layer", value: number.to_string(), rule }]);
+            return Err(vec![ConfigError {
+                field: "layer",
+                value: number.to_string(),
+                rule,
+            }]);
         }
         taken = taken | Capabilities::layer(number);
     }

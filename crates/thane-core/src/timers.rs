@@ -104,7 +104,9 @@ impl Timers {
 
     /// The earliest deadline, or [`Time::NEVER`].
     pub(crate) fn next_at(&self) -> Time {
-        self.entries.first_key_value().map_or(Time::NEVER, |(key, _)| key.0)
+        self.entries
+            .first_key_value()
+            .map_or(Time::NEVER, |(key, _)| key.0)
     }
 
     /// Takes the earliest timer that is due.

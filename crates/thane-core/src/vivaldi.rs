@@ -122,13 +122,22 @@ impl VivaldiClient {
     pub fn new(config: VivaldiConfig) -> Result<Self, CoordinateError> {
         let positive = |value: f64| value.is_finite() && value > 0.0;
         for (setting, fits) in [
-            ("dimensionality", (1..=DIMENSIONS_MAX).contains(&config.dimensionality)),
+            (
+                "dimensionality",
+                (1..=DIMENSIONS_MAX).contains(&config.dimensionality),
+            ),
             ("error_max", positive(config.error_max)),
             ("ce", (0.0..=1.0).contains(&config.ce)),
             ("cc", (0.0..=1.0).contains(&config.cc)),
-            ("adjustment_window", config.adjustment_window <= ADJUSTMENT_WINDOW_MAX),
+            (
+                "adjustment_window",
+                config.adjustment_window <= ADJUSTMENT_WINDOW_MAX,
+            ),
             ("height_min", (0.0..=1.0).contains(&config.height_min)),
-            ("latency_filter", (1..=LATENCY_SAMPLES_MAX).contains(&config.latency_filter)),
+            (
+                "latency_filter",
+                (1..=LATENCY_SAMPLES_MAX).contains(&config.latency_filter),
+            ),
             ("gravity_rho", positive(config.gravity_rho)),
         ] {
             if !fits {
@@ -146,7 +155,14 @@ impl VivaldiClient {
             height: config.height_min,
         };
         let residuals = vec![0.0; config.adjustment_window];
-        Self { config, coordinate: origin.clone(), origin, residuals, next_residual: 0, resets: 0 }
+        Self {
+            config,
+            coordinate: origin.clone(),
+            origin,
+            residuals,
+            next_residual: 0,
+            resets: 0,
+        }
     }
 
     /// Returns the current coordinate.
@@ -206,9 +222,16 @@ impl VivaldiClient {
         if !is_valid(coordinate) {
             return Err(CoordinateError::NotFinite);
         }
-        let Coordinate { vec, error, adjustment, height } = coordinate;
+        let Coordinate {
+            vec,
+            error,
+            adjustment,
+            height,
+        } = coordinate;
         let around_zero = -COMPONENT_MAX..=COMPONENT_MAX;
-        let positions = vec.iter().map(|axis| ("position", *axis, around_zero.clone()));
+        let positions = vec
+            .iter()
+            .map(|axis| ("position", *axis, around_zero.clone()));
         let components = positions.chain([
             ("adjustment", *adjustment, around_zero.clone()),
             ("error", *error, 0.0..=self.config.error_max),
@@ -225,9 +248,19 @@ impl VivaldiClient {
     /// Moves along the line to the peer, taking a larger step if the peer's error is small compared with the local
     /// error. (Vivaldi, figure 3.)
     fn approach(&mut self, other: &Coordinate, rtt: f64, random: &mut impl FnMut() -> f64) {
-        let VivaldiConfig { ce, cc, error_max, height_min, .. } = self.config;
+        let VivaldiConfig {
+            ce,
+            cc,
+            error_max,
+            height_min,
+            ..
+        } = self.config;
         let distance = quantised(&self.coordinate, other);
-        let rtt = if rtt < ZERO_THRESHOLD { ZERO_THRESHOLD } else { rtt };
+        let rtt = if rtt < ZERO_THRESHOLD {
+            ZERO_THRESHOLD
+        } else {
+            rtt
+        };
         let wrongness = (distance - rtt).abs() / rtt;
         let mut total = self.coordinate.error + other.error;
         if total < ZERO_THRESHOLD {
@@ -262,7 +295,13 @@ impl VivaldiClient {
     fn gravitate(&mut self, random: &mut impl FnMut() -> f64) {
         let ratio = quantised(&self.origin, &self.coordinate) / self.config.gravity_rho;
         let force = -(ratio * ratio);
-        apply_force(&mut self.coordinate, force, &self.origin, self.config.height_min, random);
+        apply_force(
+            &mut self.coordinate,
+            force,
+            &self.origin,
+            self.config.height_min,
+            random,
+        );
     }
 
     fn reset(&mut self) {
@@ -285,7 +324,11 @@ mod tests {
     use super::*;
 
     fn client() -> VivaldiClient {
-        VivaldiClient::new(VivaldiConfig { dimensionality: 3, ..VivaldiConfig::default() }).unwrap()
+        VivaldiClient::new(VivaldiConfig {
+            dimensionality: 3,
+            ..VivaldiConfig::default()
+        })
+        .unwrap()
     }
 
     /// Serf: `client_test.go`, `TestClient_NaN_Defense`. In Serf, every update resets again while the bad sample is in
@@ -296,11 +339,18 @@ mod tests {
             let mut client = client();
             client.coordinate.vec[0] = poison;
             client.residuals[7] = poison;
-            let peer = Coordinate { vec: vec![0.0, 0.0, 0.1], error: 0.5, adjustment: 0.0, height: 1.0e-5 };
+            let peer = Coordinate {
+                vec: vec![0.0, 0.0, 0.1],
+                error: 0.5,
+                adjustment: 0.0,
+                height: 1.0e-5,
+            };
             for _ in 0..30 {
                 let rtt = Duration::from_millis(100);
-                let at =
-                    client.update(&mut LatencyFilter::default(), &peer, rtt, &mut || 0.25).unwrap().clone();
+                let at = client
+                    .update(&mut LatencyFilter::default(), &peer, rtt, &mut || 0.25)
+                    .unwrap()
+                    .clone();
                 assert_eq!(client.check(&at), Ok(()), "poisoned with {poison}");
             }
             assert_eq!(client.resets(), 1, "poisoned with {poison}");
@@ -316,12 +366,33 @@ mod tests {
         };
         assert_eq!(with(|_| {}), None, "the default settings are valid");
         let refused = |name| Some(CoordinateError::Setting(name));
-        assert_eq!(with(|config| config.dimensionality = 0), refused("dimensionality"));
-        assert_eq!(with(|config| config.dimensionality = 65), refused("dimensionality"));
-        assert_eq!(with(|config| config.latency_filter = 0), refused("latency_filter"));
-        assert_eq!(with(|config| config.latency_filter = 6), refused("latency_filter"));
-        assert_eq!(with(|config| config.gravity_rho = 0.0), refused("gravity_rho"));
-        assert_eq!(with(|config| config.error_max = f64::NAN), refused("error_max"));
-        assert_eq!(with(|config| config.height_min = -1.0), refused("height_min"));
+        assert_eq!(
+            with(|config| config.dimensionality = 0),
+            refused("dimensionality")
+        );
+        assert_eq!(
+            with(|config| config.dimensionality = 65),
+            refused("dimensionality")
+        );
+        assert_eq!(
+            with(|config| config.latency_filter = 0),
+            refused("latency_filter")
+        );
+        assert_eq!(
+            with(|config| config.latency_filter = 6),
+            refused("latency_filter")
+        );
+        assert_eq!(
+            with(|config| config.gravity_rho = 0.0),
+            refused("gravity_rho")
+        );
+        assert_eq!(
+            with(|config| config.error_max = f64::NAN),
+            refused("error_max")
+        );
+        assert_eq!(
+            with(|config| config.height_min = -1.0),
+            refused("height_min")
+        );
     }
 }

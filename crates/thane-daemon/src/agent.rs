@@ -86,7 +86,11 @@ fn run_on(console: &Console, arguments: &[String]) -> Exit {
         }
         Err(mistake) => {
             complain(&format!("{mistake}\n"));
-            console.output(flags.help(Width::of_stdout().less(CONSOLE_PREFIX_COLUMNS)).trim_end());
+            console.output(
+                flags
+                    .help(Width::of_stdout().less(CONSOLE_PREFIX_COLUMNS))
+                    .trim_end(),
+            );
             let meant = match &mistake {
                 FlagError::Undefined(name) => config::flag_remedy(name),
                 _ => None,

@@ -52,7 +52,9 @@ impl AuditLog {
 
     fn writing_to(file: impl Write + Send + 'static) -> io::Result<Self> {
         let (queue, items) = mpsc::channel(QUEUE_MAX);
-        std::thread::Builder::new().name("audit-log".to_owned()).spawn(|| write_lines(items, file))?;
+        std::thread::Builder::new()
+            .name("audit-log".to_owned())
+            .spawn(|| write_lines(items, file))?;
         Ok(Self(queue))
     }
 
@@ -68,8 +70,21 @@ impl AuditLog {
 }
 
 impl Audit for AuditLog {
-    fn record(&self, AuditEntry { token, origin, action, resource, allowed, .. }: AuditEntry<'_>) {
-        let end = resource.char_indices().nth(RESOURCE_CHARS_MAX).map_or(resource.len(), |(end, _)| end);
+    fn record(
+        &self,
+        AuditEntry {
+            token,
+            origin,
+            action,
+            resource,
+            allowed,
+            ..
+        }: AuditEntry<'_>,
+    ) {
+        let end = resource
+            .char_indices()
+            .nth(RESOURCE_CHARS_MAX)
+            .map_or(resource.len(), |(end, _)| end);
         let line = serde_json::to_vec(&Line {
             time: format!("{:.3}", jiff::Timestamp::now()),
             token,
@@ -135,11 +150,20 @@ mod tests {
         let (_hang, disk) = std::sync::mpsc::channel();
         let mut settings = AuthorizerSettings::default();
         settings.audit = Some(Arc::new(AuditLog::writing_to(HungDisk(disk)).unwrap()));
-        let origin = Origin { interface: Interface::Rpc, client: Client::Unknown };
-        let principal = Authorizer::new(None, settings).authenticate("", &origin).unwrap();
+        let origin = Origin {
+            interface: Interface::Rpc,
+            client: Client::Unknown,
+        };
+        let principal = Authorizer::new(None, settings)
+            .authenticate("", &origin)
+            .unwrap();
         for _ in 0..QUEUE_MAX + 100 {
             principal.require(Need::write(Kind::Key, "a")).unwrap();
         }
-        assert!((99..=100).contains(&AUDIT_LINES.total()), "{}", AUDIT_LINES.total());
+        assert!(
+            (99..=100).contains(&AUDIT_LINES.total()),
+            "{}",
+            AUDIT_LINES.total()
+        );
     }
 }

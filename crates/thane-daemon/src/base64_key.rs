@@ -14,7 +14,10 @@ pub fn decode(text: &str) -> anyhow::Result<Vec<u8>> {
         &base64::alphabet::STANDARD,
         GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
     );
-    let unbroken: Vec<u8> = text.bytes().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
+    let unbroken: Vec<u8> = text
+        .bytes()
+        .filter(|byte| !matches!(byte, b'\r' | b'\n'))
+        .collect();
     engine
         .decode(unbroken)
         .map_err(|_fault| anyhow!("illegal base64 data at input byte {}", fault_position(text)))
@@ -24,7 +27,10 @@ pub fn decode(text: &str) -> anyhow::Result<Vec<u8>> {
 fn fault_position(text: &str) -> usize {
     let mut group = 0;
     let mut group_start = 0;
-    let mut bytes = text.bytes().enumerate().filter(|(_, byte)| !matches!(byte, b'\r' | b'\n'));
+    let mut bytes = text
+        .bytes()
+        .enumerate()
+        .filter(|(_, byte)| !matches!(byte, b'\r' | b'\n'));
     while let Some((position, byte)) = bytes.next() {
         if group == 0 {
             group_start = position;
@@ -52,13 +58,22 @@ mod tests {
 
     #[test]
     fn faults_in_base64_are_found_where_go_finds_them() {
-        for (text, position) in
-            [("%%%", 0), ("YWJj*", 4), ("YWJ", 0), ("YWJjYW", 4), ("YW=x", 2), ("Y===", 1), ("YWJjYQ==x", 8)]
-        {
+        for (text, position) in [
+            ("%%%", 0),
+            ("YWJj*", 4),
+            ("YWJ", 0),
+            ("YWJjYW", 4),
+            ("YW=x", 2),
+            ("Y===", 1),
+            ("YWJjYQ==x", 8),
+        ] {
             let message = format!("illegal base64 data at input byte {position}");
             assert_eq!(decode(text).unwrap_err().to_string(), message, "{text}");
         }
-        assert_eq!(decode("MDEyMzQ1Njc4OWFiY2RlZg==").unwrap(), b"0123456789abcdef".to_vec());
+        assert_eq!(
+            decode("MDEyMzQ1Njc4OWFiY2RlZg==").unwrap(),
+            b"0123456789abcdef".to_vec()
+        );
         assert_eq!(decode("YW\nJj").unwrap(), b"abc".to_vec());
     }
 }

@@ -30,7 +30,10 @@ impl Activity {
 impl ConnectionLimiter {
     /// Creates slots for `most` connections.
     pub(crate) fn new(most: usize) -> Self {
-        Self { most, taken: Vec::new() }
+        Self {
+            most,
+            taken: Vec::new(),
+        }
     }
 
     /// Makes room for one more connection, closing the oldest silent one if necessary. Returns whether there is room.
@@ -50,7 +53,11 @@ impl ConnectionLimiter {
     }
 
     fn close(&mut self, may_go: impl Fn(&Activity) -> bool) -> bool {
-        let Some(oldest) = self.taken.iter().position(|(_task, activity)| may_go(activity)) else {
+        let Some(oldest) = self
+            .taken
+            .iter()
+            .position(|(_task, activity)| may_go(activity))
+        else {
             return false;
         };
         self.taken.remove(oldest).0.abort();
@@ -86,6 +93,9 @@ mod tests {
         while tasks.len() > 2 {
             assert!(tasks.join_next().await.unwrap().unwrap_err().is_cancelled());
         }
-        assert_eq!(connections.map(|(task, _activity)| task.is_finished()), [true, true, false]);
+        assert_eq!(
+            connections.map(|(task, _activity)| task.is_finished()),
+            [true, true, false]
+        );
     }
 }

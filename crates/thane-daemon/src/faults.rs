@@ -42,7 +42,10 @@ pub(crate) struct ScriptFault {
 /// Returns the file status that an event of this `kind` reports, if any.
 pub(crate) fn of_file(kind: &str) -> Option<FileStatus> {
     let (_, file, works) = OF_FILES.iter().find(|(name, ..)| *name == kind)?;
-    Some(FileStatus { file, works: *works })
+    Some(FileStatus {
+        file,
+        works: *works,
+    })
 }
 
 /// Whether a file can be written.
@@ -75,11 +78,22 @@ pub(crate) fn script_failed(script: &str, ended: String, output: String) {
     let at = Instant::now();
     let failures = scripts.get(script).map_or(0, |before| before.failures) + 1;
     if failures == 1 && scripts.len() == SCRIPTS_MAX {
-        let oldest =
-            scripts.iter().min_by_key(|(_, trouble)| trouble.at).map(|(script, _)| Arc::clone(script));
+        let oldest = scripts
+            .iter()
+            .min_by_key(|(_, trouble)| trouble.at)
+            .map(|(script, _)| Arc::clone(script));
         scripts.retain(|script, _| Some(script) != oldest.as_ref());
     }
-    scripts.insert(script.into(), ScriptFault { failures, at, ended, output, is_over: false });
+    scripts.insert(
+        script.into(),
+        ScriptFault {
+            failures,
+            at,
+            ended,
+            output,
+            is_over: false,
+        },
+    );
 }
 
 /// Records that a script has succeeded.
@@ -115,17 +129,38 @@ mod tests {
     #[test]
     fn a_script_is_remembered_with_its_last_failure() {
         let is_ours = |script: &str| script.starts_with("trouble-");
-        let ours = || scripts().into_iter().filter(|(script, _)| is_ours(script)).collect::<Vec<_>>();
+        let ours = || {
+            scripts()
+                .into_iter()
+                .filter(|(script, _)| is_ours(script))
+                .collect::<Vec<_>>()
+        };
         for number in 0..SCRIPTS_MAX + 5 {
-            script_failed(&format!("trouble-{number}"), "exit status 1".to_owned(), String::new());
+            script_failed(
+                &format!("trouble-{number}"),
+                "exit status 1".to_owned(),
+                String::new(),
+            );
         }
         assert!(ours().len() <= SCRIPTS_MAX, "{:?}", ours());
         keep_scripts(|script| !is_ours(script) || script == "trouble-36");
-        script_failed("trouble-36", "exit status 2".to_owned(), "no such host".to_owned());
+        script_failed(
+            "trouble-36",
+            "exit status 2".to_owned(),
+            "no such host".to_owned(),
+        );
         script_succeeded("trouble-36");
         let ours = ours();
-        let [(script, trouble)] = &ours[..] else { panic!("{ours:?}") };
-        assert_eq!((&**script, trouble.failures, trouble.is_over), ("trouble-36", 2, true));
-        assert_eq!((trouble.ended.as_str(), trouble.output.as_str()), ("exit status 2", "no such host"));
+        let [(script, trouble)] = &ours[..] else {
+            panic!("{ours:?}")
+        };
+        assert_eq!(
+            (&**script, trouble.failures, trouble.is_over),
+            ("trouble-36", 2, true)
+        );
+        assert_eq!(
+            (trouble.ended.as_str(), trouble.output.as_str()),
+            ("exit status 2", "no such host")
+        );
     }
 }

@@ -76,31 +76,56 @@ impl HandlerSpec {
         let (filters, script) = text.split_once('=').unwrap_or(("", text));
         let own_lane = filters.split(',').any(|part| part == OWN_LANE);
         let is_raw = filters.split(',').any(|part| part == RAW_INPUT);
-        let payload = if is_raw { Payload::Exact } else { Payload::WithNewline };
+        let payload = if is_raw {
+            Payload::Exact
+        } else {
+            Payload::WithNewline
+        };
         let is_immediate = filters.split(',').any(|part| part == IMMEDIATE);
-        let timing = if is_immediate { Timing::Immediate } else { Timing::Coalesced };
-        let events: Vec<&str> =
-            filters.split(',').filter(|part| ![OWN_LANE, RAW_INPUT, IMMEDIATE].contains(part)).collect();
-        let filters = EventFilter::parse_list(&events.join(","))
-            .map_err(|filter| InvalidHandler { filter: filter.to_owned(), script: script.to_owned() })?;
-        Ok(Self { filters, script: script.into(), own_lane, payload, timing })
+        let timing = if is_immediate {
+            Timing::Immediate
+        } else {
+            Timing::Coalesced
+        };
+        let events: Vec<&str> = filters
+            .split(',')
+            .filter(|part| ![OWN_LANE, RAW_INPUT, IMMEDIATE].contains(part))
+            .collect();
+        let filters =
+            EventFilter::parse_list(&events.join(",")).map_err(|filter| InvalidHandler {
+                filter: filter.to_owned(),
+                script: script.to_owned(),
+            })?;
+        Ok(Self {
+            filters,
+            script: script.into(),
+            own_lane,
+            payload,
+            timing,
+        })
     }
 
     /// Returns `TYPE:NAME` and the script for each filter, as `stats` lists them.
     fn listing(&self) -> impl Iterator<Item = (String, String)> {
-        self.filters.iter().map(|filter| (filter.listing(), self.script.to_string()))
+        self.filters
+            .iter()
+            .map(|filter| (filter.listing(), self.script.to_string()))
     }
 
     /// Returns the topics that these handlers subscribe to.
     pub(crate) fn topics(specs: &[Self]) -> BTreeSet<String> {
         let filters = specs.iter().flat_map(|spec: &Self| &spec.filters);
-        filters.filter_map(|filter: &EventFilter| filter.topic().map(str::to_owned)).collect()
+        filters
+            .filter_map(|filter: &EventFilter| filter.topic().map(str::to_owned))
+            .collect()
     }
 
     /// Returns the key patterns that these handlers watch.
     pub(crate) fn keys(specs: &[Self]) -> BTreeSet<String> {
         let filters = specs.iter().flat_map(|spec: &Self| &spec.filters);
-        filters.filter_map(|filter: &EventFilter| filter.keys().map(str::to_owned)).collect()
+        filters
+            .filter_map(|filter: &EventFilter| filter.keys().map(str::to_owned))
+            .collect()
     }
 
     /// Lists these handlers for `stats`.
@@ -137,8 +162,11 @@ impl Handlers {
         agent: &Agent,
         tasks: &mut JoinSet<()>,
     ) -> Self {
-        let none =
-            Self { lanes: Arc::new([]), marks: Vec::new(), limit: Arc::new(watch::Sender::new(limit)) };
+        let none = Self {
+            lanes: Arc::new([]),
+            marks: Vec::new(),
+            limit: Arc::new(watch::Sender::new(limit)),
+        };
         none.replace(specs, limit, agent, tasks)
     }
 
@@ -153,19 +181,35 @@ impl Handlers {
     ) -> Self {
         self.limit.send_replace(limit);
         faults::keep_scripts(|script| specs.iter().any(|spec| &*spec.script == script));
-        let (shared, alone): (Vec<_>, Vec<_>) = specs.iter().cloned().partition(HandlerSpec::shares_lane);
-        let (immediate, coalesced) = shared.into_iter().partition(|spec| spec.timing == Timing::Immediate);
-        let mut marks: Vec<Mark> = self.marks.iter().filter(|mark| mark.is_at_work()).cloned().collect();
+        let (shared, alone): (Vec<_>, Vec<_>) =
+            specs.iter().cloned().partition(HandlerSpec::shares_lane);
+        let (immediate, coalesced) = shared
+            .into_iter()
+            .partition(|spec| spec.timing == Timing::Immediate);
+        let mut marks: Vec<Mark> = self
+            .marks
+            .iter()
+            .filter(|mark| mark.is_at_work())
+            .cloned()
+            .collect();
         let earlier = marks.clone();
         let mut lanes = Vec::new();
-        for specs in [coalesced, immediate].into_iter().chain(alone.into_iter().map(|spec| vec![spec])) {
+        for specs in [coalesced, immediate]
+            .into_iter()
+            .chain(alone.into_iter().map(|spec| vec![spec]))
+        {
             if !specs.is_empty() {
-                let (lane, mark) = Lane::start(specs, &earlier, self.limit.subscribe(), agent, tasks);
+                let (lane, mark) =
+                    Lane::start(specs, &earlier, self.limit.subscribe(), agent, tasks);
                 lanes.push(lane);
                 marks.push(mark);
             }
         }
-        Self { lanes: lanes.into(), marks, limit: Arc::clone(&self.limit) }
+        Self {
+            lanes: lanes.into(),
+            marks,
+            limit: Arc::clone(&self.limit),
+        }
     }
 }
 
@@ -174,13 +218,21 @@ impl Subscriber for Handlers {
     fn take(&self, news: &News) {
         // Messages and key changes are never held, so they are published only once.
         let is_only_delivery = matches!(*news.event, AgentEvent::Message(_) | AgentEvent::Key(_));
-        for lane in self.lanes.iter().filter(|lane| is_only_delivery || lane.timing() == Timing::Coalesced) {
+        for lane in self
+            .lanes
+            .iter()
+            .filter(|lane| is_only_delivery || lane.timing() == Timing::Coalesced)
+        {
             lane.deliver(&news.event);
         }
     }
 
     fn take_early(&self, news: &News) {
-        for lane in self.lanes.iter().filter(|lane| lane.timing() == Timing::Immediate) {
+        for lane in self
+            .lanes
+            .iter()
+            .filter(|lane| lane.timing() == Timing::Immediate)
+        {
             lane.deliver(&news.event);
         }
     }
@@ -196,13 +248,21 @@ mod tests {
             ("./x.sh", "*", "./x.sh"),
             ("=x.sh", "*", "x.sh"),
             ("user=X=1; echo $X", "user", "X=1; echo $X"),
-            ("member-join,user:deploy=a b", "member-join,user:deploy", "a b"),
+            (
+                "member-join,user:deploy=a b",
+                "member-join,user:deploy",
+                "a b",
+            ),
             ("*=FOO=1 ./x.sh", "*", "FOO=1 ./x.sh"),
             ("user=", "user", ""),
             ("", "*", ""),
         ] {
             let spec = HandlerSpec::parse(text).unwrap();
-            assert_eq!(spec.filters, EventFilter::parse_list(filters).unwrap(), "{text}");
+            assert_eq!(
+                spec.filters,
+                EventFilter::parse_list(filters).unwrap(),
+                "{text}"
+            );
             assert_eq!(&*spec.script, script, "{text}");
         }
     }
@@ -213,7 +273,11 @@ mod tests {
             ("x", "*", true),
             ("*=x", "*", true),
             ("member-reap=x", "member-reap", true),
-            ("user:deploy,member-leave=x", "user:deploy,member-leave", true),
+            (
+                "user:deploy,member-leave=x",
+                "user:deploy,member-leave",
+                true,
+            ),
             ("user,query=x", "user,query", false),
             // Suspicions are delivered immediately, ahead of earlier events.
             ("member-suspect=x", "member-suspect", false),
@@ -225,20 +289,44 @@ mod tests {
             ("own-lane=x", "*", false),
         ] {
             let spec = HandlerSpec::parse(text).unwrap();
-            assert_eq!(spec.filters, EventFilter::parse_list(filters).unwrap(), "{text}");
+            assert_eq!(
+                spec.filters,
+                EventFilter::parse_list(filters).unwrap(),
+                "{text}"
+            );
             assert_eq!(spec.shares_lane(), shares, "{text}");
         }
-        assert!(HandlerSpec::parse("own-lane,=x").is_ok(), "an empty list is all events");
-        assert_eq!(HandlerSpec::parse("own-lane,Own-Lane=x").unwrap_err().filter, "Own-Lane");
+        assert!(
+            HandlerSpec::parse("own-lane,=x").is_ok(),
+            "an empty list is all events"
+        );
+        assert_eq!(
+            HandlerSpec::parse("own-lane,Own-Lane=x")
+                .unwrap_err()
+                .filter,
+            "Own-Lane"
+        );
     }
 
     #[test]
     fn bad_filters_are_named_with_their_script() {
         for (text, message) in [
-            ("bogus=x.sh", "Invalid event script: Event 'bogus' invoking 'x.sh'"),
-            ("member-join:x=y.sh", "Invalid event script: Event 'member-join:x' invoking 'y.sh'"),
-            ("FOO=1 ./x.sh", "Invalid event script: Event 'FOO' invoking '1 ./x.sh'"),
-            ("user, query=x", "Invalid event script: Event ' query' invoking 'x'"),
+            (
+                "bogus=x.sh",
+                "Invalid event script: Event 'bogus' invoking 'x.sh'",
+            ),
+            (
+                "member-join:x=y.sh",
+                "Invalid event script: Event 'member-join:x' invoking 'y.sh'",
+            ),
+            (
+                "FOO=1 ./x.sh",
+                "Invalid event script: Event 'FOO' invoking '1 ./x.sh'",
+            ),
+            (
+                "user, query=x",
+                "Invalid event script: Event ' query' invoking 'x'",
+            ),
         ] {
             let found = HandlerSpec::parse(text).unwrap_err().to_string();
             assert!(
@@ -252,6 +340,12 @@ mod tests {
     fn stats_list_each_filter() {
         let spec = HandlerSpec::parse("user,user:deploy=x").unwrap();
         let listing: Vec<_> = spec.listing().collect();
-        assert_eq!(listing, [("user:".into(), "x".into()), ("user:deploy".into(), "x".into())]);
+        assert_eq!(
+            listing,
+            [
+                ("user:".into(), "x".into()),
+                ("user:deploy".into(), "x".into())
+            ]
+        );
     }
 }

@@ -54,10 +54,18 @@ const STREAMS_MAX: usize = 1024;
 /// rule covers all of it. Readiness probes have no token. Every other route calls operations,
 /// which declare their own permissions.
 pub(crate) const DECLARATIONS: &[DeclaredRoute] = &[
-    ("GET", "/v1/thane/ui/*", Declaration::Needs(Kind::Operator, Level::Read)),
+    (
+        "GET",
+        "/v1/thane/ui/*",
+        Declaration::Needs(Kind::Operator, Level::Read),
+    ),
     ("GET", "/v1/thane/ready", Declaration::Open),
     ("*", "/v1/thane/*", Declaration::Checked),
-    ("GET", "/metrics", Declaration::Needs(Kind::Agent, Level::Read)),
+    (
+        "GET",
+        "/metrics",
+        Declaration::Needs(Kind::Agent, Level::Read),
+    ),
 ];
 
 /// The state shared by all requests.
@@ -77,8 +85,8 @@ impl FromRequestParts<Context> for Caller {
 
     async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, HttpError> {
         let principal = parts.extensions.get::<Principal>().cloned();
-        let principal =
-            principal.ok_or_else(|| Error::internal("This route is not behind the server's guard."))?;
+        let principal = principal
+            .ok_or_else(|| Error::internal("This route is not behind the server's guard."))?;
         Ok(Self::new(&context.backend, principal))
     }
 }

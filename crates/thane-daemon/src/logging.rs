@@ -60,7 +60,10 @@ impl LogLevel {
     /// Parses a level, ignoring case.
     pub(crate) fn parse(text: &str) -> Result<Self, UnknownLevel> {
         let upper = text.to_uppercase();
-        Self::ALL.into_iter().find(|level| level.word() == upper).ok_or(UnknownLevel { name: upper })
+        Self::ALL
+            .into_iter()
+            .find(|level| level.word() == upper)
+            .ok_or(UnknownLevel { name: upper })
     }
 
     fn word(self) -> &'static str {
@@ -149,15 +152,20 @@ struct Line {
 
 impl fmt::Debug for Log {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Log").field("level", &self.level()).finish_non_exhaustive()
+        f.debug_struct("Log")
+            .field("level", &self.level())
+            .finish_non_exhaustive()
     }
 }
 
 impl Log {
     /// Creates a log that writes lines at `level` and above to `console` once its gate is open.
     pub(crate) fn new(level: LogLevel, console: Console) -> Self {
-        let state =
-            State { ring: VecDeque::new(), gate: Gate::Closed { pushed_out: 0 }, monitors: Vec::new() };
+        let state = State {
+            ring: VecDeque::new(),
+            gate: Gate::Closed { pushed_out: 0 },
+            monitors: Vec::new(),
+        };
         let shared = Shared {
             level: AtomicU8::new(level as u8),
             console,
@@ -165,7 +173,9 @@ impl Log {
             syslog: OnceLock::new(),
             state: Mutex::new(state),
         };
-        Self { shared: Arc::new(shared) }
+        Self {
+            shared: Arc::new(shared),
+        }
     }
 
     /// Also sends lines at the agent's level and above to syslog. Only the first call has any effect.
@@ -185,7 +195,10 @@ impl Log {
     /// Returns the minimum level for standard output.
     pub(crate) fn level(&self) -> LogLevel {
         let code = self.shared.level.load(Ordering::Relaxed);
-        LogLevel::ALL.into_iter().find(|level| *level as u8 == code).unwrap_or(LogLevel::Info)
+        LogLevel::ALL
+            .into_iter()
+            .find(|level| *level as u8 == code)
+            .unwrap_or(LogLevel::Info)
     }
 
     /// Sets the minimum level for standard output.
@@ -196,10 +209,14 @@ impl Log {
     /// Prints the lines that were held back. Later lines are printed immediately.
     pub(crate) fn open_gate(&self) {
         let mut state = lock(&self.shared.state);
-        let Gate::Closed { pushed_out } = state.gate else { return };
+        let Gate::Closed { pushed_out } = state.gate else {
+            return;
+        };
         state.gate = Gate::Open;
         if pushed_out > 0 {
-            self.shared.console.info(&format!("({pushed_out} earlier lines are no longer buffered)"));
+            self.shared.console.info(&format!(
+                "({pushed_out} earlier lines are no longer buffered)"
+            ));
         }
         let level = self.level();
         for line in state.ring.iter().filter(|line| line.level >= level) {
@@ -210,7 +227,10 @@ impl Log {
     /// Logs a line with the current time.
     pub(crate) fn write(&self, level: LogLevel, component: &str, text: &str) {
         let now = Timestamp::now().to_zoned(self.shared.time_zone.clone());
-        let line = Line { level, text: format_line(&now, level, component, text).into() };
+        let line = Line {
+            level,
+            text: format_line(&now, level, component, text).into(),
+        };
         let due = self.publish(&line);
         // Log the notices after the lock is released. Any notices that they trigger in turn are discarded.
         for notice in due {
@@ -274,10 +294,16 @@ fn format_line(now: &jiff::Zoned, level: LogLevel, component: &str, text: &str) 
     let time = now.strftime("%Y/%m/%d %H:%M:%S");
     let text = text.trim_end_matches('\n');
     // Serf's agent logs join errors and handler output on multiple lines, so we keep that format.
-    let text = if component == "agent" { text.into() } else { one_line(text) };
+    let text = if component == "agent" {
+        text.into()
+    } else {
+        one_line(text)
+    };
     let mut line = format!("{time} [{level}] {component}: {}", for_terminal(&text));
     if line.len() > LINE_BYTES_MAX {
-        let whole = (0..=LINE_BYTES_MAX).rev().find(|end| line.is_char_boundary(*end));
+        let whole = (0..=LINE_BYTES_MAX)
+            .rev()
+            .find(|end| line.is_char_boundary(*end));
         line.truncate(whole.unwrap_or(0));
         line.push_str("...");
     }

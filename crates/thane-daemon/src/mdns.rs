@@ -84,7 +84,9 @@ pub(crate) enum MdnsError {
     #[error("interface '{0}' does not exist; check mdns.interface and interface")]
     Interface(String),
     /// Both IPv4 and IPv6 are disabled.
-    #[error("mDNS is disabled for both IPv4 and IPv6; enable one of them, or remove the discover setting")]
+    #[error(
+        "mDNS is disabled for both IPv4 and IPv6; enable one of them, or remove the discover setting"
+    )]
     NothingToAsk,
     /// The network interfaces cannot be listed.
     #[error("cannot list the network interfaces: {0}")]
@@ -144,32 +146,59 @@ where
     if config.disable_ipv4 && config.disable_ipv6 {
         return Err(MdnsError::NothingToAsk);
     }
-    let service = names::service(&config.cluster)
-        .map_err(|reason| MdnsError::Cluster { name: config.cluster.clone(), reason })?;
-    if let Some(name) = config.interface.as_deref().filter(|name| !interface::exists(name)) {
+    let service = names::service(&config.cluster).map_err(|reason| MdnsError::Cluster {
+        name: config.cluster.clone(),
+        reason,
+    })?;
+    if let Some(name) = config
+        .interface
+        .as_deref()
+        .filter(|name| !interface::exists(name))
+    {
         return Err(MdnsError::Interface(name.to_owned()));
     }
-    let interfaces = sockets::interfaces(config.interface.as_deref()).map_err(MdnsError::Interfaces)?;
+    let interfaces =
+        sockets::interfaces(config.interface.as_deref()).map_err(MdnsError::Interfaces)?;
     let identity = match Names::new(&config.cluster, &config.node, &config.host) {
-        Ok(names) => Some(records::Identity::new(names, &config.cluster, config.advertise)),
+        Ok(names) => Some(records::Identity::new(
+            names,
+            &config.cluster,
+            config.advertise,
+        )),
         Err(reason) => {
             warn!(target: "agent.mdns", "Peers cannot find this node by mDNS: {reason}; give it a shorter name");
             None
         }
     };
     let listeners = match &identity {
-        Some(_identity) => sockets::listen(&interfaces, pace.port)
-            .map_err(|error| MdnsError::Listen { port: pace.port, error })?,
+        Some(_identity) => {
+            sockets::listen(&interfaces, pace.port).map_err(|error| MdnsError::Listen {
+                port: pace.port,
+                error,
+            })?
+        }
         None => Vec::new(),
     };
     if interfaces.is_empty() {
         info!(target: "agent.mdns", "No interface has an address yet; mDNS will start when one does");
     }
-    let watcher = Watcher::new(pace, config.interface.clone(), identity, interfaces, listeners);
+    let watcher = Watcher::new(
+        pace,
+        config.interface.clone(),
+        identity,
+        interfaces,
+        listeners,
+    );
     let mut tasks = JoinSet::new();
     let (offers_in, offers) = mpsc::channel(OFFERS_MAX);
     tasks.spawn(joiner::run(config.advertise, offers, join));
-    tasks.spawn(querier::run(pace, config, watcher.interfaces(), service, offers_in));
+    tasks.spawn(querier::run(
+        pace,
+        config,
+        watcher.interfaces(),
+        service,
+        offers_in,
+    ));
     tasks.spawn(watcher.run());
     Ok(MdnsHandle { _tasks: tasks })
 }
@@ -184,7 +213,9 @@ pub mod readers {
 
     /// Returns the addresses offered by these packets, which all come from one host.
     pub fn offers(packets: &[&[u8]]) -> Vec<SocketAddr> {
-        let Ok(service) = names::service("c") else { return Vec::new() };
+        let Ok(service) = names::service("c") else {
+            return Vec::new();
+        };
         let from = SocketAddr::from(([10, 0, 0, 2], 5353));
         let mut collector = Collector::new(service, |_addr| false);
         let mut offers = Vec::new();
@@ -200,7 +231,9 @@ pub mod readers {
 
     /// Returns the responses to a packet.
     pub fn answers(packet: &[u8]) -> Vec<Vec<u8>> {
-        let Ok(names) = Names::new("c", "n", "h") else { return Vec::new() };
+        let Ok(names) = Names::new("c", "n", "h") else {
+            return Vec::new();
+        };
         Identity::new(names, "c", SocketAddr::from(([10, 0, 0, 1], 7946))).answers(packet)
     }
 }

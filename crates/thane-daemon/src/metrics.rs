@@ -127,7 +127,9 @@ struct Sample {
 
 impl std::fmt::Debug for Metrics {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Metrics").field("sinks", &self.shared.sinks.len()).finish_non_exhaustive()
+        f.debug_struct("Metrics")
+            .field("sinks", &self.shared.sinks.len())
+            .finish_non_exhaustive()
     }
 }
 
@@ -139,17 +141,33 @@ impl Metrics {
     ///
     /// # Errors
     /// A message for display, if listening on `metrics_addr` or installing the signal handler fails.
-    pub(crate) async fn start(config: &MetricsConfig, tasks: &mut JoinSet<()>) -> anyhow::Result<Self> {
+    pub(crate) async fn start(
+        config: &MetricsConfig,
+        tasks: &mut JoinSet<()>,
+    ) -> anyhow::Result<Self> {
         let mut sinks = Vec::new();
-        let configured = [("statsd", &config.statsd_addr), ("statsite", &config.statsite_addr)];
+        let configured = [
+            ("statsd", &config.statsd_addr),
+            ("statsite", &config.statsite_addr),
+        ];
         for (kind, address) in configured {
-            let Some(address) = address.clone().filter(|address| !address.is_empty()) else { continue };
+            let Some(address) = address.clone().filter(|address| !address.is_empty()) else {
+                continue;
+            };
             let (queue, samples) = mpsc::channel(QUEUE_MAX);
             let dropped = Arc::new(AtomicU64::new(0));
-            sinks.push(Sink { kind, queue, dropped: Arc::clone(&dropped) });
+            sinks.push(Sink {
+                kind,
+                queue,
+                dropped: Arc::clone(&dropped),
+            });
             tasks.spawn(sinks::run(kind, address, samples, dropped));
         }
-        let gauge_prefix = if sinks.is_empty() { String::new() } else { format!("{}.", config.host) };
+        let gauge_prefix = if sinks.is_empty() {
+            String::new()
+        } else {
+            format!("{}.", config.host)
+        };
         let now = Timestamp::now();
         let state = State {
             intervals: Intervals::new(now),
@@ -160,14 +178,29 @@ impl Metrics {
         };
         let state = Mutex::new(state);
         let sources = Sources::default();
-        let shared = Shared { gauge_prefix, started: Instant::now(), sinks, state, sources };
-        let metrics = Self { shared: Arc::new(shared) };
-        if let Some(address) = config.metrics_addr.as_deref().filter(|address| !address.is_empty()) {
-            let failed = |reason: String| anyhow!("Error starting metrics listener on {address}: {reason}");
+        let shared = Shared {
+            gauge_prefix,
+            started: Instant::now(),
+            sinks,
+            state,
+            sources,
+        };
+        let metrics = Self {
+            shared: Arc::new(shared),
+        };
+        if let Some(address) = config
+            .metrics_addr
+            .as_deref()
+            .filter(|address| !address.is_empty())
+        {
+            let failed =
+                |reason: String| anyhow!("Error starting metrics listener on {address}: {reason}");
             let parts = hostport::split_with_port(address);
-            let (host, port) =
-                parts.map_err(|problem| failed(format!("{problem}; write -metrics-addr=HOST:PORT")))?;
-            let listener = listen(host, port).await.map_err(|error| failed(error.to_string()))?;
+            let (host, port) = parts
+                .map_err(|problem| failed(format!("{problem}; write -metrics-addr=HOST:PORT")))?;
+            let listener = listen(host, port)
+                .await
+                .map_err(|error| failed(error.to_string()))?;
             tasks.spawn(http::serve(listener, metrics.clone()));
         }
         let mut asked = signal(SignalKind::user_defined1())
@@ -188,7 +221,12 @@ impl Metrics {
         let node = node.clone();
         let agent = Handle::current();
         // Running next to the node saves an idle agent a third of its wakeups. Sinks must share the thread, or they overflow.
-        let runtime = if self.shared.sinks.is_empty() { node.runtime() } else { &agent }.clone();
+        let runtime = if self.shared.sinks.is_empty() {
+            node.runtime()
+        } else {
+            &agent
+        }
+        .clone();
         let watch = async move {
             let mut ticks = interval(READ_INTERVAL);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -221,7 +259,13 @@ impl Metrics {
     pub(crate) fn handler_ran(&self, script: &str, took: Duration) {
         let mut state = lock(&self.shared.state);
         let name = state.known.name(Family::Script, "agent.invoke", script);
-        self.record(&mut state, &name, Kind::Timer, 1, took.as_secs_f64() * 1_000.0);
+        self.record(
+            &mut state,
+            &name,
+            Kind::Timer,
+            1,
+            took.as_secs_f64() * 1_000.0,
+        );
     }
 
     /// Counts an event that was dropped because a handler's lane was full.
@@ -241,7 +285,13 @@ impl Metrics {
     }
 
     fn incr(&self, name: &'static str) {
-        self.record(&mut lock(&self.shared.state), &Name::plain(name), Kind::Counter, 1, 1.0);
+        self.record(
+            &mut lock(&self.shared.state),
+            &Name::plain(name),
+            Kind::Counter,
+            1,
+            1.0,
+        );
     }
 
     /// Forwards the library's measurements.
@@ -270,10 +320,19 @@ impl Metrics {
 
     /// Formats the metrics collected since startup for Prometheus.
     fn prometheus(&self) -> String {
-        let dropped: Vec<(&str, u64)> =
-            self.shared.sinks.iter().map(|sink| (sink.kind, sink.dropped.load(Ordering::Relaxed))).collect();
+        let dropped: Vec<(&str, u64)> = self
+            .shared
+            .sinks
+            .iter()
+            .map(|sink| (sink.kind, sink.dropped.load(Ordering::Relaxed)))
+            .collect();
         let state = lock(&self.shared.state);
-        prometheus::text(&state.totals, &state.reading, state.measurements_lost, &dropped)
+        prometheus::text(
+            &state.totals,
+            &state.reading,
+            state.measurements_lost,
+            &dropped,
+        )
     }
 
     fn named(&self, family: &'static str, name: &str) {
@@ -299,11 +358,18 @@ impl Metrics {
             kind,
             count,
             value,
-            interval::Moment { now, since_start: self.shared.started.elapsed() },
+            interval::Moment {
+                now,
+                since_start: self.shared.started.elapsed(),
+            },
         );
         state.totals.add(name, kind, count, value);
         for sink in &self.shared.sinks {
-            let name = if kind == Kind::Gauge { name.under(&self.shared.gauge_prefix) } else { name.clone() };
+            let name = if kind == Kind::Gauge {
+                name.under(&self.shared.gauge_prefix)
+            } else {
+                name.clone()
+            };
             if sink.queue.try_send(Sample { name, kind, value }).is_err() {
                 sink.dropped.fetch_add(1, Ordering::Relaxed);
             }
@@ -319,11 +385,13 @@ impl Metrics {
             return;
         }
         let text = self.dump();
-        let writing = std::thread::Builder::new().name("metrics".to_owned()).spawn(move || {
-            // There is nothing to do if standard error is closed.
-            _ = std::io::stderr().write_all(text.as_bytes());
-            WRITING.store(false, Ordering::Release);
-        });
+        let writing = std::thread::Builder::new()
+            .name("metrics".to_owned())
+            .spawn(move || {
+                // There is nothing to do if standard error is closed.
+                _ = std::io::stderr().write_all(text.as_bytes());
+                WRITING.store(false, Ordering::Release);
+            });
         if let Err(error) = writing {
             WRITING.store(false, Ordering::Release);
             warn!(target: "agent", "Metrics cannot be written to standard error: {error}");

@@ -113,7 +113,11 @@ impl Backend {
 /// already have forwarded the write.
 fn doubtful_if_stopped(error: impl Into<Error>) -> Error {
     let error = error.into();
-    if error.code() == Some(ErrorCode::Stopped) { error.with_kind(ErrorKind::InDoubt) } else { error }
+    if error.code() == Some(ErrorCode::Stopped) {
+        error.with_kind(ErrorKind::InDoubt)
+    } else {
+        error
+    }
 }
 
 #[cfg(test)]
@@ -127,7 +131,17 @@ pub(crate) mod testing {
     }
 
     pub(crate) async fn agent(builder: thane::Builder) -> Arc<Agent> {
-        let node = builder.name("alpha").bind("127.0.0.1:0").typed_errors(true).start().await.unwrap();
-        Arc::new(Agent::new(node, Log::new(LogLevel::Err, Console::stdout().unwrap()), [].into()))
+        let node = builder
+            .name("alpha")
+            .bind("127.0.0.1:0")
+            .typed_errors(true)
+            .start()
+            .await
+            .unwrap();
+        Arc::new(Agent::new(
+            node,
+            Log::new(LogLevel::Err, Console::stdout().unwrap()),
+            [].into(),
+        ))
     }
 }

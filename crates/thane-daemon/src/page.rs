@@ -82,7 +82,11 @@ pub(crate) trait Source: fmt::Debug + Send + Sync {
     }
 
     /// Reads a key and its value.
-    fn key(&self, _viewer: Principal, _key: String) -> BoxFuture<'_, Result<Option<StoredKey>, Error>> {
+    fn key(
+        &self,
+        _viewer: Principal,
+        _key: String,
+    ) -> BoxFuture<'_, Result<Option<StoredKey>, Error>> {
         Box::pin(async { Ok(None) })
     }
 
@@ -92,7 +96,11 @@ pub(crate) trait Source: fmt::Debug + Send + Sync {
         _viewer: Principal,
         _prefix: String,
     ) -> BoxFuture<'_, Result<ConsistentView, Error>> {
-        Box::pin(async { Err(Error::disabled("Simulations and recordings have no consistent keys.")) })
+        Box::pin(async {
+            Err(Error::disabled(
+                "Simulations and recordings have no consistent keys.",
+            ))
+        })
     }
 
     /// Reads a consistent key and its value.
@@ -127,7 +135,12 @@ impl Page {
     /// Creates the page. `places` holds the locations of the source's members.
     pub(crate) fn new(source: Arc<dyn Source>, places: Arc<Mutex<Places>>) -> Self {
         let streams = Arc::new(Semaphore::new(STREAMS_MAX));
-        Self(Arc::new(Shared { source, places, summaries: Summaries::default(), streams }))
+        Self(Arc::new(Shared {
+            source,
+            places,
+            summaries: Summaries::default(),
+            streams,
+        }))
     }
 
     fn source(&self) -> &dyn Source {
@@ -157,9 +170,16 @@ impl Page {
 
 /// Responds with a JSON document. It may contain the values of keys, so browsers and proxies must not store it.
 fn document(value: &impl serde::Serialize) -> Reply {
-    let text =
-        json_line(value).map_err(|error| Error::internal(format!("Cannot encode the response: {error}.")))?;
-    Ok(([(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")], text).into_response())
+    let text = json_line(value)
+        .map_err(|error| Error::internal(format!("Cannot encode the response: {error}.")))?;
+    Ok((
+        [
+            (CONTENT_TYPE, "application/json"),
+            (CACHE_CONTROL, "no-store"),
+        ],
+        text,
+    )
+        .into_response())
 }
 
 async fn explain(State(page): State<Page>, Path(name): Path<String>) -> Reply {
@@ -179,8 +199,17 @@ async fn explain(State(page): State<Page>, Path(name): Path<String>) -> Reply {
     })
 }
 
-async fn keys(State(page): State<Page>, Extension(viewer): Extension<Principal>, params: Params) -> Reply {
-    document(&page.source().keys(viewer, params.get("prefix").unwrap_or_default().to_owned()).await?)
+async fn keys(
+    State(page): State<Page>,
+    Extension(viewer): Extension<Principal>,
+    params: Params,
+) -> Reply {
+    document(
+        &page
+            .source()
+            .keys(viewer, params.get("prefix").unwrap_or_default().to_owned())
+            .await?,
+    )
 }
 
 async fn key(
@@ -188,7 +217,13 @@ async fn key(
     Extension(viewer): Extension<Principal>,
     Path(key): Path<String>,
 ) -> Reply {
-    document(&page.source().key(viewer, key).await?.ok_or_else(|| Error::not_found("Key not found."))?)
+    document(
+        &page
+            .source()
+            .key(viewer, key)
+            .await?
+            .ok_or_else(|| Error::not_found("Key not found."))?,
+    )
 }
 
 async fn consistent(
@@ -196,7 +231,12 @@ async fn consistent(
     Extension(viewer): Extension<Principal>,
     params: Params,
 ) -> Reply {
-    document(&page.source().consistent(viewer, params.get("prefix").unwrap_or_default().to_owned()).await?)
+    document(
+        &page
+            .source()
+            .consistent(viewer, params.get("prefix").unwrap_or_default().to_owned())
+            .await?,
+    )
 }
 
 async fn consistent_key(

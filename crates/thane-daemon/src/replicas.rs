@@ -58,11 +58,18 @@ impl Replicas {
     pub(crate) async fn read(node: &Node) -> Self {
         let has_cell = node.cells().own().is_some();
         let mut stores = Vec::new();
-        for store in [Store::Own].into_iter().chain(has_cell.then_some(Store::Shared)) {
+        for store in [Store::Own]
+            .into_iter()
+            .chain(has_cell.then_some(Store::Shared))
+        {
             let kv = store.of(node);
             // A store that is turned off has no status.
             if let Ok(status) = kv.status().await {
-                stores.push(StoreReplica { store, freshness: kv.freshness(), status });
+                stores.push(StoreReplica {
+                    store,
+                    freshness: kv.freshness(),
+                    status,
+                });
             }
         }
         Self {
@@ -77,23 +84,41 @@ impl Replicas {
 
     /// Returns the name and the freshness of each view that the agent replicates.
     pub(crate) fn freshness(&self) -> impl Iterator<Item = (&'static str, Freshness)> {
-        let stores = self.stores.iter().map(|store| (store.view(), store.freshness));
-        let others = [("catalog", self.catalog), ("operator", self.operator), ("cells", self.cells)];
-        let others = others.into_iter().filter_map(|(view, freshness)| Some((view, freshness?)));
-        self.consistent.map(|freshness| (CONSISTENT, freshness)).into_iter().chain(stores).chain(others)
+        let stores = self
+            .stores
+            .iter()
+            .map(|store| (store.view(), store.freshness));
+        let others = [
+            ("catalog", self.catalog),
+            ("operator", self.operator),
+            ("cells", self.cells),
+        ];
+        let others = others
+            .into_iter()
+            .filter_map(|(view, freshness)| Some((view, freshness?)));
+        self.consistent
+            .map(|freshness| (CONSISTENT, freshness))
+            .into_iter()
+            .chain(stores)
+            .chain(others)
     }
 }
 
 /// Returns `None` if the node runs without services.
 pub(crate) async fn catalog_freshness(node: &Node) -> Option<Freshness> {
     let services = node.services();
-    services.status().await.ok().map(|_| services.catalog().freshness())
+    services
+        .status()
+        .await
+        .ok()
+        .map(|_| services.catalog().freshness())
 }
 
 impl ConsistentUsage {
     /// Returns `None` unless the node has a replica that is loaded.
     pub(crate) fn read(node: &Node) -> Option<Self> {
-        node.consistent_freshness().filter(|freshness| freshness.is_loaded())?;
+        node.consistent_freshness()
+            .filter(|freshness| freshness.is_loaded())?;
         Some(node.consistent_kv_if_there()?.read(Self::of))
     }
 

@@ -69,14 +69,23 @@ impl RpcServer {
     pub(crate) async fn bind(address: &str) -> anyhow::Result<Self> {
         if let Some(path) = unix_socket::path(address) {
             let (listener, file) = unix_listener::listen(path)?;
-            return Ok(Self { listener, _socket_file: Some(file) });
+            return Ok(Self {
+                listener,
+                _socket_file: Some(file),
+            });
         }
         let parts = hostport::split_with_port(address);
         let (host, port) =
             parts.map_err(|problem| anyhow!("listen tcp: {problem}; use -rpc-addr=HOST:PORT"))?;
         match listen(host, port).await {
-            Ok(listener) => Ok(Self { listener: listener.into(), _socket_file: None }),
-            Err(error) => Err(anyhow!("listen tcp {address}: {}", bind_failure(host, &error))),
+            Ok(listener) => Ok(Self {
+                listener: listener.into(),
+                _socket_file: None,
+            }),
+            Err(error) => Err(anyhow!(
+                "listen tcp {address}: {}",
+                bind_failure(host, &error)
+            )),
         }
     }
 
@@ -87,7 +96,9 @@ impl RpcServer {
 
     /// Serves clients until dropped, which closes all connections.
     pub(crate) async fn run(self, backend: Arc<Backend>) {
-        let shared = Arc::new(Shared { backend: Arc::clone(&backend) });
+        let shared = Arc::new(Shared {
+            backend: Arc::clone(&backend),
+        });
         let _for_cells = cells::serve(&backend);
         let mut clients = JoinSet::new();
         let mut limiter = ConnectionLimiter::new(CLIENTS_MAX);
@@ -148,7 +159,9 @@ fn bind_failure(host: &str, error: &io::Error) -> String {
             "is another agent running? choose another address with -rpc-addr".to_owned()
         }
         io::ErrorKind::AddrNotAvailable => {
-            format!("'{host}' is not an address of this machine; choose a local address with -rpc-addr")
+            format!(
+                "'{host}' is not an address of this machine; choose a local address with -rpc-addr"
+            )
         }
         io::ErrorKind::PermissionDenied => "choose port 1024 or higher with -rpc-addr".to_owned(),
         _ => {
@@ -171,9 +184,15 @@ mod tests {
     /// Sends each request in turn, and checks the errors in its responses.
     async fn check(key: &str, conversation: &[(Request, &[&str])]) {
         let server = RpcServer::bind("127.0.0.1:0").await.unwrap();
-        let mut client = TcpStream::connect(server.local_addr().unwrap()).await.unwrap();
+        let mut client = TcpStream::connect(server.local_addr().unwrap())
+            .await
+            .unwrap();
         let backend = backend(thane::Node::builder()).await;
-        backend.authorizer().reconfigure(thane::access::AuthorizerSettings::with_root_token(Some(key)));
+        backend
+            .authorizer()
+            .reconfigure(thane::access::AuthorizerSettings::with_root_token(Some(
+                key,
+            )));
         let serving = tokio::spawn(server.run(backend));
         let mut values = ValueDecoder::new();
         for (seq, (request, errors)) in (1..).zip(conversation) {
@@ -187,10 +206,17 @@ mod tests {
                     }
                     let mut chunk = Vec::new();
                     let count = client.read_buf(&mut chunk).await.unwrap();
-                    assert_ne!(count, 0, "the connection closed before the response to {request:?}");
+                    assert_ne!(
+                        count, 0,
+                        "the connection closed before the response to {request:?}"
+                    );
                     values.push(&chunk);
                 };
-                assert_eq!((header.seq, header.error.as_str()), (seq, *error), "{request:?}");
+                assert_eq!(
+                    (header.seq, header.error.as_str()),
+                    (seq, *error),
+                    "{request:?}"
+                );
             }
         }
         serving.abort();
@@ -198,8 +224,14 @@ mod tests {
 
     #[tokio::test]
     async fn without_the_key_each_command_is_refused_once_and_the_connection_stays_open() {
-        let auth = |key: &str| Request::Auth { key: key.to_owned() };
-        let event = || Request::Event { name: "deploy".to_owned(), payload: None, coalesce: false };
+        let auth = |key: &str| Request::Auth {
+            key: key.to_owned(),
+        };
+        let event = || Request::Event {
+            name: "deploy".to_owned(),
+            payload: None,
+            coalesce: false,
+        };
         let required = &["Authentication required"][..];
         let invalid = &["Invalid authentication token"][..];
         check(
@@ -209,7 +241,12 @@ mod tests {
                 (Request::Members, required),
                 // The body is consumed with the header. Serf rejects the body as a second request.
                 (event(), required),
-                (Request::Unknown { command: "bogus".to_owned() }, required),
+                (
+                    Request::Unknown {
+                        command: "bogus".to_owned(),
+                    },
+                    required,
+                ),
                 (auth(""), invalid),
                 (auth("simsalabim"), invalid),
                 (event(), required),
@@ -224,7 +261,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_server_without_a_key_accepts_only_the_empty_key() {
-        let auth = |key: &str| Request::Auth { key: key.to_owned() };
+        let auth = |key: &str| Request::Auth {
+            key: key.to_owned(),
+        };
         check(
             "",
             &[

@@ -50,7 +50,11 @@ mod tests {
         let runtime = values("RuntimeDirectory").map(|name| format!("/run/{name}"));
         assert_eq!(state.chain(runtime).collect::<Vec<_>>(), UNIT_WRITES);
         for key in ["CapabilityBoundingSet", "AmbientCapabilities"] {
-            assert_eq!(values(key).collect::<Vec<_>>(), ["CAP_NET_BIND_SERVICE", "CAP_NET_RAW"], "{key}");
+            assert_eq!(
+                values(key).collect::<Vec<_>>(),
+                ["CAP_NET_BIND_SERVICE", "CAP_NET_RAW"],
+                "{key}"
+            );
         }
     }
 }

@@ -33,7 +33,11 @@ pub(crate) fn listen(path: &Path) -> anyhow::Result<(Listener, SocketFile)> {
             ErrorKind::InvalidInput => "write unix:///PATH, with a path of at most 100 characters",
             _ => "its directory must exist, and be writable by this user",
         };
-        anyhow!("listen unix {}: bind: {}; {remedy}", path.display(), error_text(&error))
+        anyhow!(
+            "listen unix {}: bind: {}; {remedy}",
+            path.display(),
+            error_text(&error)
+        )
     })
 }
 
@@ -47,12 +51,18 @@ fn bind(path: &Path) -> io::Result<(Listener, SocketFile)> {
     const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
     // Linux would choose an abstract name for an empty path, and those have no permissions.
-    if path.as_os_str().as_encoded_bytes().first().is_none_or(|first| *first == 0) {
+    if path
+        .as_os_str()
+        .as_encoded_bytes()
+        .first()
+        .is_none_or(|first| *first == 0)
+    {
         return Err(ErrorKind::InvalidInput.into());
     }
     let is_socket = fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
     if is_socket
-        && connect(path, PROBE_TIMEOUT).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+        && connect(path, PROBE_TIMEOUT)
+            .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
     {
         fs::remove_file(path)?;
     }
@@ -63,7 +73,12 @@ fn bind(path: &Path) -> io::Result<(Listener, SocketFile)> {
     fs::set_permissions(path, Permissions::from_mode(0o660))?;
     socket.listen(BACKLOG)?;
     socket.set_nonblocking(true)?;
-    Ok((Listener::Unix(tokio::net::UnixListener::from_std(OwnedFd::from(socket).into())?), file))
+    Ok((
+        Listener::Unix(tokio::net::UnixListener::from_std(
+            OwnedFd::from(socket).into(),
+        )?),
+        file,
+    ))
 }
 
 #[cfg(not(unix))]

@@ -38,7 +38,9 @@ use thane::services::Index;
 
 use self::query::Query;
 pub use self::query::Transport;
-pub use self::server::{RequestCount, RequestCounts, Server, StartError, answer_cells, answer_cells_with};
+pub use self::server::{
+    RequestCount, RequestCounts, Server, StartError, answer_cells, answer_cells_with,
+};
 pub use self::zone::{Settings, SettingsError, Zone};
 
 /// An owned domain name.
@@ -55,9 +57,9 @@ pub fn answer(
     turn: usize,
 ) -> Option<Vec<u8>> {
     match Query::parse(question, transport) {
-        Ok(query) => {
-            Some(lookup::reply(&query, index, zone, &Principal::internal(), turn).encode(&query, zone))
-        }
+        Ok(query) => Some(
+            lookup::reply(&query, index, zone, &Principal::internal(), turn).encode(&query, zone),
+        ),
         Err(refusal) => refusal,
     }
 }

@@ -36,9 +36,23 @@ const VISITS_MAX: usize = 20_000;
 
 /// Returns the reply to a query. `turn` rotates the addresses. Services and nodes that `principal` may not read are
 /// treated as nonexistent.
-pub(crate) fn reply(query: &Query, index: &Index, zone: &Zone, principal: &Principal, turn: usize) -> Reply {
+pub(crate) fn reply(
+    query: &Query,
+    index: &Index,
+    zone: &Zone,
+    principal: &Principal,
+    turn: usize,
+) -> Reply {
     let records_max = query.answer_bytes_max / RECORD_BYTES_MIN + 1;
-    Lookup { index, zone, principal, turn, records_max, visits: Cell::new(0) }.reply(query)
+    Lookup {
+        index,
+        zone,
+        principal,
+        turn,
+        records_max,
+        visits: Cell::new(0),
+    }
+    .reply(query)
 }
 
 /// Returns the reply to a query whose name stands for these instances, in this order.
@@ -50,7 +64,14 @@ pub(crate) fn reply_with(
     principal: &Principal,
 ) -> Reply {
     let records_max = query.answer_bytes_max / RECORD_BYTES_MIN + 1;
-    let lookup = Lookup { index, zone, principal, turn: 0, records_max, visits: Cell::new(0) };
+    let lookup = Lookup {
+        index,
+        zone,
+        principal,
+        turn: 0,
+        records_max,
+        visits: Cell::new(0),
+    };
     let instances = matches.iter().map(|found| &found.instance);
     lookup.reply_of(lookup.instances(instances, query.rtype, 0))
 }
@@ -84,7 +105,9 @@ struct HealthMemo(Option<(Arc<Node>, Health)>);
 impl HealthMemo {
     fn health(&mut self, Instance { node, service, .. }: &Instance) -> Health {
         self.0.take_if(|(last, _)| !Arc::ptr_eq(last, node));
-        let (_, of_node) = self.0.get_or_insert_with(|| (Arc::clone(node), Health::worst(&node.checks)));
+        let (_, of_node) = self
+            .0
+            .get_or_insert_with(|| (Arc::clone(node), Health::worst(&node.checks)));
         Health::worst(&service.checks).max(*of_node)
     }
 }
@@ -101,14 +124,20 @@ impl Lookup<'_> {
         let found = match QueryName::read(&query.name, query.rtype, self.zone) {
             QueryName::Elsewhere => return Reply::failure(Rcode::REFUSED),
             QueryName::Reverse(ip) => {
-                return match self.owner(ip).filter(|_| matches!(query.rtype, Rtype::PTR | Rtype::ANY)) {
+                return match self
+                    .owner(ip)
+                    .filter(|_| matches!(query.rtype, Rtype::PTR | Rtype::ANY))
+                {
                     Some(name) => Reply::of(vec![Record::new(Data::Ptr(Ptr::new(name)))]),
                     None => Reply::failure(Rcode::REFUSED),
                 };
             }
             // Consul also fails when it has no path to the datacenter. The name is still in our domain.
             QueryName::OtherDatacenter(_) => {
-                return Reply { is_ours: true, ..Reply::failure(Rcode::SERVFAIL) };
+                return Reply {
+                    is_ours: true,
+                    ..Reply::failure(Rcode::SERVFAIL)
+                };
             }
             QueryName::Origin => {
                 let reply = self.origin(query.rtype);
@@ -132,8 +161,16 @@ impl Lookup<'_> {
             Found::Records(answers) => (Rcode::NOERROR, answers),
             Found::Nothing => (Rcode::NXDOMAIN, Vec::new()),
         };
-        let authority = if answers.is_empty() { vec![self.soa()] } else { Vec::new() };
-        Reply { rcode, authority, ..Reply::of(answers) }
+        let authority = if answers.is_empty() {
+            vec![self.soa()]
+        } else {
+            Vec::new()
+        };
+        Reply {
+            rcode,
+            authority,
+            ..Reply::of(answers)
+        }
     }
 
     fn find(&self, queried: &QueryName, rtype: Rtype, aliases: usize) -> Found {
@@ -141,7 +178,13 @@ impl Lookup<'_> {
             QueryName::Service { name, tag } => self.service(name, tag, rtype, aliases),
             QueryName::Node(name) => self.node(name).map_or(Found::Nothing, |node| {
                 let mut records = self.host(&self.node_hosts(node, rtype), rtype, aliases);
-                let is_alias = matches!(records[..], [Record { data: Data::Cname(_), .. }]);
+                let is_alias = matches!(
+                    records[..],
+                    [Record {
+                        data: Data::Cname(_),
+                        ..
+                    }]
+                );
                 if matches!(rtype, Rtype::TXT | Rtype::ANY) && !is_alias {
                     records.extend(texts(node));
                 }
@@ -159,21 +202,29 @@ impl Lookup<'_> {
     fn exists_without_records(&self, name: &Name, queried: QueryName) -> bool {
         // `_web._tcp.consul` has only SRV records.
         let is_short_form = queried == QueryName::Nothing;
-        match if is_short_form { QueryName::read(name, Rtype::SRV, self.zone) } else { queried } {
+        match if is_short_form {
+            QueryName::read(name, Rtype::SRV, self.zone)
+        } else {
+            queried
+        } {
             QueryName::Branch => true,
             QueryName::Node(name) => self.nodes().any(|node| is_below(&node.name, &name)),
             QueryName::Service { name, tag } if tag.is_empty() && name.starts_with('_') => {
                 let tag = &name[1..];
-                tag.eq_ignore_ascii_case("tcp") || !self.healthy(self.index.instances(), tag).is_empty()
+                tag.eq_ignore_ascii_case("tcp")
+                    || !self.healthy(self.index.instances(), tag).is_empty()
             }
             QueryName::Service { name, tag } if is_short_form => {
                 !self.healthy(self.index.service(&name), &tag).is_empty()
             }
             QueryName::Service { name, tag } if !tag.is_empty() => {
-                let below = self
-                    .index
-                    .service(&name)
-                    .filter(|instance| instance.service.tags.iter().any(|longer| is_below(longer, &tag)));
+                let below = self.index.service(&name).filter(|instance| {
+                    instance
+                        .service
+                        .tags
+                        .iter()
+                        .any(|longer| is_below(longer, &tag))
+                });
                 !self.healthy(below, "").is_empty()
             }
             _ => false,
@@ -188,7 +239,11 @@ impl Lookup<'_> {
                 self.visit();
             }
         });
-        let found = self.instances(self.healthy(instances, tag).iter().map(AsRef::as_ref), rtype, aliases);
+        let found = self.instances(
+            self.healthy(instances, tag).iter().map(AsRef::as_ref),
+            rtype,
+            aliases,
+        );
         if self.principal.is_restricted()
             && matches!(found, Found::Nothing)
             && let Some(Instance { service, node, .. }) = self.index.service(name).next()
@@ -215,7 +270,9 @@ impl Lookup<'_> {
         if rtype == Rtype::SRV {
             return Found::Records(self.places(healthy, aliases));
         }
-        let hosts: Vec<_> = healthy.flat_map(|instance| self.instance_hosts(instance, rtype)).collect();
+        let hosts: Vec<_> = healthy
+            .flat_map(|instance| self.instance_hosts(instance, rtype))
+            .collect();
         Found::Records(self.host(&hosts, rtype, aliases))
     }
 
@@ -225,15 +282,26 @@ impl Lookup<'_> {
         instances: impl Iterator<Item = &'i Instance>,
         tag: &str,
     ) -> Vec<Cow<'i, Instance>> {
-        let worst = if self.zone.settings.only_passing { Health::Passing } else { Health::Warning };
+        let worst = if self.zone.settings.only_passing {
+            Health::Passing
+        } else {
+            Health::Warning
+        };
         let has_tag = move |instance: &&Instance| {
-            tag.is_empty() || instance.service.tags.iter().any(|other| other.eq_ignore_ascii_case(tag))
+            tag.is_empty()
+                || instance
+                    .service
+                    .tags
+                    .iter()
+                    .any(|other| other.eq_ignore_ascii_case(tag))
         };
         let visible = instances.filter(|instance| self.principal.sees_instance(instance));
         let mut memo = HealthMemo::default();
         // The responder turns NXDOMAIN into SERVFAIL if the catalog is incomplete.
         self.index
-            .select(visible.filter(has_tag), |instance| memo.health(instance) <= worst)
+            .select(visible.filter(has_tag), |instance| {
+                memo.health(instance) <= worst
+            })
             .unwrap_or_default()
     }
 
@@ -242,7 +310,11 @@ impl Lookup<'_> {
     }
 
     /// Returns the SRV records of instances in a stable order, so that load balancers do not reload.
-    fn places<'i>(&self, healthy: impl Iterator<Item = &'i Instance>, aliases: usize) -> Vec<Record> {
+    fn places<'i>(
+        &self,
+        healthy: impl Iterator<Item = &'i Instance>,
+        aliases: usize,
+    ) -> Vec<Record> {
         let mut places = BTreeSet::new();
         let mut targets = BTreeSet::new();
         let mut records = Vec::new();
@@ -252,7 +324,11 @@ impl Lookup<'_> {
                 break;
             }
             let address = instance.address();
-            let node = if self.is_at_its_node(instance) { &*instance.node.name } else { "" };
+            let node = if self.is_at_its_node(instance) {
+                &*instance.node.name
+            } else {
+                ""
+            };
             let port = u16::try_from(instance.service.port).unwrap_or(0);
             if !places.insert((node, address, port)) {
                 continue;
@@ -260,15 +336,20 @@ impl Lookup<'_> {
             let is_first = targets.insert((node, address));
             let ip = address.parse::<IpAddr>();
             let target = match &ip {
-                Ok(ip) => under(node, &self.zone.nodes).or_else(|| under(&digits(*ip), &self.zone.addresses)),
+                Ok(ip) => under(node, &self.zone.nodes)
+                    .or_else(|| under(&digits(*ip), &self.zone.addresses)),
                 Err(_name) => host_name(address),
             };
             let Some(target) = target else { continue };
             let weights = instance.service.weights;
-            let weight =
-                if memo.health(instance) == Health::Passing { weights.passing } else { weights.warning };
+            let weight = if memo.health(instance) == Health::Passing {
+                weights.passing
+            } else {
+                weights.warning
+            };
             let weight = weight.clamp(0, u16::MAX.into()) as u16;
-            let mut record = Record::new(Data::Srv(Srv::new(PRIORITY, weight, port, target.clone())));
+            let mut record =
+                Record::new(Data::Srv(Srv::new(PRIORITY, weight, port, target.clone())));
             match ip {
                 Ok(ip) if is_first => record.addresses = vec![ip],
                 Err(_name) if is_first => self.follow(&mut record, target, Rtype::ANY, aliases),
@@ -283,8 +364,11 @@ impl Lookup<'_> {
     /// each name has one address.
     fn is_at_its_node(&self, instance: &Instance) -> bool {
         let node = &instance.node;
-        let is_known_by_name =
-            || self.index.node(&node.name).is_some_and(|named| named.address == node.address);
+        let is_known_by_name = || {
+            self.index
+                .node(&node.name)
+                .is_some_and(|named| named.address == node.address)
+        };
         instance.address() == node.address && (node.is_member() || is_known_by_name())
     }
 
@@ -298,12 +382,16 @@ impl Lookup<'_> {
             "" => self.node_hosts(&instance.node, rtype),
             address => [address; 2],
         };
-        with_tagged(fallback, rtype, |name| Some(&service.tagged_addresses.get(name)?.address))
+        with_tagged(fallback, rtype, |name| {
+            Some(&service.tagged_addresses.get(name)?.address)
+        })
     }
 
     fn node_hosts<'i>(&'i self, node: &'i Node, rtype: Rtype) -> [&'i str; 2] {
         let external = self.index.external_node(node);
-        with_tagged([&node.address; 2], rtype, |name| external?.tagged_addresses.get(name))
+        with_tagged([&node.address; 2], rtype, |name| {
+            external?.tagged_addresses.get(name)
+        })
     }
 
     /// Returns the records for a name with these addresses. If they are all host names, the result is a CNAME to one of them.
@@ -316,7 +404,11 @@ impl Lookup<'_> {
             let turn = self.turn.checked_rem(ips.len()).unwrap_or(0);
             ips.rotate_left(turn);
             ips.truncate(self.records_max);
-            return ips.into_iter().filter_map(|ip| address(ip, rtype)).map(Record::new).collect();
+            return ips
+                .into_iter()
+                .filter_map(|ip| address(ip, rtype))
+                .map(Record::new)
+                .collect();
         }
         let mut names: Vec<Name> = hosts.iter().filter_map(|host| host_name(host)).collect();
         if names.is_empty() {
@@ -335,9 +427,13 @@ impl Lookup<'_> {
         match QueryName::read(&host, Rtype::A, self.zone) {
             QueryName::Elsewhere | QueryName::Reverse(_) => record.unresolved = Some((host, rtype)),
             queried if aliases < ALIASES_MAX && self.visits.get() < VISITS_MAX => {
-                let Found::Records(found) = self.find(&queried, rtype, aliases + 1) else { return };
+                let Found::Records(found) = self.find(&queried, rtype, aliases + 1) else {
+                    return;
+                };
                 for other in found {
-                    record.addresses.extend(other.address().into_iter().chain(other.addresses));
+                    record
+                        .addresses
+                        .extend(other.address().into_iter().chain(other.addresses));
                     record.unresolved = record.unresolved.take().or(other.unresolved);
                 }
             }
@@ -348,15 +444,27 @@ impl Lookup<'_> {
     // ---- nodes and the domain ----
 
     fn node(&self, name: &str) -> Option<&Node> {
-        let exactly = self.index.node(name).or_else(|| self.index.node(&name.to_lowercase()));
-        let in_any_case =
-            || self.index.nodes().inspect(|_| self.visit()).find(|node| node.name.eq_ignore_ascii_case(name));
+        let exactly = self
+            .index
+            .node(name)
+            .or_else(|| self.index.node(&name.to_lowercase()));
+        let in_any_case = || {
+            self.index
+                .nodes()
+                .inspect(|_| self.visit())
+                .find(|node| node.name.eq_ignore_ascii_case(name))
+        };
         let node = exactly.or_else(in_any_case)?;
-        self.principal.require(Need::read(Kind::Node, &*node.name)).is_ok().then_some(&**node)
+        self.principal
+            .require(Need::read(Kind::Node, &*node.name))
+            .is_ok()
+            .then_some(&**node)
     }
 
     fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
-        self.index.nodes().filter(|node| self.principal.sees(Kind::Node, &node.name))
+        self.index
+            .nodes()
+            .filter(|node| self.principal.sees(Kind::Node, &node.name))
     }
 
     /// Returns the name of the node with this address, or else of the service with it.
@@ -378,7 +486,10 @@ impl Lookup<'_> {
 
     fn origin(&self, rtype: Rtype) -> Reply {
         match rtype {
-            Rtype::SOA => Reply { authority: vec![self.ns()], ..Reply::of(vec![self.soa()]) },
+            Rtype::SOA => Reply {
+                authority: vec![self.ns()],
+                ..Reply::of(vec![self.soa()])
+            },
             Rtype::NS => Reply::of(vec![self.ns()]),
             Rtype::ANY => Reply::of(vec![self.soa(), self.ns()]),
             _ => Reply::of(Vec::new()),
@@ -390,12 +501,16 @@ impl Lookup<'_> {
         let name = under(node, &self.zone.nodes).unwrap_or_else(|| self.at_origin("ns"));
         let address = self.node(node).and_then(|node| node.address.parse().ok());
         let record = Record::new(Data::Ns(Ns::new(name)));
-        Record { owner: Some(self.zone.origin.clone()), addresses: address.into_iter().collect(), ..record }
+        Record {
+            owner: Some(self.zone.origin.clone()),
+            addresses: address.into_iter().collect(),
+            ..record
+        }
     }
 
     fn soa(&self) -> Record {
-        let changed =
-            [Subject::Names, Subject::Nodes, Subject::Checks].map(|subject| self.index.changed(&subject));
+        let changed = [Subject::Names, Subject::Nodes, Subject::Checks]
+            .map(|subject| self.index.changed(&subject));
         let serial = changed.into_iter().max().unwrap_or_default() / 1000;
         let soa = Soa::new(
             self.at_origin("ns"),
@@ -406,7 +521,10 @@ impl Lookup<'_> {
             Ttl::from_secs(EXPIRE_SECONDS),
             self.zone.ttl,
         );
-        Record { owner: Some(self.zone.origin.clone()), ..Record::new(Data::Soa(soa)) }
+        Record {
+            owner: Some(self.zone.origin.clone()),
+            ..Record::new(Data::Soa(soa))
+        }
     }
 
     fn at_origin(&self, label: &str) -> Name {
@@ -421,8 +539,12 @@ fn with_tagged<'a>(
     rtype: Rtype,
     tagged: impl Fn(&str) -> Option<&'a String>,
 ) -> [&'a str; 2] {
-    let ipv4 = tagged("lan_ipv4").filter(|address| !address.is_empty()).map_or(hosts[0], String::as_str);
-    let ipv6 = tagged("lan_ipv6").filter(|address| !address.is_empty()).map_or(hosts[1], String::as_str);
+    let ipv4 = tagged("lan_ipv4")
+        .filter(|address| !address.is_empty())
+        .map_or(hosts[0], String::as_str);
+    let ipv6 = tagged("lan_ipv6")
+        .filter(|address| !address.is_empty())
+        .map_or(hosts[1], String::as_str);
     match rtype {
         Rtype::A => [ipv4; 2],
         Rtype::AAAA => [ipv6; 2],
@@ -434,14 +556,18 @@ fn with_tagged<'a>(
 fn address(ip: IpAddr, rtype: Rtype) -> Option<Data> {
     match ip {
         IpAddr::V4(ip) if matches!(rtype, Rtype::A | Rtype::ANY) => Some(Data::A(A::new(ip))),
-        IpAddr::V6(ip) if matches!(rtype, Rtype::AAAA | Rtype::ANY) => Some(Data::Aaaa(Aaaa::new(ip))),
+        IpAddr::V6(ip) if matches!(rtype, Rtype::AAAA | Rtype::ANY) => {
+            Some(Data::Aaaa(Aaaa::new(ip)))
+        }
         _ => None,
     }
 }
 
 /// Returns whether the dotted `name` is a subdomain of `parent`.
 fn is_below(name: &str, parent: &str) -> bool {
-    let Some(dot) = name.len().checked_sub(parent.len() + 1) else { return false };
+    let Some(dot) = name.len().checked_sub(parent.len() + 1) else {
+        return false;
+    };
     matches!(&name.as_bytes()[dot..], [b'.', rest @ ..] if rest.eq_ignore_ascii_case(parent.as_bytes()))
 }
 
@@ -462,6 +588,8 @@ fn texts(node: &Node) -> impl Iterator<Item = Record> {
             let name = name.replace('`', "``").replace('=', "`=");
             format!("{before}{name}{after}={}", value.replace('`', "``"))
         };
-        Txt::build_from_slice(text.as_bytes()).ok().map(|txt| Record::new(Data::Txt(txt)))
+        Txt::build_from_slice(text.as_bytes())
+            .ok()
+            .map(|txt| Record::new(Data::Txt(txt)))
     })
 }

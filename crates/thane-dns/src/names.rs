@@ -47,13 +47,23 @@ impl QueryName {
         }
         let is_service = |label: &String| label.eq_ignore_ascii_case("service");
         let is_kind = |label: &String| {
-            is_service(label) || ["node", "addr", "query"].iter().any(|kind| label.eq_ignore_ascii_case(kind))
+            is_service(label)
+                || ["node", "addr", "query"]
+                    .iter()
+                    .any(|kind| label.eq_ignore_ascii_case(kind))
         };
         let is_short = |label: &String| rtype == Rtype::SRV && label.starts_with('_');
-        let Some(at) = labels.iter().rposition(|label| is_kind(label) || is_short(label)) else {
+        let Some(at) = labels
+            .iter()
+            .rposition(|label| is_kind(label) || is_short(label))
+        else {
             let is_datacenter =
                 matches!(labels, [label] if label.eq_ignore_ascii_case(&zone.settings.datacenter));
-            return if is_datacenter { Self::Branch } else { Self::Nothing };
+            return if is_datacenter {
+                Self::Branch
+            } else {
+                Self::Nothing
+            };
         };
         let (kind, before) = if is_kind(&labels[at]) {
             (labels[at].to_ascii_lowercase(), &labels[..at])
@@ -71,7 +81,8 @@ impl QueryName {
             ("node", labels) => Self::Node(labels.join(".")),
             ("query", [protocol]) if protocol.eq_ignore_ascii_case("_tcp") => Self::Branch,
             ("query", [name @ .., protocol])
-                if protocol.starts_with('_') && name.first().is_some_and(|label| label.starts_with('_')) =>
+                if protocol.starts_with('_')
+                    && name.first().is_some_and(|label| label.starts_with('_')) =>
             {
                 Self::Prepared(name.join(".")[1..].to_ascii_lowercase())
             }
@@ -79,10 +90,20 @@ impl QueryName {
             ("addr", [digits]) => address(digits).map_or(Self::Nothing, Self::Address),
             ("addr", _) => Self::Nothing,
             (_, [name, tag]) if name.starts_with('_') && tag.starts_with('_') => {
-                let tag = if tag.eq_ignore_ascii_case("_tcp") { "" } else { &tag[1..] };
-                Self::Service { name: name[1..].to_owned(), tag: tag.to_owned() }
+                let tag = if tag.eq_ignore_ascii_case("_tcp") {
+                    ""
+                } else {
+                    &tag[1..]
+                };
+                Self::Service {
+                    name: name[1..].to_owned(),
+                    tag: tag.to_owned(),
+                }
             }
-            (_, [tags @ .., name]) => Self::Service { name: name.clone(), tag: tags.join(".") },
+            (_, [tags @ .., name]) => Self::Service {
+                name: name.clone(),
+                tag: tags.join("."),
+            },
         }
     }
 }
@@ -115,8 +136,12 @@ fn address(digits: &str) -> Option<IpAddr> {
         return None;
     }
     match digits.len() {
-        8 => u32::from_str_radix(digits, 16).ok().map(|bits| Ipv4Addr::from_bits(bits).into()),
-        32 => u128::from_str_radix(digits, 16).ok().map(|bits| Ipv6Addr::from_bits(bits).into()),
+        8 => u32::from_str_radix(digits, 16)
+            .ok()
+            .map(|bits| Ipv4Addr::from_bits(bits).into()),
+        32 => u128::from_str_radix(digits, 16)
+            .ok()
+            .map(|bits| Ipv6Addr::from_bits(bits).into()),
         _ => None,
     }
 }
@@ -124,7 +149,9 @@ fn address(digits: &str) -> Option<IpAddr> {
 /// Parses the address from a name in a reverse zone.
 fn reverse(name: &Name) -> Option<IpAddr> {
     let labels: Vec<String> = name.iter().map(text).collect();
-    let [digits @ .., zone, arpa, _root] = &labels[..] else { return None };
+    let [digits @ .., zone, arpa, _root] = &labels[..] else {
+        return None;
+    };
     if !arpa.eq_ignore_ascii_case("arpa") {
         return None;
     }
@@ -140,7 +167,10 @@ fn reverse(name: &Name) -> Option<IpAddr> {
         _ => return None,
     };
     // Accept only the canonical reverse name of the address.
-    (domain::base::Name::<Vec<u8>>::reverse_from_addr(ip).ok()?.name_eq(name)).then_some(ip)
+    (domain::base::Name::<Vec<u8>>::reverse_from_addr(ip)
+        .ok()?
+        .name_eq(name))
+    .then_some(ip)
 }
 
 #[cfg(test)]
@@ -151,8 +181,10 @@ mod tests {
     #[test]
     fn each_form_of_a_name_is_understood() {
         let zone = Zone::new(Settings::default()).unwrap();
-        let service =
-            |name: &str, tag: &str| QueryName::Service { name: name.to_owned(), tag: tag.to_owned() };
+        let service = |name: &str, tag: &str| QueryName::Service {
+            name: name.to_owned(),
+            tag: tag.to_owned(),
+        };
         let node = |name: &str| QueryName::Node(name.to_owned());
         for (name, expected) in [
             ("web.service.consul", service("web", "")),
@@ -164,15 +196,30 @@ mod tests {
             ("_web._tcp.consul", service("web", "")),
             ("_web._tcp.dc1.consul", service("web", "")),
             ("_tcp.web.service.consul", service("web", "_tcp")),
-            ("db-1.example.internal.node.consul", node("db-1.example.internal")),
+            (
+                "db-1.example.internal.node.consul",
+                node("db-1.example.internal"),
+            ),
             ("service.node.consul", node("service")),
-            ("0A000001.addr.consul", QueryName::Address(IpAddr::from([10, 0, 0, 1]))),
+            (
+                "0A000001.addr.consul",
+                QueryName::Address(IpAddr::from([10, 0, 0, 1])),
+            ),
             ("+a000001.addr.consul", QueryName::Nothing),
             ("0a000001.x.addr.consul", QueryName::Nothing),
-            ("web.service.dc2.consul", QueryName::OtherDatacenter("dc2".to_owned())),
+            (
+                "web.service.dc2.consul",
+                QueryName::OtherDatacenter("dc2".to_owned()),
+            ),
             ("web.service.dc1.x.consul", QueryName::Nothing),
-            ("A.Web.query.dc1.consul", QueryName::Prepared("a.web".to_owned())),
-            ("_web._tcp.query.consul", QueryName::Prepared("web".to_owned())),
+            (
+                "A.Web.query.dc1.consul",
+                QueryName::Prepared("a.web".to_owned()),
+            ),
+            (
+                "_web._tcp.query.consul",
+                QueryName::Prepared("web".to_owned()),
+            ),
             ("query.service.consul", service("query", "")),
             ("_tcp.query.consul", QueryName::Branch),
             ("service.consul", QueryName::Branch),
@@ -182,11 +229,18 @@ mod tests {
             ("consul", QueryName::Origin),
             ("example.com", QueryName::Elsewhere),
             ("notconsul", QueryName::Elsewhere),
-            ("1.0.0.10.in-addr.arpa", QueryName::Reverse(IpAddr::from([10, 0, 0, 1]))),
+            (
+                "1.0.0.10.in-addr.arpa",
+                QueryName::Reverse(IpAddr::from([10, 0, 0, 1])),
+            ),
             ("01.0.0.10.in-addr.arpa", QueryName::Elsewhere),
             ("0.0.10.in-addr.arpa", QueryName::Elsewhere),
         ] {
-            assert_eq!(QueryName::read(&name.parse().unwrap(), Rtype::SRV, &zone), expected, "{name}");
+            assert_eq!(
+                QueryName::read(&name.parse().unwrap(), Rtype::SRV, &zone),
+                expected,
+                "{name}"
+            );
         }
         let plain = "_web._tcp.consul".parse().unwrap();
         assert_eq!(QueryName::read(&plain, Rtype::A, &zone), QueryName::Nothing);
@@ -196,10 +250,21 @@ mod tests {
     fn every_name_on_the_way_to_another_datacenter_belongs_to_it() {
         let zone = Zone::new(Settings::default()).unwrap();
         let datacenter = |name: &str| other_datacenter(&name.parse().unwrap(), &zone);
-        for name in ["DC2.consul", "service.dc2.consul", "_tcp.dc2.consul", "a.node.dc2.consul"] {
+        for name in [
+            "DC2.consul",
+            "service.dc2.consul",
+            "_tcp.dc2.consul",
+            "a.node.dc2.consul",
+        ] {
             assert_eq!(datacenter(name).as_deref(), Some("dc2"), "{name}");
         }
-        for name in ["dc1.consul", "service.consul", "web.service.consul", "consul", "dc2.example"] {
+        for name in [
+            "dc1.consul",
+            "service.consul",
+            "web.service.consul",
+            "consul",
+            "dc2.example",
+        ] {
             assert_eq!(datacenter(name), None, "{name}");
         }
     }
@@ -210,9 +275,15 @@ mod tests {
         for ip in ["10.1.2.3", "fd00::1", "::"] {
             let ip: IpAddr = ip.parse().unwrap();
             let name = crate::zone::under(&digits(ip), &zone.addresses).unwrap();
-            assert_eq!(QueryName::read(&name, Rtype::A, &zone), QueryName::Address(ip));
+            assert_eq!(
+                QueryName::read(&name, Rtype::A, &zone),
+                QueryName::Address(ip)
+            );
             let reverse = domain::base::Name::reverse_from_addr(ip).unwrap();
-            assert_eq!(QueryName::read(&reverse, Rtype::PTR, &zone), QueryName::Reverse(ip));
+            assert_eq!(
+                QueryName::read(&reverse, Rtype::PTR, &zone),
+                QueryName::Reverse(ip)
+            );
         }
     }
 }

@@ -58,7 +58,9 @@ impl Query {
         if header.opcode() != Opcode::QUERY {
             return Err(Some(refusal(header, Rcode::NOTIMP)));
         }
-        let question = message.sole_question().map_err(|_malformed| Some(refusal(header, Rcode::FORMERR)))?;
+        let question = message
+            .sole_question()
+            .map_err(|_malformed| Some(refusal(header, Rcode::FORMERR)))?;
         let edns = message.opt().map(|opt| Edns {
             version: opt.version(),
             packet_bytes: opt.udp_payload_size(),
@@ -74,11 +76,22 @@ impl Query {
         let name = question.qname().to_name();
         let rtype = question.qtype();
         let class = question.qclass();
-        Ok(Self { header, name, rtype, class, edns, answer_bytes_max })
+        Ok(Self {
+            header,
+            name,
+            rtype,
+            class,
+            edns,
+            answer_bytes_max,
+        })
     }
 
     pub(crate) fn transport(&self) -> Transport {
-        if self.answer_bytes_max == STREAM_BYTES_MAX { Transport::Tcp } else { Transport::Udp }
+        if self.answer_bytes_max == STREAM_BYTES_MAX {
+            Transport::Tcp
+        } else {
+            Transport::Udp
+        }
     }
 }
 

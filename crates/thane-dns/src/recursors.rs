@@ -33,7 +33,10 @@ pub(crate) struct Recursors {
 
 impl Recursors {
     pub(crate) fn new(servers: Vec<SocketAddr>) -> Self {
-        Self { servers, outstanding: Semaphore::new(OUTSTANDING_MAX) }
+        Self {
+            servers,
+            outstanding: Semaphore::new(OUTSTANDING_MAX),
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -79,12 +82,23 @@ impl Recursors {
     /// Resolves a host to addresses of one type, or of both types for [`Rtype::ANY`].
     pub(crate) async fn addresses(&self, host: &Name, rtype: Rtype) -> Vec<IpAddr> {
         let mut ips = Vec::new();
-        for one in [Rtype::A, Rtype::AAAA].into_iter().filter(|family| [*family, Rtype::ANY].contains(&rtype))
+        for one in [Rtype::A, Rtype::AAAA]
+            .into_iter()
+            .filter(|family| [*family, Rtype::ANY].contains(&rtype))
         {
-            let Some(question) = question(host, one) else { continue };
-            let mut answer = self.ask(&question, Transport::Udp, PACKET_BYTES.into()).await;
-            if answer.as_deref().is_some_and(|answer| Header::for_message_slice(answer).tc()) {
-                answer = self.ask(&question, Transport::Tcp, usize::from(u16::MAX)).await;
+            let Some(question) = question(host, one) else {
+                continue;
+            };
+            let mut answer = self
+                .ask(&question, Transport::Udp, PACKET_BYTES.into())
+                .await;
+            if answer
+                .as_deref()
+                .is_some_and(|answer| Header::for_message_slice(answer).tc())
+            {
+                answer = self
+                    .ask(&question, Transport::Tcp, usize::from(u16::MAX))
+                    .await;
             }
             ips.extend(answer.map(|answer| read(&answer)).unwrap_or_default());
         }
@@ -109,26 +123,40 @@ fn question(host: &Name, rtype: Rtype) -> Option<Vec<u8>> {
 
 /// Extracts the addresses from a response about one host, ignoring any intermediate aliases.
 fn read(answer: &[u8]) -> Vec<IpAddr> {
-    let records = Message::from_slice(answer).ok().and_then(|message| message.answer().ok());
-    let ips = records.into_iter().flatten().map_while(Result::ok).filter_map(|record| {
-        if let Ok(Some(record)) = record.to_record::<A>() {
-            return Some(record.data().addr().into());
-        }
-        let record = record.to_record::<Aaaa>().ok().flatten()?;
-        Some(record.data().addr().into())
-    });
+    let records = Message::from_slice(answer)
+        .ok()
+        .and_then(|message| message.answer().ok());
+    let ips = records
+        .into_iter()
+        .flatten()
+        .map_while(Result::ok)
+        .filter_map(|record| {
+            if let Ok(Some(record)) = record.to_record::<A>() {
+                return Some(record.data().addr().into());
+            }
+            let record = record.to_record::<Aaaa>().ok().flatten()?;
+            Some(record.data().addr().into())
+        });
     ips.take(ADDRESSES_MAX).collect()
 }
 
 /// Queries over UDP, from an unpredictable port and with an unpredictable ID.
-async fn by_packet(server: SocketAddr, question: &[u8], answer_bytes_max: usize) -> io::Result<Vec<u8>> {
-    let any: IpAddr =
-        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+async fn by_packet(
+    server: SocketAddr,
+    question: &[u8],
+    answer_bytes_max: usize,
+) -> io::Result<Vec<u8>> {
+    let any: IpAddr = if server.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     let mut sent = question.to_vec();
     let mut id = [0; 2];
-    getrandom::fill(&mut id).map_err(|_unavailable| io::Error::other("cannot generate a random query ID"))?;
+    getrandom::fill(&mut id)
+        .map_err(|_unavailable| io::Error::other("cannot generate a random query ID"))?;
     sent[..2].copy_from_slice(&id);
     socket.send(&sent).await?;
     let mut answer = vec![0; answer_bytes_max + 1];
@@ -150,7 +178,11 @@ async fn by_stream(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
     write_message(&mut stream, question).await?;
     let answer = read_message(&mut stream, usize::from(u16::MAX)).await?;
-    if is_answer(&answer, question) { Ok(answer) } else { Err(io::ErrorKind::InvalidData.into()) }
+    if is_answer(&answer, question) {
+        Ok(answer)
+    } else {
+        Err(io::ErrorKind::InvalidData.into())
+    }
 }
 
 fn is_answer(answer: &[u8], question: &[u8]) -> bool {
@@ -186,7 +218,10 @@ pub(crate) async fn read_message(
 ) -> io::Result<Vec<u8>> {
     let length = stream.read_u16().await?.into();
     if length > bytes_max {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a message has {length} bytes")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("a message has {length} bytes"),
+        ));
     }
     let mut message = vec![0; length];
     stream.read_exact(&mut message).await?;
@@ -194,7 +229,10 @@ pub(crate) async fn read_message(
 }
 
 /// Writes a length-prefixed message in a single write.
-pub(crate) async fn write_message(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Result<()> {
+pub(crate) async fn write_message(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: &[u8],
+) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(|_too_long| io::ErrorKind::InvalidData)?;
     let mut bytes = Vec::with_capacity(2 + message.len());
     bytes.extend(length.to_be_bytes());

@@ -43,7 +43,12 @@ pub(crate) struct Record {
 
 impl Record {
     pub(crate) fn new(data: Data) -> Self {
-        Self { owner: None, data, addresses: Vec::new(), unresolved: None }
+        Self {
+            owner: None,
+            data,
+            addresses: Vec::new(),
+            unresolved: None,
+        }
     }
 
     pub(crate) fn address(&self) -> Option<IpAddr> {
@@ -77,21 +82,33 @@ pub(crate) struct Reply {
 
 impl Reply {
     pub(crate) fn of(answers: Vec<Record>) -> Self {
-        Self { rcode: Rcode::NOERROR, is_ours: true, answers, authority: Vec::new() }
+        Self {
+            rcode: Rcode::NOERROR,
+            is_ours: true,
+            answers,
+            authority: Vec::new(),
+        }
     }
 
     pub(crate) fn failure(rcode: Rcode) -> Self {
-        Self { rcode, is_ours: false, answers: Vec::new(), authority: Vec::new() }
+        Self {
+            rcode,
+            is_ours: false,
+            answers: Vec::new(),
+            authority: Vec::new(),
+        }
     }
 
     /// Encodes the response. If records do not fit, they are omitted and the flag is set that makes clients retry over TCP.
     pub(crate) fn encode(&self, query: &Query, zone: &Zone) -> Vec<u8> {
-        self.try_encode(query, zone).unwrap_or_else(|_too_many| refusal(query.header, Rcode::SERVFAIL))
+        self.try_encode(query, zone)
+            .unwrap_or_else(|_too_many| refusal(query.header, Rcode::SERVFAIL))
     }
 
     fn try_encode(&self, query: &Query, zone: &Zone) -> Result<Vec<u8>, PushError> {
         let mut room = Room::new(query);
-        let [answers, authority] = [&self.answers, &self.authority].map(|records| room.take(records));
+        let [answers, authority] =
+            [&self.answers, &self.authority].map(|records| room.take(records));
         let mut message = MessageBuilder::new_vec();
         let header = message.header_mut();
         header.set_id(query.header.id());
@@ -108,13 +125,21 @@ impl Reply {
         let mut hosts = Vec::new();
         let mut message = message.answer();
         for record in answers {
-            message.push(Written { owner: owner(record, query), ttl: zone.ttl, data: &record.data })?;
+            message.push(Written {
+                owner: owner(record, query),
+                ttl: zone.ttl,
+                data: &record.data,
+            })?;
             if let Some(target) = record.target() {
                 let target = Owner::At(message.as_slice().len() - target.len(), target);
                 if matches!(record.data, Data::Cname(_)) {
                     // An alias and the addresses of its target both belong in the answer section.
                     for ip in &record.addresses {
-                        message.push(Written { owner: target, ttl: zone.ttl, data: &address(*ip) })?;
+                        message.push(Written {
+                            owner: target,
+                            ttl: zone.ttl,
+                            data: &address(*ip),
+                        })?;
                     }
                 } else {
                     hosts.push((target, &record.addresses));
@@ -123,18 +148,34 @@ impl Reply {
         }
         let mut message = message.authority();
         for record in authority {
-            message.push(Written { owner: owner(record, query), ttl: zone.ttl, data: &record.data })?;
+            message.push(Written {
+                owner: owner(record, query),
+                ttl: zone.ttl,
+                data: &record.data,
+            })?;
             if let Some(target) = record.target() {
-                hosts.push((Owner::At(message.as_slice().len() - target.len(), target), &record.addresses));
+                hosts.push((
+                    Owner::At(message.as_slice().len() - target.len(), target),
+                    &record.addresses,
+                ));
             }
         }
         let mut message = message.additional();
         for (owner, addresses) in hosts {
             for ip in addresses {
-                message.push(Written { owner, ttl: zone.ttl, data: &address(*ip) })?;
+                message.push(Written {
+                    owner,
+                    ttl: zone.ttl,
+                    data: &address(*ip),
+                })?;
             }
         }
-        if let Some(Edns { version, packet_bytes, dnssec_ok }) = query.edns {
+        if let Some(Edns {
+            version,
+            packet_bytes,
+            dnssec_ok,
+        }) = query.edns
+        {
             message.opt(|opt| {
                 opt.set_udp_payload_size(packet_bytes);
                 opt.set_dnssec_ok(dnssec_ok);
@@ -172,7 +213,10 @@ struct Room {
 impl Room {
     fn new(query: &Query) -> Self {
         let bytes = HEADER_BYTES + query.name.len() + QUESTION_BYTES;
-        Self { bytes: bytes + query.edns.map_or(0, |_| OPT_BYTES), bytes_max: query.answer_bytes_max }
+        Self {
+            bytes: bytes + query.edns.map_or(0, |_| OPT_BYTES),
+            bytes_max: query.answer_bytes_max,
+        }
     }
 
     /// Takes as many leading records as fit, together with their addresses.
@@ -184,8 +228,14 @@ impl Room {
             // A compression pointer can refer to the host name only if the name stays within pointer range even when
             // all addresses precede it.
             let is_near = self.bytes + record_bytes < POINTER_END;
-            let host = record.target().filter(|_| !is_near).map_or(POINTER_BYTES, Name::len);
-            let addresses = record.addresses.iter().map(|ip| if ip.is_ipv4() { 4 } else { 16 });
+            let host = record
+                .target()
+                .filter(|_| !is_near)
+                .map_or(POINTER_BYTES, Name::len);
+            let addresses = record
+                .addresses
+                .iter()
+                .map(|ip| if ip.is_ipv4() { 4 } else { 16 });
             let bytes = record_bytes + addresses.map(|ip| host + RECORD_BYTES + ip).sum::<usize>();
             let fits = self.bytes + bytes <= self.bytes_max;
             self.bytes += if fits { bytes } else { 0 };

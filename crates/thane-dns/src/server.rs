@@ -81,7 +81,11 @@ impl Server {
     ///
     /// # Errors
     /// If the settings are invalid, or the address cannot be bound.
-    pub async fn start(addr: SocketAddr, settings: Settings, catalog: Catalog) -> Result<Self, StartError> {
+    pub async fn start(
+        addr: SocketAddr,
+        settings: Settings,
+        catalog: Catalog,
+    ) -> Result<Self, StartError> {
         Self::start_with(addr, settings, catalog, None, Authorizer::default()).await
     }
 
@@ -90,7 +94,11 @@ impl Server {
     ///
     /// # Errors
     /// If the settings are invalid, or the address cannot be bound.
-    pub async fn start_on(addr: SocketAddr, settings: Settings, node: &Node) -> Result<Self, StartError> {
+    pub async fn start_on(
+        addr: SocketAddr,
+        settings: Settings,
+        node: &Node,
+    ) -> Result<Self, StartError> {
         Self::start_authorized(addr, settings, node, Authorizer::default()).await
     }
 
@@ -104,7 +112,14 @@ impl Server {
         node: &Node,
         authorizer: Authorizer,
     ) -> Result<Self, StartError> {
-        Self::start_with(addr, settings, node.services().catalog().clone(), Some(node), authorizer).await
+        Self::start_with(
+            addr,
+            settings,
+            node.services().catalog().clone(),
+            Some(node),
+            authorizer,
+        )
+        .await
     }
 
     async fn start_with(
@@ -117,9 +132,15 @@ impl Server {
         let zone = Zone::new(settings)?;
         let recursors = zone.settings.recursors.clone();
         let responder = Arc::new(
-            Responder::new(catalog, zone, node.map(Node::cells), authorizer).with_prepared_queries(node),
+            Responder::new(catalog, zone, node.map(Node::cells), authorizer)
+                .with_prepared_queries(node),
         );
-        let mut server = Self { addr, responder, recursors, tasks: JoinSet::new() };
+        let mut server = Self {
+            addr,
+            responder,
+            recursors,
+            tasks: JoinSet::new(),
+        };
         server.addr = server.listen_on(addr).await?;
         Ok(server)
     }
@@ -129,13 +150,18 @@ impl Server {
     /// # Errors
     /// If the address cannot be bound, or is one of the recursors.
     pub async fn listen_on(&mut self, addr: SocketAddr) -> Result<SocketAddr, StartError> {
-        let (packets, streams, addr) =
-            listen(addr).await.map_err(|error| StartError::Listen { addr, error })?;
+        let (packets, streams, addr) = listen(addr)
+            .await
+            .map_err(|error| StartError::Listen { addr, error })?;
         if self.recursors.contains(&addr) {
             return Err(StartError::OwnRecursor(addr));
         }
-        self.tasks.spawn(serve_packets(Arc::new(packets), Arc::clone(&self.responder)));
-        self.tasks.spawn(serve_streams(streams, Arc::clone(&self.responder)));
+        self.tasks.spawn(serve_packets(
+            Arc::new(packets),
+            Arc::clone(&self.responder),
+        ));
+        self.tasks
+            .spawn(serve_streams(streams, Arc::clone(&self.responder)));
         Ok(addr)
     }
 
@@ -171,7 +197,10 @@ async fn listen(addr: SocketAddr) -> io::Result<(PacketSocket, TcpListener, Sock
 }
 
 fn origin(client: SocketAddr) -> access::Origin {
-    access::Origin { interface: Interface::Dns, client: Client::Address(client.ip()) }
+    access::Origin {
+        interface: Interface::Dns,
+        client: Client::Address(client.ip()),
+    }
 }
 
 async fn serve_packets(socket: Arc<PacketSocket>, responder: Arc<Responder>) {
@@ -195,14 +224,22 @@ async fn serve_packets(socket: Arc<PacketSocket>, responder: Arc<Responder>) {
             Next::Answer(answer) => send(&socket, &answer, route, &responder.counts).await,
             Next::Ask(unfinished) => match *unfinished {
                 Unfinished::Loading { query, .. } if waiting.len() >= WAITING_FOR_CATALOG_MAX => {
-                    send(&socket, &responder.failure(&query), route, &responder.counts).await;
+                    send(
+                        &socket,
+                        &responder.failure(&query),
+                        route,
+                        &responder.counts,
+                    )
+                    .await;
                 }
                 _ if waiting.len() >= WAITING_MAX => responder.counts.dropped(Transport::Udp),
                 unfinished => {
                     let socket = Arc::clone(&socket);
                     let responder = Arc::clone(&responder);
                     waiting.spawn(async move {
-                        let answer = responder.finish(unfinished, Origin::Client(route.client.ip())).await;
+                        let answer = responder
+                            .finish(unfinished, Origin::Client(route.client.ip()))
+                            .await;
                         send(&socket, &answer, route, &responder.counts).await;
                     });
                 }
@@ -223,7 +260,9 @@ async fn serve_streams(listener: TcpListener, responder: Arc<Responder>) {
     let mut connections = JoinSet::new();
     loop {
         // The semaphore is never closed.
-        let Ok(permit) = Arc::clone(&room).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&room).acquire_owned().await else {
+            return;
+        };
         while connections.try_join_next().is_some() {}
         match listener.accept().await {
             Ok((stream, from)) => {
@@ -251,7 +290,8 @@ async fn serve_stream(
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     loop {
-        let question = match timeout(IDLE_MAX, read_message(&mut stream, QUESTION_BYTES_MAX)).await {
+        let question = match timeout(IDLE_MAX, read_message(&mut stream, QUESTION_BYTES_MAX)).await
+        {
             Ok(Err(error)) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
             Ok(Ok(question)) => question,
             Ok(Err(_)) | Err(_) => return Ok(()),
@@ -264,7 +304,9 @@ async fn serve_stream(
             }
             Next::Answer(answer) => answer,
             Next::Ask(unfinished) => {
-                responder.finish(*unfinished, Origin::Client(stream.peer_addr()?.ip())).await
+                responder
+                    .finish(*unfinished, Origin::Client(stream.peer_addr()?.ip()))
+                    .await
             }
         };
         responder.counts.answered(Transport::Tcp, &answer);

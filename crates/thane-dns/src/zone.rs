@@ -67,13 +67,19 @@ impl Default for Settings {
 #[non_exhaustive]
 pub enum SettingsError {
     /// The domain is not a valid domain name.
-    #[error("the domain \"{0}\" is not a valid domain name; use labels of 1 to 63 bytes, such as consul")]
+    #[error(
+        "the domain \"{0}\" is not a valid domain name; use labels of 1 to 63 bytes, such as consul"
+    )]
     Domain(String),
     /// The datacenter is not a valid DNS label.
-    #[error("the datacenter \"{0}\" is not a valid DNS label; use one label of 1 to 63 bytes, such as dc1")]
+    #[error(
+        "the datacenter \"{0}\" is not a valid DNS label; use one label of 1 to 63 bytes, such as dc1"
+    )]
     Datacenter(String),
     /// The domain and the datacenter are too long to leave space for names under them.
-    #[error("the domain and the datacenter total {bytes} bytes, but the maximum is {SUFFIX_BYTES_MAX}")]
+    #[error(
+        "the domain and the datacenter total {bytes} bytes, but the maximum is {SUFFIX_BYTES_MAX}"
+    )]
     TooLong {
         /// Their combined encoded size.
         bytes: usize,
@@ -115,7 +121,9 @@ impl Zone {
             .and_then(|label| under(label, &origin))
             .ok_or_else(|| SettingsError::Datacenter(settings.datacenter.clone()))?;
         if datacenter.len() > SUFFIX_BYTES_MAX {
-            return Err(SettingsError::TooLong { bytes: datacenter.len() });
+            return Err(SettingsError::TooLong {
+                bytes: datacenter.len(),
+            });
         }
         if settings.ttl.as_secs() > TTL_SECONDS_MAX {
             return Err(SettingsError::Ttl(settings.ttl));
@@ -158,18 +166,64 @@ mod tests {
         let many = vec!["abcdefghi"; 17].join(".");
         let servers = vec![SocketAddr::from(([127, 0, 0, 1], 53)); 9];
         for (settings, reason) in [
-            (Settings { domain: String::new(), ..good.clone() }, "is not a valid domain name"),
-            (Settings { domain: "a..b".to_owned(), ..good.clone() }, "is not a valid domain name"),
-            (Settings { domain: long, ..good.clone() }, "is not a valid domain name"),
-            (Settings { datacenter: "a.b".to_owned(), ..good.clone() }, "is not a valid DNS label"),
-            (Settings { domain: many, ..good.clone() }, "total 175 bytes"),
-            (Settings { ttl: Duration::MAX, ..good.clone() }, "is too long"),
-            (Settings { recursors: servers, ..good.clone() }, "there are 9 recursors"),
+            (
+                Settings {
+                    domain: String::new(),
+                    ..good.clone()
+                },
+                "is not a valid domain name",
+            ),
+            (
+                Settings {
+                    domain: "a..b".to_owned(),
+                    ..good.clone()
+                },
+                "is not a valid domain name",
+            ),
+            (
+                Settings {
+                    domain: long,
+                    ..good.clone()
+                },
+                "is not a valid domain name",
+            ),
+            (
+                Settings {
+                    datacenter: "a.b".to_owned(),
+                    ..good.clone()
+                },
+                "is not a valid DNS label",
+            ),
+            (
+                Settings {
+                    domain: many,
+                    ..good.clone()
+                },
+                "total 175 bytes",
+            ),
+            (
+                Settings {
+                    ttl: Duration::MAX,
+                    ..good.clone()
+                },
+                "is too long",
+            ),
+            (
+                Settings {
+                    recursors: servers,
+                    ..good.clone()
+                },
+                "there are 9 recursors",
+            ),
         ] {
             let error = Zone::new(settings.clone()).unwrap_err().to_string();
             assert!(error.contains(reason), "{settings:?}: {error}");
         }
-        let zone = Zone::new(Settings { domain: "example.com.".to_owned(), ..good }).unwrap();
+        let zone = Zone::new(Settings {
+            domain: "example.com.".to_owned(),
+            ..good
+        })
+        .unwrap();
         assert_eq!(zone.nodes.to_string(), "node.dc1.example.com");
     }
 }

@@ -66,7 +66,9 @@ impl Shared {
     /// Creates the state, and starts recording the node's events.
     pub(crate) fn new(node: &thane::Node) -> Self {
         let events = events::Recent::follow(node);
-        node.services().prepared_queries().set_fallback(prepared::instances_in);
+        node.services()
+            .prepared_queries()
+            .set_fallback(prepared::instances_in);
         Self {
             answers: reads::Answers::default(),
             relays: relays::Relays::default(),
@@ -124,7 +126,9 @@ pub(crate) fn routes(keys: KeysFrom) -> Router<Api> {
 }
 
 async fn root(State(api): State<Api>, headers: HeaderMap) -> Response {
-    let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+    let accepted = headers
+        .get(header::ACCEPT)
+        .and_then(|value| value.to_str().ok());
     match api.settings().page {
         Some(page) if accepted.is_some_and(|types| types.contains("text/html")) => {
             Redirect::temporary(page).into_response()

@@ -22,7 +22,10 @@ pub struct ApiError {
 impl ApiError {
     /// An error with this status.
     pub fn new(status: StatusCode, text: impl Into<String>) -> Self {
-        Self { status, text: text.into() }
+        Self {
+            status,
+            text: text.into(),
+        }
     }
 
     /// Creates a 400 error, for an invalid request.
@@ -36,7 +39,10 @@ impl ApiError {
     }
 
     pub(crate) fn body_timeout() -> Self {
-        Self::new(StatusCode::REQUEST_TIMEOUT, "The request body took too long")
+        Self::new(
+            StatusCode::REQUEST_TIMEOUT,
+            "The request body took too long",
+        )
     }
 
     /// Creates a 413 error, for a request or a response that exceeds a limit.
@@ -77,7 +83,9 @@ impl From<RequestError> for ApiError {
 impl From<RegistryError> for ApiError {
     fn from(error: RegistryError) -> Self {
         let status = match error {
-            RegistryError::UnknownService(_) | RegistryError::UnknownCheck(_) => StatusCode::NOT_FOUND,
+            RegistryError::UnknownService(_) | RegistryError::UnknownCheck(_) => {
+                StatusCode::NOT_FOUND
+            }
             RegistryError::Invalid(_) | RegistryError::NotReported(_) => StatusCode::BAD_REQUEST,
             RegistryError::TagsAreFixed(_) => StatusCode::FORBIDDEN,
             _ => StatusCode::INTERNAL_SERVER_ERROR,

@@ -86,7 +86,11 @@ pub trait Control: fmt::Debug + Send + Sync {
     /// # Errors
     /// If the cluster has no voters, or they are not known yet. By default, their state is not available.
     fn raft_status(&self) -> BoxFuture<'_, Result<RaftStatus, ApiError>> {
-        Box::pin(async { Err(ApiError::not_implemented("this application does not report on voters")) })
+        Box::pin(async {
+            Err(ApiError::not_implemented(
+                "this application does not report on voters",
+            ))
+        })
     }
 
     /// Takes a backup of the cluster. If `is_stale` is true, the implementation must not wait for the voters.
@@ -173,9 +177,16 @@ struct Parts {
 
 impl Api {
     /// Creates the API for a node. Requires a tokio runtime, on which a background task records the node's events.
-    pub fn new(node: thane::Node, registry: Registry, control: Arc<dyn Control>, settings: Settings) -> Self {
-        let authorizer =
-            Authorizer::new(None, AuthorizerSettings::with_root_token(settings.token.as_deref()));
+    pub fn new(
+        node: thane::Node,
+        registry: Registry,
+        control: Arc<dyn Control>,
+        settings: Settings,
+    ) -> Self {
+        let authorizer = Authorizer::new(
+            None,
+            AuthorizerSettings::with_root_token(settings.token.as_deref()),
+        );
         Self::with_authorizer(node, registry, control, settings, authorizer)
     }
 
@@ -188,7 +199,14 @@ impl Api {
         authorizer: Authorizer,
     ) -> Self {
         let consul = consul::Shared::new(&node);
-        let api = Self(Arc::new(Parts { node, registry, control, settings, authorizer, consul }));
+        let api = Self(Arc::new(Parts {
+            node,
+            registry,
+            control,
+            settings,
+            authorizer,
+            consul,
+        }));
         consul::start(&api);
         api
     }
@@ -225,6 +243,8 @@ impl Api {
 
     /// Like [`Api::router`], but `describe` adds the application's own routes to `/openapi.json` when it is first requested.
     pub fn router_with(&self, describe: fn(&mut openapi::Document)) -> Router {
-        consul::routes(self.settings().keys).merge(openapi::routes(describe)).with_state(self.clone())
+        consul::routes(self.settings().keys)
+            .merge(openapi::routes(describe))
+            .with_state(self.clone())
     }
 }

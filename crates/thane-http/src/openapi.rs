@@ -69,7 +69,9 @@ fn build(describe: fn(&mut Document), served: &BTreeSet<String>) -> Value {
 /// Returns the paths of a router in `OpenAPI`'s notation. axum exposes them only through `Debug`.
 fn paths_of(router: &Router) -> BTreeSet<String> {
     let text = format!("{router:?}");
-    let paths = text.split('"').filter(|part| part.starts_with('/') && !part.contains("__private__"));
+    let paths = text
+        .split('"')
+        .filter(|part| part.starts_with('/') && !part.contains("__private__"));
     paths.map(|path| path.replace("{*", "{")).collect()
 }
 
@@ -170,7 +172,13 @@ impl Document {
     ///
     /// # Panics
     /// If the name is already defined.
-    pub fn error(&mut self, name: &str, status: u16, description: &str, header: Option<(&str, Schema)>) {
+    pub fn error(
+        &mut self,
+        name: &str,
+        status: u16,
+        description: &str,
+        header: Option<(&str, Schema)>,
+    ) {
         let mut response = operation::text_response(description);
         if let Some((header, schema)) = header {
             response["headers"][header]["schema"] = schema.into();
@@ -183,17 +191,30 @@ impl Document {
     fn finish(self, served: &BTreeSet<String>) -> Value {
         let mut paths = Map::new();
         for operation in self.operations {
-            operation.add_to(&mut paths, |error| self.errors.get(error).map(|(status, _)| *status));
+            operation.add_to(&mut paths, |error| {
+                self.errors.get(error).map(|(status, _)| *status)
+            });
         }
         // `/v1/kv/` is `/v1/kv/{key}` with an empty key.
-        let prefixes: BTreeSet<_> = paths.keys().filter_map(|path| Some(path.split_once('{')?.0)).collect();
+        let prefixes: BTreeSet<_> = paths
+            .keys()
+            .filter_map(|path| Some(path.split_once('{')?.0))
+            .collect();
         let is_described = |path: &str| paths.contains_key(path) || prefixes.contains(path);
         let undescribed: Vec<_> = served.iter().filter(|path| !is_described(path)).collect();
-        let mut responses: Map<_, _> =
-            self.errors.into_iter().map(|(name, (_, error))| (name, error)).collect();
-        responses.insert("Error".to_owned(), operation::text_response("Any other error, with a message."));
-        let tags =
-            self.groups.iter().map(|(name, description)| json!({ "name": name, "description": description }));
+        let mut responses: Map<_, _> = self
+            .errors
+            .into_iter()
+            .map(|(name, (_, error))| (name, error))
+            .collect();
+        responses.insert(
+            "Error".to_owned(),
+            operation::text_response("Any other error, with a message."),
+        );
+        let tags = self
+            .groups
+            .iter()
+            .map(|(name, description)| json!({ "name": name, "description": description }));
         json!({
             "openapi": "3.1.0",
             "info": {

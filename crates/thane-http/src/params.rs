@@ -40,7 +40,10 @@ impl Params {
 
     /// The first value of a parameter.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+        self.0
+            .iter()
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| value.as_str())
     }
 
     /// Like [`Params::get`], but an empty value counts as missing.
@@ -50,7 +53,10 @@ impl Params {
 
     /// All values of a parameter.
     pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
+        self.0
+            .iter()
+            .filter(move |(key, _)| key == name)
+            .map(|(_, value)| value.as_str())
     }
 
     /// Reads a Boolean parameter. A parameter without a value is true.
@@ -82,9 +88,9 @@ impl FromRequestParts<Api> for Principal {
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, ApiError> {
         match parts.extensions.get::<Self>() {
             Some(principal) => Ok(principal.clone()),
-            None if api.authorizer().is_enforcing() => {
-                Err(ApiError::internal("ACLs are enforced, but this route is not behind the guard"))
-            }
+            None if api.authorizer().is_enforcing() => Err(ApiError::internal(
+                "ACLs are enforced, but this route is not behind the guard",
+            )),
             None => Ok(Self::internal()),
         }
     }
@@ -102,7 +108,13 @@ impl<S: Send + Sync> FromRequestParts<S> for Name {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
         let params = RawPathParams::from_request_parts(parts, state).await;
         let params = params.map_err(|_malformed| ApiError::bad_request("The path is not UTF-8"))?;
-        Ok(Self(params.iter().last().map(|(_, value)| value.to_owned()).unwrap_or_default()))
+        Ok(Self(
+            params
+                .iter()
+                .last()
+                .map(|(_, value)| value.to_owned())
+                .unwrap_or_default(),
+        ))
     }
 }
 
@@ -123,17 +135,29 @@ impl FromRequestParts<Api> for ApiRequest {
         let principal = Principal::from_request_parts(parts, api).await?;
         let Name(name) = Name::from_request_parts(parts, api).await?;
         let Ok(params) = Params::from_request_parts(parts, api).await;
-        Ok(Self { api: api.clone(), principal, name, params })
+        Ok(Self {
+            api: api.clone(),
+            principal,
+            name,
+            params,
+        })
     }
 }
 
 /// Rejects an empty [`Name`] with Consul's message, such as `Missing key name`.
 pub(crate) fn ensure_given(name: &str, what: &str) -> Result<(), ApiError> {
-    if name.is_empty() { Err(ApiError::bad_request(format!("Missing {what}"))) } else { Ok(()) }
+    if name.is_empty() {
+        Err(ApiError::bad_request(format!("Missing {what}")))
+    } else {
+        Ok(())
+    }
 }
 
 /// Decodes a JSON body into a type with lowercase field names. The keys inside the fields named in `maps` keep their case.
-pub(crate) fn parse_like_go<T: DeserializeOwned>(body: &[u8], maps: &[&str]) -> serde_json::Result<T> {
+pub(crate) fn parse_like_go<T: DeserializeOwned>(
+    body: &[u8],
+    maps: &[&str],
+) -> serde_json::Result<T> {
     serde_json::from_value(normalize(serde_json::from_slice(body)?, maps))
 }
 
@@ -142,14 +166,23 @@ pub(crate) fn parse_like_go<T: DeserializeOwned>(body: &[u8], maps: &[&str]) -> 
 fn normalize(value: Value, maps: &[&str]) -> Value {
     let field = |(name, value): (String, Value)| {
         let name = name.to_ascii_lowercase();
-        let value = if maps.contains(&name.as_str()) { value } else { normalize(value, maps) };
+        let value = if maps.contains(&name.as_str()) {
+            value
+        } else {
+            normalize(value, maps)
+        };
         (name, value)
     };
     match value {
-        Value::Array(elements) => elements.into_iter().map(|element| normalize(element, maps)).collect(),
-        Value::Object(fields) => {
-            fields.into_iter().filter(|(_, value)| !value.is_null()).map(field).collect()
-        }
+        Value::Array(elements) => elements
+            .into_iter()
+            .map(|element| normalize(element, maps))
+            .collect(),
+        Value::Object(fields) => fields
+            .into_iter()
+            .filter(|(_, value)| !value.is_null())
+            .map(field)
+            .collect(),
         scalar => scalar,
     }
 }
@@ -165,9 +198,9 @@ impl<S: Sync> FromRequest<S> for Content {
         let body = Limited::new(request.into_body(), BODY_BYTES_MAX).collect();
         match tokio::time::timeout(BODY_TIME_MAX, body).await {
             Ok(Ok(body)) => Ok(Self(body.to_bytes())),
-            Ok(Err(error)) if error.is::<LengthLimitError>() => {
-                Err(ApiError::too_large(format!("Request body too large, max size: {BODY_BYTES_MAX} bytes")))
-            }
+            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(ApiError::too_large(format!(
+                "Request body too large, max size: {BODY_BYTES_MAX} bytes"
+            ))),
             Ok(Err(_)) => Err(ApiError::bad_request("The request body ended early")),
             Err(_) => Err(ApiError::body_timeout()),
         }
@@ -185,7 +218,11 @@ pub(crate) fn decode(text: &str, has_plus: bool) -> String {
             bytes.push(byte);
             rest = &after[2..];
         } else {
-            bytes.push(if *first == b'+' && has_plus { b' ' } else { *first });
+            bytes.push(if *first == b'+' && has_plus {
+                b' '
+            } else {
+                *first
+            });
             rest = after;
         }
     }
@@ -200,7 +237,10 @@ mod tests {
     fn parameters_are_decoded() {
         let params = Params::parse("tag=a%2Bb&tag=c+d&passing&wait=5s&odd=%zz%4");
         assert_eq!(params.all("tag").collect::<Vec<_>>(), ["a+b", "c d"]);
-        assert_eq!((params.get("odd"), params.flag("passing")), (Some("%zz%4"), Ok(Some(true))));
+        assert_eq!(
+            (params.get("odd"), params.flag("passing")),
+            (Some("%zz%4"), Ok(Some(true)))
+        );
         assert!(params.flag("wait").is_err() && !params.has("index"));
     }
 }

@@ -93,9 +93,18 @@ pub async fn serve(listener: impl Into<Listener>, site: Site, limits: Limits, tl
 
 /// Like [`serve`], but on several sockets, each with or without TLS. The limits apply to all of them together.
 pub async fn serve_all(listeners: Vec<(Listener, Option<Tls>)>, site: Site, limits: Limits) {
-    let server = |tls| Arc::new(Server { site: site.clone(), limits, tls, refusals: RefusalLog::default() });
-    let mut listeners: Vec<_> =
-        listeners.into_iter().map(|(listener, tls)| (listener, server(tls))).collect();
+    let server = |tls| {
+        Arc::new(Server {
+            site: site.clone(),
+            limits,
+            tls,
+            refusals: RefusalLog::default(),
+        })
+    };
+    let mut listeners: Vec<_> = listeners
+        .into_iter()
+        .map(|(listener, tls)| (listener, server(tls)))
+        .collect();
     let slots = Slots::default();
     let mut notices = NoticeLimit::default();
     let mut connections = JoinSet::new();
@@ -122,7 +131,12 @@ pub async fn serve_all(listeners: Vec<(Listener, Option<Tls>)>, site: Site, limi
             }
         };
         if connections.len() >= limits.connections {
-            server.turn_away(&stream, client, Refusal::Connections, "This agent has too many connections.");
+            server.turn_away(
+                &stream,
+                client,
+                Refusal::Connections,
+                "This agent has too many connections.",
+            );
         } else if let Some(slot) = slots.take(client, limits.connections_per_address) {
             // Large tasks fragment glibc's heap. See "Memory" in the documentation of `thane_order`.
             connections.spawn(Box::pin(server.connect(stream, slot)));
@@ -185,8 +199,10 @@ impl Server {
             None => self.converse(stream, slot.address).await,
             Some(tls) => {
                 let secured = async {
-                    let handshake =
-                        tokio::time::timeout(self.limits.handshake_time, tls.acceptor().accept(stream));
+                    let handshake = tokio::time::timeout(
+                        self.limits.handshake_time,
+                        tls.acceptor().accept(stream),
+                    );
                     if let Ok(Ok(stream)) = handshake.await {
                         self.converse(stream, slot.address).await;
                     }
@@ -205,8 +221,11 @@ impl Server {
             if request.uri().path().starts_with(prepared::PATH) {
                 request.extensions_mut().insert(prepared::ClientIp(client));
             }
-            let is_stream =
-                |accept: &HeaderValue| accept.to_str().is_ok_and(|text| text.contains("text/event-stream"));
+            let is_stream = |accept: &HeaderValue| {
+                accept
+                    .to_str()
+                    .is_ok_and(|text| text.contains("text/event-stream"))
+            };
             if !client.is_loopback()
                 && !request.method().is_safe()
                 && request.headers().get(header::ACCEPT).is_some_and(is_stream)
@@ -214,22 +233,28 @@ impl Server {
                 request.extensions_mut().insert(silence.clone());
             }
             exchange.begin(&request);
-            let responded =
-                self.site.observer().map(|observer| observer.begin(request.method(), request.uri()));
+            let responded = self
+                .site
+                .observer()
+                .map(|observer| observer.begin(request.method(), request.uri()));
             // A request that waits for a lock could delay a stop for minutes.
             let is_write = !request.method().is_safe() && exchange.phase() != Phase::WaitingToWrite;
             let serve = move |request| async move {
                 match is_write.then(|| self.site.drain.admit()).transpose() {
                     Ok(_in_flight) => self.site.respond(request, caller).await,
-                    Err(stopping) => {
-                        ([(ERROR_KIND, stopping.kind().name())], ApiError::from(stopping)).into_response()
-                    }
+                    Err(stopping) => (
+                        [(ERROR_KIND, stopping.kind().name())],
+                        ApiError::from(stopping),
+                    )
+                        .into_response(),
                 }
             };
             async move {
                 let mut response = upload::respond(request, serve).await;
                 if self.site.drain.has_started() {
-                    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                    response
+                        .headers_mut()
+                        .insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }
                 if response.status() == StatusCode::REQUEST_TIMEOUT {
                     self.report(Refusal::ReadTimeout, client);
@@ -270,7 +295,10 @@ impl Slots {
             return None;
         }
         *count += 1;
-        Some(Slot { slots: self.clone(), address })
+        Some(Slot {
+            slots: self.clone(),
+            address,
+        })
     }
 }
 

@@ -64,7 +64,11 @@ impl Answer {
     }
 
     pub(crate) fn index(&self) -> u64 {
-        self.headers["x-consul-index"].to_str().unwrap().parse().unwrap()
+        self.headers["x-consul-index"]
+            .to_str()
+            .unwrap()
+            .parse()
+            .unwrap()
     }
 }
 
@@ -76,14 +80,25 @@ impl Agent {
 
     /// Like [`Agent::start`], but with this backend for `/v1/kv`.
     pub(crate) async fn start_with(keys: KeysFrom) -> Self {
-        let builder = thane::Node::builder().name("a").tag("zone", "z1").bind("127.0.0.1:0");
+        let builder = thane::Node::builder()
+            .name("a")
+            .tag("zone", "z1")
+            .bind("127.0.0.1:0");
         Self::start_from(builder, keys).await
     }
 
     pub(crate) async fn start_from(builder: thane::Builder, keys: KeysFrom) -> Self {
         let node = builder.kv(true).services(true).start().await.unwrap();
         let registry = Registry::start(&node).await.unwrap();
-        let api = Api::new(node, registry, Arc::new(Idle), Settings { keys, ..Settings::default() });
+        let api = Api::new(
+            node,
+            registry,
+            Arc::new(Idle),
+            Settings {
+                keys,
+                ..Settings::default()
+            },
+        );
         let routes = api.router();
         Self::serving(api, routes)
     }
@@ -95,15 +110,31 @@ impl Agent {
     }
 
     pub(crate) async fn register(&self, service: Service) {
-        self.api.node().services().register(service, &[]).await.unwrap();
+        self.api
+            .node()
+            .services()
+            .register(service, &[])
+            .await
+            .unwrap();
     }
 
     pub(crate) async fn ask(&self, method: &str, target: &str, body: impl Into<Body>) -> Answer {
-        let request = Request::builder().method(method).uri(target).body(body.into()).unwrap();
-        let response = self.site.answer(request, ([127, 0, 0, 1], 8500).into()).await;
+        let request = Request::builder()
+            .method(method)
+            .uri(target)
+            .body(body.into())
+            .unwrap();
+        let response = self
+            .site
+            .answer(request, ([127, 0, 0, 1], 8500).into())
+            .await;
         let (parts, body) = response.into_parts();
         let text = String::from_utf8(to_bytes(body, usize::MAX).await.unwrap().into()).unwrap();
-        Answer { status: parts.status, headers: parts.headers, text }
+        Answer {
+            status: parts.status,
+            headers: parts.headers,
+            text,
+        }
     }
 
     pub(crate) async fn get(&self, target: &str) -> Answer {

@@ -2,7 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-#[allow(dead_code, unreachable_pub, reason = "the module is shared between tests")]
+#[allow(
+    dead_code,
+    unreachable_pub,
+    reason = "the module is shared between tests"
+)]
 mod replay;
 
 use std::net::SocketAddr;
@@ -33,7 +37,11 @@ async fn agent(settings: Settings, limits: Limits) -> Agent {
 #[tokio::test]
 async fn without_a_token_public_names_are_refused_unless_configured() {
     let hosts = vec!["api.example.com".to_owned()];
-    let settings = Settings { hosts, domain: "sd.example.com.".to_owned(), ..Settings::default() };
+    let settings = Settings {
+        hosts,
+        domain: "sd.example.com.".to_owned(),
+        ..Settings::default()
+    };
     let agent = agent(settings, Limits::default()).await;
     for (host, status) in [
         ("127.0.0.1:8500", 200),
@@ -64,7 +72,11 @@ async fn without_a_token_public_names_are_refused_unless_configured() {
         for path in ["/v1/status/leader", "/v1/thane/own"] {
             let answer = ask(agent.http, &Request::get(path).with("Host", host)).await;
             assert_eq!(answer.status, status, "{host:?} {path}: {}", answer.text());
-            assert!(status == 200 || answer.text().contains("http_hosts"), "{}", answer.text());
+            assert!(
+                status == 200 || answer.text().contains("http_hosts"),
+                "{}",
+                answer.text()
+            );
         }
     }
 }
@@ -80,7 +92,8 @@ async fn pages_of_other_origins_change_nothing() {
         ("null", 403),
         ("", 403),
     ] {
-        let put = Request::put("/v1/agent/service/register", r#"{"Name": "web"}"#).with("Origin", origin);
+        let put =
+            Request::put("/v1/agent/service/register", r#"{"Name": "web"}"#).with("Origin", origin);
         assert_eq!(ask(agent.http, &put).await.status, status, "{origin:?}");
         // Reads are harmless, because the browser does not expose the response to the page.
         let get = Request::get("/v1/agent/services").with("Origin", origin);
@@ -90,7 +103,10 @@ async fn pages_of_other_origins_change_nothing() {
 
 #[tokio::test]
 async fn a_token_is_required_where_there_is_one() {
-    let settings = Settings { token: Some("s3cret".to_owned()), ..Settings::default() };
+    let settings = Settings {
+        token: Some("s3cret".to_owned()),
+        ..Settings::default()
+    };
     let agent = agent(settings, Limits::default()).await;
     for (header, value, status) in [
         ("X-Other", "s3cret", 403),
@@ -117,8 +133,14 @@ async fn a_token_is_required_where_there_is_one() {
 
 #[tokio::test]
 async fn a_browser_finds_the_page_and_gets_it_without_a_token() {
-    let settings = Settings { token: Some("s3cret".to_owned()), page: Some("/ui/"), ..Settings::default() };
-    let own = Router::new().route("/ui/", get(async || "page")).route("/uid", get(async || "own"));
+    let settings = Settings {
+        token: Some("s3cret".to_owned()),
+        page: Some("/ui/"),
+        ..Settings::default()
+    };
+    let own = Router::new()
+        .route("/ui/", get(async || "page"))
+        .route("/uid", get(async || "own"));
     let agent = Agent::start_with("Web-1", settings, Limits::default(), own).await;
     let browser = "text/html,application/xhtml+xml,*/*;q=0.8";
     for (path, accepted, status) in [
@@ -130,21 +152,47 @@ async fn a_browser_finds_the_page_and_gets_it_without_a_token() {
     ] {
         let answer = ask(agent.http, &Request::get(path).with("Accept", accepted)).await;
         assert_eq!(answer.status, status, "{path}");
-        assert_eq!(answer.headers.get("location").map(String::as_str), (status == 307).then_some("/ui/"));
+        assert_eq!(
+            answer.headers.get("location").map(String::as_str),
+            (status == 307).then_some("/ui/")
+        );
     }
 }
 
 #[tokio::test]
 async fn names_may_have_slashes_and_codes() {
     let agent = agent(Settings::default(), Limits::default()).await;
-    for (id, path) in
-        [("demo/pg1", "demo%2Fpg1"), ("/a//b", "/a//b"), ("ä b", "%C3%A4%20b"), ("a?b", "a%3Fb")]
-    {
+    for (id, path) in [
+        ("demo/pg1", "demo%2Fpg1"),
+        ("/a//b", "/a//b"),
+        ("ä b", "%C3%A4%20b"),
+        ("a?b", "a%3Fb"),
+    ] {
         let body = serde_json::json!({ "ID": id, "Name": "x" }).to_string();
-        assert_eq!(ask(agent.http, &Request::put("/v1/agent/service/register", &body)).await.status, 200);
-        let found = ask(agent.http, &Request::get(&format!("/v1/agent/service/{path}"))).await;
-        assert_eq!((found.status, &found.json()["ID"]), (200, &id.into()), "{path}");
-        let gone = ask(agent.http, &Request::put(&format!("/v1/agent/service/deregister/{path}"), "")).await;
+        assert_eq!(
+            ask(
+                agent.http,
+                &Request::put("/v1/agent/service/register", &body)
+            )
+            .await
+            .status,
+            200
+        );
+        let found = ask(
+            agent.http,
+            &Request::get(&format!("/v1/agent/service/{path}")),
+        )
+        .await;
+        assert_eq!(
+            (found.status, &found.json()["ID"]),
+            (200, &id.into()),
+            "{path}"
+        );
+        let gone = ask(
+            agent.http,
+            &Request::put(&format!("/v1/agent/service/deregister/{path}"), ""),
+        )
+        .await;
         assert_eq!(gone.status, 200, "{path}: {}", gone.text());
     }
 }
@@ -154,40 +202,104 @@ async fn answers_have_the_form_that_a_client_asks_for() {
     let agent = agent(Settings::default(), Limits::default()).await;
     for number in 0..20 {
         let body = format!(r#"{{"ID": "web-{number}", "Name": "web"}}"#);
-        assert_eq!(ask(agent.http, &Request::put("/v1/agent/service/register", &body)).await.status, 200);
+        assert_eq!(
+            ask(
+                agent.http,
+                &Request::put("/v1/agent/service/register", &body)
+            )
+            .await
+            .status,
+            200
+        );
     }
     let plain = ask(agent.http, &Request::get("/v1/health/service/web")).await;
-    assert_eq!((plain.json().as_array().unwrap().len(), plain.headers.get("content-encoding")), (20, None));
-    for target in ["/v1/health/service/web", "/v1/health/service/web", "/v1/health/service/web?pretty"] {
-        let zipped = ask(agent.http, &Request::get(target).with("Accept-Encoding", "br, gzip")).await;
+    assert_eq!(
+        (
+            plain.json().as_array().unwrap().len(),
+            plain.headers.get("content-encoding")
+        ),
+        (20, None)
+    );
+    for target in [
+        "/v1/health/service/web",
+        "/v1/health/service/web",
+        "/v1/health/service/web?pretty",
+    ] {
+        let zipped = ask(
+            agent.http,
+            &Request::get(target).with("Accept-Encoding", "br, gzip"),
+        )
+        .await;
         assert_eq!(zipped.headers["content-encoding"], "gzip");
         let mut text = String::new();
         std::io::Read::read_to_string(&mut GzDecoder::new(&*zipped.body), &mut text).unwrap();
-        let unzipped = Answer { body: text.clone().into(), ..zipped };
-        assert_eq!((unzipped.json(), text.contains("\n    ")), (plain.json(), target.ends_with("pretty")));
+        let unzipped = Answer {
+            body: text.clone().into(),
+            ..zipped
+        };
+        assert_eq!(
+            (unzipped.json(), text.contains("\n    ")),
+            (plain.json(), target.ends_with("pretty"))
+        );
     }
-    let consistent = ask(agent.http, &Request::get("/v1/health/service/web?consistent=")).await;
-    assert_eq!(consistent.headers["x-consul-effective-consistency"], "stale");
+    let consistent = ask(
+        agent.http,
+        &Request::get("/v1/health/service/web?consistent="),
+    )
+    .await;
+    assert_eq!(
+        consistent.headers["x-consul-effective-consistency"],
+        "stale"
+    );
 }
 
 #[tokio::test]
 async fn malformed_requests_are_harmless() {
-    let limits = Limits { header_time: Duration::from_millis(300), ..Limits::default() };
+    let limits = Limits {
+        header_time: Duration::from_millis(300),
+        ..Limits::default()
+    };
     let agent = agent(Settings::default(), limits).await;
-    let status = |answer: &[u8]| if answer.is_empty() { 0 } else { Answer::read(answer).status };
-    let head = "PUT /v1/agent/service/register HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n";
+    let status = |answer: &[u8]| {
+        if answer.is_empty() {
+            0
+        } else {
+            Answer::read(answer).status
+        }
+    };
+    let head =
+        "PUT /v1/agent/service/register HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n";
     let many = format!("{head}{}", "X-Header: some text\r\n".repeat(10_000));
     let chunk = format!("{:x}\r\n{}\r\n", 1 << 16, "x".repeat(1 << 16));
-    let endless = format!("{head}Transfer-Encoding: chunked\r\n\r\n{}", chunk.repeat(20));
+    let endless = format!(
+        "{head}Transfer-Encoding: chunked\r\n\r\n{}",
+        chunk.repeat(20)
+    );
     let binary = [head.as_bytes(), b"Content-Length: 4\r\n\r\n{\"\xff\""].concat();
     for (what, request, expected) in [
-        ("half a request", &b"GET /v1/agent/self HTTP/1.1\r\nHost: lo"[..], &[0, 408][..]),
-        ("no HTTP", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", &[0, 400]),
+        (
+            "half a request",
+            &b"GET /v1/agent/self HTTP/1.1\r\nHost: lo"[..],
+            &[0, 408][..],
+        ),
+        (
+            "no HTTP",
+            b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
+            &[0, 400],
+        ),
         ("endless headers", many.as_bytes(), &[0, 400, 431]),
         ("an endless body", endless.as_bytes(), &[0, 413]),
         ("a body that is not UTF-8", &binary, &[400]),
-        ("a name that is not UTF-8", b"GET /v1/health/service/%ff HTTP/1.0\r\n\r\n", &[400]),
-        ("a parameter that is not UTF-8", b"GET /v1/health/service/x?tag=%ff HTTP/1.0\r\n\r\n", &[200]),
+        (
+            "a name that is not UTF-8",
+            b"GET /v1/health/service/%ff HTTP/1.0\r\n\r\n",
+            &[400],
+        ),
+        (
+            "a parameter that is not UTF-8",
+            b"GET /v1/health/service/x?tag=%ff HTTP/1.0\r\n\r\n",
+            &[200],
+        ),
         (
             "a number that is too large",
             b"GET /v1/health/service/x?index=99999999999999999999 HTTP/1.0\r\n\r\n",
@@ -205,8 +317,18 @@ async fn malformed_requests_are_harmless() {
         ),
     ] {
         let answer = send(agent.http, request).await;
-        assert!(expected.contains(&status(&answer)), "{what}: {:?}", String::from_utf8_lossy(&answer));
-        assert_eq!(ask(agent.http, &Request::get("/v1/status/leader")).await.status, 200, "after {what}");
+        assert!(
+            expected.contains(&status(&answer)),
+            "{what}: {:?}",
+            String::from_utf8_lossy(&answer)
+        );
+        assert_eq!(
+            ask(agent.http, &Request::get("/v1/status/leader"))
+                .await
+                .status,
+            200,
+            "after {what}"
+        );
     }
 }
 
@@ -214,14 +336,22 @@ async fn malformed_requests_are_harmless() {
 async fn a_connection_can_be_used_after_a_refusal() {
     let agent = agent(Settings::default(), Limits::default()).await;
     let mut stream = TcpStream::connect(agent.http).await.unwrap();
-    for path in ["/v1/query", "/v1/session/create", "/v1/none", "/v1/kv/a?cas=1"] {
+    for path in [
+        "/v1/query",
+        "/v1/session/create",
+        "/v1/none",
+        "/v1/kv/a?cas=1",
+    ] {
         let head = format!("PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n");
         stream.write_all(head.as_bytes()).await.unwrap();
         // If the server did not wait for the body, it would have responded by now.
         tokio::time::sleep(Duration::from_millis(20)).await;
         stream.write_all(b"{}").await.unwrap();
         let mut answer = [0; 12];
-        stream.read_exact(&mut answer).await.unwrap_or_else(|error| panic!("before {path}: {error}"));
+        stream
+            .read_exact(&mut answer)
+            .await
+            .unwrap_or_else(|error| panic!("before {path}: {error}"));
         assert!(answer.starts_with(b"HTTP/1.1 "), "{path}: {answer:?}");
         // The rest of the response has arrived too.
         let mut rest = [0; 4096];
@@ -248,7 +378,12 @@ async fn observed(agent: &Agent, limits: Limits) -> (SocketAddr, Arc<Refusals>) 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let refusals = Arc::<Refusals>::default();
     let address = listener.local_addr().unwrap();
-    tokio::spawn(serve(listener, agent.site.clone().observed_by(refusals.clone()), limits, None));
+    tokio::spawn(serve(
+        listener,
+        agent.site.clone().observed_by(refusals.clone()),
+        limits,
+        None,
+    ));
     (address, refusals)
 }
 
@@ -268,13 +403,29 @@ async fn read_to_end(mut stream: TcpStream) -> String {
 async fn connections_beyond_a_limit_are_refused_and_reported() {
     let agent = agent(Settings::default(), Limits::default()).await;
     for (limits, refusal) in [
-        (Limits { connections: 2, ..Limits::default() }, Refusal::Connections),
-        (Limits { connections_per_address: 2, ..Limits::default() }, Refusal::ConnectionsPerAddress),
+        (
+            Limits {
+                connections: 2,
+                ..Limits::default()
+            },
+            Refusal::Connections,
+        ),
+        (
+            Limits {
+                connections_per_address: 2,
+                ..Limits::default()
+            },
+            Refusal::ConnectionsPerAddress,
+        ),
     ] {
         let (address, refusals) = observed(&agent, limits).await;
         let mut streams = Vec::new();
         for _ in 0..2 {
-            let mut stream = open(address, "GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
+            let mut stream = open(
+                address,
+                "GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n",
+            )
+            .await;
             stream.read_u8().await.unwrap();
             streams.push(stream);
         }
@@ -300,7 +451,11 @@ async fn any_route_times_out_if_its_client_stalls() {
     let own = Router::new().route("/own", any(route));
     let agent = Agent::start_with("a", Settings::default(), Limits::default(), own).await;
     let (address, refusals) = observed(&agent, Limits::default()).await;
-    let writer = open(address, "PUT /own HTTP/1.1\r\nContent-Length: 10\r\n\r\nhalf").await;
+    let writer = open(
+        address,
+        "PUT /own HTTP/1.1\r\nContent-Length: 10\r\n\r\nhalf",
+    )
+    .await;
     let _reader = open(address, "GET /own HTTP/1.1\r\n\r\n").await;
     for _ in 0..2 {
         has_started.recv().await.unwrap();
@@ -311,7 +466,10 @@ async fn any_route_times_out_if_its_client_stalls() {
     while refusals.0.lock().unwrap().len() < 2 {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    assert_eq!(*refusals.0.lock().unwrap(), [Refusal::ReadTimeout, Refusal::WriteTimeout]);
+    assert_eq!(
+        *refusals.0.lock().unwrap(),
+        [Refusal::ReadTimeout, Refusal::WriteTimeout]
+    );
 }
 
 #[tokio::test]
@@ -319,7 +477,11 @@ async fn an_oversized_response_is_replaced_by_an_error() {
     let own = Router::new().route("/own", get(async || vec![0_u8; (128 << 20) + 1]));
     let agent = Agent::start_with("a", Settings::default(), Limits::default(), own).await;
     let answer = ask(agent.http, &Request::get("/own")).await;
-    assert!(answer.status == 413 && answer.text().contains("128 MiB"), "{}", answer.status);
+    assert!(
+        answer.status == 413 && answer.text().contains("128 MiB"),
+        "{}",
+        answer.status
+    );
 }
 
 #[tokio::test]
@@ -343,7 +505,10 @@ async fn a_half_closed_client_gets_its_responses_and_a_closed_one_is_dropped() {
     half_closed.shutdown().await.unwrap();
     let _waiting = handlers.recv().await.unwrap();
 
-    for request in ["GET /slow HTTP/1.1\r\n\r\n", "PUT /slow?wait=1m HTTP/1.1\r\n\r\n"] {
+    for request in [
+        "GET /slow HTTP/1.1\r\n\r\n",
+        "PUT /slow?wait=1m HTTP/1.1\r\n\r\n",
+    ] {
         let abandoned = open(agent.http, request).await;
         let mut handler = handlers.recv().await.unwrap();
         drop(abandoned);
@@ -352,9 +517,16 @@ async fn a_half_closed_client_gets_its_responses_and_a_closed_one_is_dropped() {
 
     gate.add_permits(1);
     let text = read_to_end(half_closed).await;
-    assert!(text.contains("\r\n\r\ntrueHTTP/1.1 200 OK\r\n") && text.ends_with("\r\n\r\nlate"), "{text}");
+    assert!(
+        text.contains("\r\n\r\ntrueHTTP/1.1 200 OK\r\n") && text.ends_with("\r\n\r\nlate"),
+        "{text}"
+    );
 
-    let mut truncated = open(agent.http, "PUT /v1/kv/b HTTP/1.1\r\nContent-Length: 9\r\n\r\nx").await;
+    let mut truncated = open(
+        agent.http,
+        "PUT /v1/kv/b HTTP/1.1\r\nContent-Length: 9\r\n\r\nx",
+    )
+    .await;
     truncated.shutdown().await.unwrap();
     assert!(!read_to_end(truncated).await.contains(" 200 "));
     assert_eq!(ask(agent.http, &Request::get("/v1/kv/b")).await.status, 404);
@@ -373,12 +545,21 @@ async fn targets_and_header_names_are_treated_as_in_go() {
         "GET /v1/catalog/nodes?filter=Node==\"Web-1\" HTTP/1.0\r\n\r\n".to_owned(),
     ];
     let text = read_to_end(open(agent.http, &requests.concat()).await).await;
-    for part in [r#""Node":"Web-1""#, "\nX-Consul-Index: ", "\nX-Consul-Knownleader: ", "\nContent-Length: "]
-    {
+    for part in [
+        r#""Node":"Web-1""#,
+        "\nX-Consul-Index: ",
+        "\nX-Consul-Knownleader: ",
+        "\nContent-Length: ",
+    ] {
         assert!(text.contains(part), "{part}: {text}");
     }
     for key in ["%3Ca%3E%231", "%60b%60"] {
-        assert_eq!(ask(agent.http, &Request::get(&format!("/v1/kv/{key}?raw"))).await.text(), value);
+        assert_eq!(
+            ask(agent.http, &Request::get(&format!("/v1/kv/{key}?raw")))
+                .await
+                .text(),
+            value
+        );
     }
 }
 
@@ -386,23 +567,54 @@ async fn targets_and_header_names_are_treated_as_in_go() {
 async fn a_path_with_two_slashes_is_redirected_unless_it_names_something() {
     let agent = agent(Settings::default(), Limits::default()).await;
     for key in ["app/color", "http://host"] {
-        assert_eq!(ask(agent.http, &Request::put(&format!("/v1/kv/{key}"), "1")).await.status, 200);
+        assert_eq!(
+            ask(agent.http, &Request::put(&format!("/v1/kv/{key}"), "1"))
+                .await
+                .status,
+            200
+        );
     }
-    let index = ask(agent.http, &Request::get("/v1/kv/app/size")).await.headers["x-consul-index"].clone();
+    let index = ask(agent.http, &Request::get("/v1/kv/app/size"))
+        .await
+        .headers["x-consul-index"]
+        .clone();
     let blocking = format!("size?index={index}&wait=5m");
     for (request, status, location) in [
-        (Request::get("/v1/kv/app//color?raw"), 301, "/v1/kv/app/color?raw"),
-        (Request::get("/v1/kv//app/?recurse"), 301, "/v1/kv/app/?recurse"),
-        (Request::get(&format!("/v1/kv/app//{blocking}")), 301, &format!("/v1/kv/app/{blocking}")),
-        (Request::get("/v1/health/service//web"), 301, "/v1/health/service/web"),
-        (Request::put("//v1/kv/app/color", "2"), 308, "/v1/kv/app/color"),
+        (
+            Request::get("/v1/kv/app//color?raw"),
+            301,
+            "/v1/kv/app/color?raw",
+        ),
+        (
+            Request::get("/v1/kv//app/?recurse"),
+            301,
+            "/v1/kv/app/?recurse",
+        ),
+        (
+            Request::get(&format!("/v1/kv/app//{blocking}")),
+            301,
+            &format!("/v1/kv/app/{blocking}"),
+        ),
+        (
+            Request::get("/v1/health/service//web"),
+            301,
+            "/v1/health/service/web",
+        ),
+        (
+            Request::put("//v1/kv/app/color", "2"),
+            308,
+            "/v1/kv/app/color",
+        ),
         (Request::get("/v1/kv/http://host?index=1"), 200, ""),
         (Request::get("/v1/thane//own"), 404, ""),
         (Request::get("//example.com/"), 404, ""),
     ] {
         let answer = ask(agent.http, &request).await;
         assert_eq!(
-            (answer.status, answer.headers.get("location").map_or("", String::as_str)),
+            (
+                answer.status,
+                answer.headers.get("location").map_or("", String::as_str)
+            ),
             (status, location)
         );
     }
@@ -415,22 +627,41 @@ async fn the_same_is_served_over_tls_with_the_latest_certificate() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tls");
     let certificate = folder.join("certificate.pem");
     let key = folder.join("key.pem");
-    assert!(Tls::read(&key, &certificate).unwrap_err().contains("key.pem"));
+    assert!(
+        Tls::read(&key, &certificate)
+            .unwrap_err()
+            .contains("key.pem")
+    );
     let tls = Tls::read(&folder.join("previous.pem"), &key).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let server = tokio::spawn(serve(listener, agent.site.clone(), Limits::default(), Some(tls.clone())));
+    let server = tokio::spawn(serve(
+        listener,
+        agent.site.clone(),
+        Limits::default(),
+        Some(tls.clone()),
+    ));
     tokio::task::yield_now().await;
     tls.replace(&Tls::read(&certificate, &key).unwrap());
     let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(&certificate).unwrap()).unwrap();
+    roots
+        .add(CertificateDer::from_pem_file(&certificate).unwrap())
+        .unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap();
     let config = config.with_root_certificates(roots).with_no_client_auth();
     let stream = TcpStream::connect(address).await.unwrap();
     let connector = TlsConnector::from(Arc::new(config));
-    let mut stream = connector.connect("localhost".try_into().unwrap(), stream).await.unwrap();
-    stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await.unwrap();
+    let mut stream = connector
+        .connect("localhost".try_into().unwrap(), stream)
+        .await
+        .unwrap();
+    stream
+        .write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        .await
+        .unwrap();
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).await.unwrap();
     assert_eq!(Answer::read(&answer).text(), "Consul Agent");

@@ -2,7 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-#[allow(dead_code, unreachable_pub, reason = "the module is shared between tests")]
+#[allow(
+    dead_code,
+    unreachable_pub,
+    reason = "the module is shared between tests"
+)]
 mod replay;
 mod transactions;
 

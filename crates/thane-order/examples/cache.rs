@@ -29,16 +29,33 @@ impl Cache {
         let voters = Order::voters(["a", "b", "c"]).data_dir(dir);
         let (node, voter) = voters.start_node(builder.tag("role", "cache")).await?;
         let entries = Arc::new(Mutex::new(HashMap::new()));
-        node.serve("cache.get", move |request| get_local(Arc::clone(&entries), request.body)).await?;
-        Ok(Self { shards: node.watch_members(&[("role", "cache")]), node, voter })
+        node.serve("cache.get", move |request| {
+            get_local(Arc::clone(&entries), request.body)
+        })
+        .await?;
+        Ok(Self {
+            shards: node.watch_members(&[("role", "cache")]),
+            node,
+            voter,
+        })
     }
 
     async fn get(&self, key: &str) -> Result<Bytes, Error> {
         let shards = self.shards.current()?;
         let hasher = BuildHasherDefault::<DefaultHasher>::new();
-        let owner = shards.iter().max_by_key(|shard| hasher.hash_one((&shard.name, key)));
+        let owner = shards
+            .iter()
+            .max_by_key(|shard| hasher.hash_one((&shard.name, key)));
         let owner = owner.ok_or_else(|| Error::unavailable("no shard is alive"))?;
-        Ok(self.node.call_named(&owner.name, "cache.get", key.to_owned(), Duration::from_secs(1)).await?)
+        Ok(self
+            .node
+            .call_named(
+                &owner.name,
+                "cache.get",
+                key.to_owned(),
+                Duration::from_secs(1),
+            )
+            .await?)
     }
 
     async fn lead(&self) -> Result<Lock, Error> {
@@ -52,7 +69,12 @@ async fn get_local(entries: Arc<Mutex<HashMap<Bytes, Bytes>>>, key: Bytes) -> Re
         return Err(Error::invalid("the key is empty"));
     }
     // A real cache would query its database on a miss.
-    Ok(entries.lock().await.entry(key).or_insert_with_key(|key| key.to_ascii_uppercase().into()).clone())
+    Ok(entries
+        .lock()
+        .await
+        .entry(key)
+        .or_insert_with_key(|key| key.to_ascii_uppercase().into())
+        .clone())
 }
 
 #[tokio::main]
@@ -60,7 +82,10 @@ async fn main() -> Result<(), Error> {
     let [_, name, addr] = &std::env::args().collect::<Vec<_>>()[..] else {
         return Err(Error::invalid("usage: cache NAME ADDRESS"));
     };
-    let builder = Node::builder().name(name).bind(addr).seeds(["127.0.0.1:7001", "127.0.0.1:7002"]);
+    let builder = Node::builder()
+        .name(name)
+        .bind(addr)
+        .seeds(["127.0.0.1:7001", "127.0.0.1:7002"]);
     let cache = Cache::start(builder, &Path::new("cache-data").join(name)).await?;
     let warm_up = async {
         loop {
@@ -91,7 +116,10 @@ mod tests {
     async fn the_cache_survives_the_loss_of_its_leader() -> Result<(), Error> {
         let net = thane::testing::Network::new(7);
         let start = async |name| {
-            let builder = Node::builder().name(name).test_network(&net).seeds(["a", "b", "c"]);
+            let builder = Node::builder()
+                .name(name)
+                .test_network(&net)
+                .seeds(["a", "b", "c"]);
             Cache::start(builder, &net.data_dir(name)).await
         };
         let a = start("a").await?;

@@ -18,7 +18,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let dir = std::env::temp_dir().join(format!("thane-leader-{}", std::process::id()));
     let builder = |name| Node::builder().name(name).bind("127.0.0.1:0");
     // A real cluster has three voters.
-    let (ada, order) = Order::voters(["ada"]).data_dir(&dir).start_node(builder("ada")).await?;
+    let (ada, order) = Order::voters(["ada"])
+        .data_dir(&dir)
+        .start_node(builder("ada"))
+        .await?;
     let ben = builder("ben").locks(true).start().await?;
     ben.join(ada.local_addr()).await?;
 
@@ -35,7 +38,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     assert_eq!(first.fence, leadership.fence());
 
     // Ben campaigns, and becomes the leader once Ada has resigned.
-    let (leadership_of_ben, resigned) = tokio::join!(at_ben.campaign("10.0.0.2:8080"), leadership.release());
+    let (leadership_of_ben, resigned) =
+        tokio::join!(at_ben.campaign("10.0.0.2:8080"), leadership.release());
     resigned?;
     let second = leadership_of_ben?.fence();
     println!("ben leads, with fencing token {second}");

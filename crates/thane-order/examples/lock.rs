@@ -35,11 +35,18 @@ impl Account {
 async fn deposit(node: Node, account: Arc<Mutex<Account>>) -> Result<(), String> {
     let account = || account.lock().unwrap_or_else(PoisonError::into_inner);
     for _ in 0..10 {
-        let lock = Lock::acquire(&node, "account").await.map_err(|error| error.to_string())?;
+        let lock = Lock::acquire(&node, "account")
+            .await
+            .map_err(|error| error.to_string())?;
         let balance = account().balance;
         tokio::task::yield_now().await;
         let written = account().write(lock.fence(), balance + 1);
-        println!("{} has the lock {} and writes {}: {written}", node.name(), lock.fence(), balance + 1);
+        println!(
+            "{} has the lock {} and writes {}: {written}",
+            node.name(),
+            lock.fence(),
+            balance + 1
+        );
         lock.release().await.map_err(|error| error.to_string())?;
     }
     Ok(())

@@ -28,27 +28,43 @@ const TERM: u64 = RECOVERED_TERM_MIN;
 /// If the voter still has a log, or the directory cannot be modified.
 pub fn begin_anew(folder: &Path, name: &str, reserved: u64) -> Result<(), String> {
     if !folder.join(crate::disk::FILE).exists() {
-        return Err(format!("{} contains no voter data; start its agent once first", folder.display()));
+        return Err(format!(
+            "{} contains no voter data; start its agent once first",
+            folder.display()
+        ));
     }
     let mut file = File::open(folder)?;
     let content = file.read()?;
-    let (own, groups) =
-        identity(&content)?.ok_or_else(|| format!("{} contains no voter data", folder.display()))?;
+    let (own, groups) = identity(&content)?
+        .ok_or_else(|| format!("{} contains no voter data", folder.display()))?;
     if has_members(&content) {
-        return Err("this voter still has its Raft log; recover from that log by omitting -above".to_owned());
+        return Err(
+            "this voter still has its Raft log; recover from that log by omitting -above"
+                .to_owned(),
+        );
     }
     let log_id = LogId::new(leader_id(TERM, own), 0);
     let members = StoredMembership::new(Some(log_id), sole_member(own, name));
-    let meta =
-        SnapshotMeta { last_log_id: Some(log_id), last_membership: members, snapshot_id: log_id.to_string() };
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id),
+        last_membership: members,
+        snapshot_id: log_id.to_string(),
+    };
     // Make it look like a compacted log, so that new voters receive the snapshot with the reserved numbers rather than
     // just the entries.
-    let snapshot = StoredSnapshot { meta, state: Sequencer::above(reserved).encode() };
+    let snapshot = StoredSnapshot {
+        meta,
+        state: Sequencer::above(reserved).encode(),
+    };
     let rows = [
         (SNAPSHOT, wire::encode(&snapshot).into()),
         (PURGED, encode(&Some(log_id))),
         (VOTE, encode(&Vote::new(TERM, own))),
     ];
-    let of_group = |group| rows.clone().map(|(name, value)| Write::Set { group, name, value }).into_iter();
+    let of_group = |group| {
+        rows.clone()
+            .map(|(name, value)| Write::Set { group, name, value })
+            .into_iter()
+    };
     Ok(file.commit(&(0..groups).flat_map(of_group).collect::<Vec<_>>())?)
 }

@@ -48,11 +48,19 @@ const STATE: TableDefinition<'_, (u32, &str), &[u8]> = TableDefinition::new("sta
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Write {
     /// Appends an entry to a group's log.
-    Entry { group: u32, index: u64, entry: Bytes },
+    Entry {
+        group: u32,
+        index: u64,
+        entry: Bytes,
+    },
     /// Removes the entries of a group in `from..until`.
     Remove { group: u32, from: u64, until: u64 },
     /// Sets a value of a group, such as its vote.
-    Set { group: u32, name: &'static str, value: Bytes },
+    Set {
+        group: u32,
+        name: &'static str,
+        value: Bytes,
+    },
 }
 
 impl Write {
@@ -76,12 +84,18 @@ pub(crate) struct Content {
 impl Content {
     pub(crate) fn apply(&mut self, write: &Write) {
         match write {
-            Write::Entry { group, index, entry } => _ = self.log.insert((*group, *index), entry.clone()),
+            Write::Entry {
+                group,
+                index,
+                entry,
+            } => _ = self.log.insert((*group, *index), entry.clone()),
             Write::Remove { group, from, until } => {
-                self.log.retain(|(of, index), _| of != group || !(from..until).contains(&index));
+                self.log
+                    .retain(|(of, index), _| of != group || !(from..until).contains(&index));
             }
             Write::Set { group, name, value } => {
-                self.state.insert((*group, (*name).to_owned()), value.clone());
+                self.state
+                    .insert((*group, (*name).to_owned()), value.clone());
             }
         }
     }
@@ -121,7 +135,11 @@ impl File {
             let gone: BTreeMap<u32, u64> = lock(&known).clone();
             merge_journal(transaction, records, &gone)
         });
-        let half = if host.is_simulated() { SIMULATED_JOURNAL_BYTES } else { JOURNAL_BYTES };
+        let half = if host.is_simulated() {
+            SIMULATED_JOURNAL_BYTES
+        } else {
+            JOURNAL_BYTES
+        };
         let mut journal =
             Journal::open(&path, CACHE_BYTES, half, &checkpoint).map_err(|error| match error {
                 JournalError::InUse => DiskError::InUse(path),
@@ -129,7 +147,11 @@ impl File {
                 other => DiskError::Unreadable(path, other.into()),
             })?;
         journal.delay_checkpoints(CHECKPOINT_DELAY);
-        Ok(Self { journal, gone, is_simulated: host.is_simulated() })
+        Ok(Self {
+            journal,
+            gone,
+            is_simulated: host.is_simulated(),
+        })
     }
 
     pub(crate) fn read(&mut self) -> Result<Content, DiskError> {
@@ -139,7 +161,9 @@ impl File {
     fn try_read(&mut self) -> Result<Content, redb::Error> {
         let mut content = Content::default();
         let transaction = self.journal.database()?.begin_read()?;
-        for_each_row(&transaction, LOG, |key, entry| _ = content.log.insert(key, entry))?;
+        for_each_row(&transaction, LOG, |key, entry| {
+            _ = content.log.insert(key, entry)
+        })?;
         for_each_row(&transaction, STATE, |(group, name), value| {
             content.state.insert((group, name.to_owned()), value);
         })?;
@@ -165,10 +189,15 @@ fn for_each_row<K: Key + 'static>(
 }
 
 fn write_writes(w: &mut Writer<'_>, writes: &[Write]) {
-    w.reserve(writes.iter().map(Write::size_hint).sum()).array(writes.len());
+    w.reserve(writes.iter().map(Write::size_hint).sum())
+        .array(writes.len());
     for write in writes {
         match write {
-            Write::Entry { group, index, entry } => {
+            Write::Entry {
+                group,
+                index,
+                entry,
+            } => {
                 w.uint(kind::ENTRY).uint(*group).uint(*index).bytes(entry);
             }
             Write::Remove { group, from, until } => {
@@ -204,7 +233,9 @@ fn merge_journal(
             log.insert((group, index), entry)?;
         }
     }
-    net.state.into_iter().try_for_each(|(name, value)| set(transaction, name, value))
+    net.state
+        .into_iter()
+        .try_for_each(|(name, value)| set(transaction, name, value))
 }
 
 fn set(transaction: &WriteTransaction, name: (u32, &str), value: &[u8]) -> Result<(), redb::Error> {
@@ -243,16 +274,19 @@ impl<'a> NetChanges<'a> {
         match kind {
             kind::ENTRY => {
                 let index = r.u64("index")?;
-                self.log.insert((group, index), r.bytes("entry")?.unwrap_or_default());
+                self.log
+                    .insert((group, index), r.bytes("entry")?.unwrap_or_default());
             }
             kind::REMOVE => {
                 let gone = r.u64("from")?..r.u64("until")?;
-                self.log.retain(|(of, index), _| *of != group || !gone.contains(index));
+                self.log
+                    .retain(|(of, index), _| *of != group || !gone.contains(index));
                 self.removed.push((group, gone));
             }
             kind::SET => {
                 let name = r.str("name")?;
-                self.state.insert((group, name), r.bytes("value")?.unwrap_or_default());
+                self.state
+                    .insert((group, name), r.bytes("value")?.unwrap_or_default());
             }
             _ => return Err(DecodeError::Malformed("unknown kind of write")),
         }
@@ -262,9 +296,15 @@ impl<'a> NetChanges<'a> {
 
 impl Store for File {
     fn commit(&mut self, writes: &[Write]) -> Result<(), DiskError> {
-        self.journal.commit(|out| write_writes(&mut Writer::rpc(out), writes))?;
+        self.journal
+            .commit(|out| write_writes(&mut Writer::rpc(out), writes))?;
         for write in writes {
-            if let Write::Remove { group, from: 0, until } = write {
+            if let Write::Remove {
+                group,
+                from: 0,
+                until,
+            } = write
+            {
                 let mut gone = lock(&self.gone);
                 // An open-ended removal is a truncation, after which these indexes are reused.
                 if *until < u64::MAX {
@@ -326,14 +366,25 @@ impl Disk {
         let mut store = Latching::new(store);
         let write = move |batch: &mut Vec<_>| commit(&mut store, batch, &recorded);
         let writes = host.spawn_writer("thane-order-disk", BATCH_MAX, write, open)?;
-        Ok(Self { writes, times, folder: Some(folder.into()) })
+        Ok(Self {
+            writes,
+            times,
+            folder: Some(folder.into()),
+        })
     }
 
     /// Uses a task instead of a thread, and delays each write in virtual time.
     #[cfg(test)]
-    pub(crate) fn simulate(store: impl Store, mut delay: impl FnMut() -> Duration + Send + 'static) -> Self {
+    pub(crate) fn simulate(
+        store: impl Store,
+        mut delay: impl FnMut() -> Duration + Send + 'static,
+    ) -> Self {
         let (writes, mut waiting) = mpsc::unbounded_channel::<(Vec<Write>, Done)>();
-        let disk = Self { writes, times: Arc::default(), folder: None };
+        let disk = Self {
+            writes,
+            times: Arc::default(),
+            folder: None,
+        };
         let times = Arc::clone(&disk.times);
         tokio::spawn(async move {
             let mut store = Latching::new(store);
@@ -364,16 +415,22 @@ impl Disk {
 
     /// How long the current write has been running, or zero if there is none.
     pub(crate) fn busy_for(&self) -> Duration {
-        lock(&self.times).since.map(|since| since.elapsed()).unwrap_or_default()
+        lock(&self.times)
+            .since
+            .map(|since| since.elapsed())
+            .unwrap_or_default()
     }
 
     /// The size of the files, and the free space, in bytes.
     pub(crate) fn space(&self) -> (u64, u64) {
-        let Some(folder) = &self.folder else { return (0, 0) };
+        let Some(folder) = &self.folder else {
+            return (0, 0);
+        };
         let size = |path| std::fs::metadata(path).map_or(0, |it| it.len());
         let used = size(folder.join(FILE)) + size(folder.join(FILE).with_extension("journal"));
         #[cfg(unix)]
-        let free = rustix::fs::statvfs(&**folder).map_or(0, |stats| stats.f_bavail * stats.f_frsize);
+        let free =
+            rustix::fs::statvfs(&**folder).map_or(0, |stats| stats.f_bavail * stats.f_frsize);
         #[cfg(not(unix))]
         let free = 0;
         (used, free)
@@ -383,11 +440,20 @@ impl Disk {
     pub(crate) fn times(&self) -> (Duration, Duration) {
         let mut times: Vec<Duration> = {
             let times = lock(&self.times);
-            let recent = times.last.iter().filter(|(at, _)| at.elapsed() < MINUTE).map(|(_, took)| *took);
-            recent.chain(times.since.map(|since| since.elapsed())).collect()
+            let recent = times
+                .last
+                .iter()
+                .filter(|(at, _)| at.elapsed() < MINUTE)
+                .map(|(_, took)| *took);
+            recent
+                .chain(times.since.map(|since| since.elapsed()))
+                .collect()
         };
         times.sort_unstable();
-        (times.get(times.len() / 2).copied().unwrap_or_default(), times.last().copied().unwrap_or_default())
+        (
+            times.get(times.len() / 2).copied().unwrap_or_default(),
+            times.last().copied().unwrap_or_default(),
+        )
     }
 }
 
@@ -399,7 +465,10 @@ struct Latching<S> {
 
 impl<S> Latching<S> {
     const fn new(store: S) -> Self {
-        Self { store, health: Ok(()) }
+        Self {
+            store,
+            health: Ok(()),
+        }
     }
 }
 
@@ -425,7 +494,11 @@ fn commit(store: &mut impl Store, batch: &mut Vec<(Vec<Write>, Done)>, times: &M
     };
     let snapshots: Vec<_> = batch.extract_if(.., is_large_snapshot).collect();
     let (writes, done): (Vec<Vec<Write>>, Vec<Done>) = batch.drain(..).unzip();
-    let result = if writes.is_empty() { Ok(()) } else { store.commit(&writes.concat()) };
+    let result = if writes.is_empty() {
+        Ok(())
+    } else {
+        store.commit(&writes.concat())
+    };
     // A snapshot must not become durable before the truncations that preceded it.
     for (writes, done) in snapshots {
         store.commit_in_background(writes, done);
@@ -469,17 +542,33 @@ mod tests {
                     writes.push(match rng.between(0, 9) {
                         0 => {
                             log.end = rng.between(log.start as usize, log.end as usize) as u64;
-                            Write::Remove { group, from: log.end, until: u64::MAX }
+                            Write::Remove {
+                                group,
+                                from: log.end,
+                                until: u64::MAX,
+                            }
                         }
                         1 => {
                             log.start = rng.between(log.start as usize, log.end as usize) as u64;
-                            Write::Remove { group, from: 0, until: log.start }
+                            Write::Remove {
+                                group,
+                                from: 0,
+                                until: log.start,
+                            }
                         }
-                        2 => Write::Set { group, name: "vote", value: format!("{seed} {step}").into() },
+                        2 => Write::Set {
+                            group,
+                            name: "vote",
+                            value: format!("{seed} {step}").into(),
+                        },
                         _ => {
                             log.end += 1;
                             let entry = vec![step as u8; rng.between(0, 3000)].into();
-                            Write::Entry { group, index: log.end - 1, entry }
+                            Write::Entry {
+                                group,
+                                index: log.end - 1,
+                                entry,
+                            }
                         }
                     });
                 }
@@ -489,7 +578,11 @@ mod tests {
                 }
                 if rng.chance(0.1) {
                     // This shares its name with the writes above, so it shows that the order is kept.
-                    let write = Write::Set { group: 0, name: "vote", value: vec![step as u8; 50_000].into() };
+                    let write = Write::Set {
+                        group: 0,
+                        name: "vote",
+                        value: vec![step as u8; 50_000].into(),
+                    };
                     expected.apply(&write);
                     file.commit_in_background(vec![write], Box::new(drop));
                 }
@@ -508,14 +601,19 @@ mod tests {
     fn the_commit_index_does_not_share_a_page_with_the_snapshot() {
         use redb::ReadableTableMetadata as _;
 
-        let database =
-            redb::Builder::new().create_with_backend(redb::backends::InMemoryBackend::new()).unwrap();
+        let database = redb::Builder::new()
+            .create_with_backend(redb::backends::InMemoryBackend::new())
+            .unwrap();
         let set = |name, bytes| {
             let mut record = Vec::new();
             let transaction = database.begin_write().unwrap();
             write_writes(
                 &mut Writer::rpc(&mut record),
-                &[Write::Set { group: 0, name, value: vec![1; bytes].into() }],
+                &[Write::Set {
+                    group: 0,
+                    name,
+                    value: vec![1; bytes].into(),
+                }],
             );
             merge_journal(&transaction, &[&record], &BTreeMap::new()).unwrap();
             transaction.commit().unwrap();
@@ -538,17 +636,37 @@ mod tests {
     fn a_file_has_what_was_written_in_order() {
         let folder = std::env::temp_dir().join(format!("thane-order-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
-        let entry = |index| Write::Entry { group: 1, index, entry: format!("{index}").into() };
+        let entry = |index| Write::Entry {
+            group: 1,
+            index,
+            entry: format!("{index}").into(),
+        };
         let writes = vec![
             entry(1),
             entry(2),
             entry(3),
             entry(4),
-            Write::Remove { group: 1, from: 3, until: u64::MAX },
+            Write::Remove {
+                group: 1,
+                from: 3,
+                until: u64::MAX,
+            },
             entry(3),
-            Write::Remove { group: 1, from: 0, until: 2 },
-            Write::Set { group: 0, name: "vote", value: "old".into() },
-            Write::Set { group: 0, name: "vote", value: "new".into() },
+            Write::Remove {
+                group: 1,
+                from: 0,
+                until: 2,
+            },
+            Write::Set {
+                group: 0,
+                name: "vote",
+                value: "old".into(),
+            },
+            Write::Set {
+                group: 0,
+                name: "vote",
+                value: "new".into(),
+            },
         ];
         let mut expected = Content::default();
         for write in &writes {
@@ -563,7 +681,11 @@ mod tests {
         let mut file = File::open(&folder).unwrap();
         assert_eq!(file.read().unwrap(), expected);
         // A truncation may remove the whole log.
-        let remove = |until| Write::Remove { group: 1, from: 0, until };
+        let remove = |until| Write::Remove {
+            group: 1,
+            from: 0,
+            until,
+        };
         let again = [remove(3), remove(u64::MAX), entry(0)];
         for write in again {
             file.commit(std::slice::from_ref(&write)).unwrap();

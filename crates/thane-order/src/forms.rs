@@ -16,8 +16,8 @@ use thane_wire::wire::{
 };
 
 use crate::types::{
-    AppendEntriesResponse, Entry, LeaderId, LogCommand, LogId, Membership, SnapshotMeta, StoredMembership,
-    TypeConfig, Vote,
+    AppendEntriesResponse, Entry, LeaderId, LogCommand, LogId, Membership, SnapshotMeta,
+    StoredMembership, TypeConfig, Vote,
 };
 
 /// Encodes an openraft value for storage.
@@ -91,7 +91,9 @@ impl Form<LogId> for RaftForm {
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<LogId, DecodeError> {
         match r.array(field)? {
             Some(3) => Ok(LogId::new(Self::read(r, "leader")?, r.u64("index")?)),
-            _ => Err(DecodeError::Malformed("a log position must have three fields")),
+            _ => Err(DecodeError::Malformed(
+                "a log position must have three fields",
+            )),
         }
     }
 }
@@ -136,7 +138,11 @@ impl Form<Membership> for RaftForm {
     }
 
     fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Membership, DecodeError> {
-        let voters = r.list(|r| Ok(r.list(|r| r.u64("voter"))?.into_iter().collect::<BTreeSet<_>>()))?;
+        let voters = r.list(|r| {
+            Ok(r.list(|r| r.u64("voter"))?
+                .into_iter()
+                .collect::<BTreeSet<_>>())
+        })?;
         let nodes = r.list(|r| Ok((r.u64("disk")?, BasicNode::new(r.str("name")?))))?;
         let nodes: BTreeMap<_, _> = nodes.into_iter().collect();
         Membership::new(voters, nodes).or(Err(DecodeError::Malformed("a voter has no name")))
@@ -154,7 +160,10 @@ impl Form<StoredMembership> for RaftForm {
     }
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<StoredMembership, DecodeError> {
-        Ok(StoredMembership::new(Self::read(r, field)?, Self::read(r, field)?))
+        Ok(StoredMembership::new(
+            Self::read(r, field)?,
+            Self::read(r, field)?,
+        ))
     }
 }
 
@@ -241,6 +250,9 @@ impl Form<Sender> for Unchecked {
     }
 
     fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Sender, DecodeError> {
-        Ok(Sender { member: r.str("sender")?.into(), life: r.u32("life")? })
+        Ok(Sender {
+            member: r.str("sender")?.into(),
+            life: r.u32("life")?,
+        })
     }
 }

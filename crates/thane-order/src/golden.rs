@@ -46,13 +46,26 @@ fn some_log_id(rng: &mut SimRng) -> Option<LogId> {
 }
 
 fn vote(rng: &mut SimRng) -> Vote {
-    Vote { leader_id: leader_id(number(rng), number(rng)), committed: rng.chance(0.5) }
+    Vote {
+        leader_id: leader_id(number(rng), number(rng)),
+        committed: rng.chance(0.5),
+    }
 }
 
 fn membership(rng: &mut SimRng) -> Membership {
     let nodes = list(rng, |rng| (number(rng), BasicNode::new(text(rng))));
-    let voters = nodes.iter().filter(|_| rng.chance(0.8)).map(|(disk, _)| *disk).collect();
-    Membership::new(vec![voters], nodes.into_iter().collect::<std::collections::BTreeMap<_, _>>()).unwrap()
+    let voters = nodes
+        .iter()
+        .filter(|_| rng.chance(0.8))
+        .map(|(disk, _)| *disk)
+        .collect();
+    Membership::new(
+        vec![voters],
+        nodes
+            .into_iter()
+            .collect::<std::collections::BTreeMap<_, _>>(),
+    )
+    .unwrap()
 }
 
 fn stored_membership(rng: &mut SimRng) -> StoredMembership {
@@ -67,15 +80,29 @@ fn proposal(rng: &mut SimRng) -> Proposal {
         payloads: [vec![payload(rng)], list(rng, payload)].concat(),
     };
     // Earlier versions did not validate names, and their logs must remain readable.
-    let sender = Sender { member: text(rng).into(), life: number(rng) as u32 };
-    Proposal { sender, number: number(rng), is_again: rng.chance(0.5), items: list(rng, item) }
+    let sender = Sender {
+        member: text(rng).into(),
+        life: number(rng) as u32,
+    };
+    Proposal {
+        sender,
+        number: number(rng),
+        is_again: rng.chance(0.5),
+        items: list(rng, item),
+    }
 }
 
 fn command(rng: &mut SimRng) -> LogCommand {
     if rng.chance(0.2) {
-        return LogCommand::Key { seed: [rng.u64() as u8; 32], made: number(rng) };
+        return LogCommand::Key {
+            seed: [rng.u64() as u8; 32],
+            made: number(rng),
+        };
     }
-    LogCommand::Order { time: number(rng), proposals: list(rng, proposal) }
+    LogCommand::Order {
+        time: number(rng),
+        proposals: list(rng, proposal),
+    }
 }
 
 fn entry(rng: &mut SimRng) -> Entry {
@@ -84,7 +111,10 @@ fn entry(rng: &mut SimRng) -> Entry {
         1 => EntryPayload::Membership(membership(rng)),
         _ => EntryPayload::Normal(Arc::new(command(rng))),
     };
-    Entry { log_id: log_id(rng), payload }
+    Entry {
+        log_id: log_id(rng),
+        payload,
+    }
 }
 
 fn meta(rng: &mut SimRng) -> SnapshotMeta {
@@ -98,10 +128,19 @@ fn meta(rng: &mut SimRng) -> SnapshotMeta {
 fn request(rng: &mut SimRng) -> VoterRequest {
     match rng.below(9) {
         0 => VoterRequest::Vote(VoteRequest::new(vote(rng), some_log_id(rng))),
-        1 => VoterRequest::InstallSnapshot { vote: vote(rng), meta: meta(rng), state: text(rng).into() },
+        1 => VoterRequest::InstallSnapshot {
+            vote: vote(rng),
+            meta: meta(rng),
+            state: text(rng).into(),
+        },
         2 => VoterRequest::Heartbeat { term: number(rng) },
-        3 => VoterRequest::PreVote { last: some_log_id(rng) },
-        4 => VoterRequest::Hello { joins: rng.chance(0.5), groups: number(rng) as u32 },
+        3 => VoterRequest::PreVote {
+            last: some_log_id(rng),
+        },
+        4 => VoterRequest::Hello {
+            joins: rng.chance(0.5),
+            groups: number(rng) as u32,
+        },
         5 => VoterRequest::TimeoutNow,
         _ => VoterRequest::AppendEntries(AppendEntriesRequest {
             vote: vote(rng),
@@ -129,7 +168,10 @@ fn response(rng: &mut SimRng) -> VoterResponse {
         8 => VoterResponse::Hello {
             disk: number(rng),
             has_members: rng.chance(0.5),
-            setup: Setup { voters: list(rng, text), groups: number(rng) as u32 },
+            setup: Setup {
+                voters: list(rng, text),
+                groups: number(rng) as u32,
+            },
             commands: 0,
         },
         _ => VoterResponse::Failed(text(rng)),
@@ -138,7 +180,11 @@ fn response(rng: &mut SimRng) -> VoterResponse {
 
 /// The state after applying some random entries.
 fn sequencer(rng: &mut SimRng) -> Sequencer {
-    let mut sequencer = Sequencer::above(if rng.chance(0.5) { 0 } else { number(rng) >> 30 });
+    let mut sequencer = Sequencer::above(if rng.chance(0.5) {
+        0
+    } else {
+        number(rng) >> 30
+    });
     for entry in 0..rng.below(5) as u64 {
         sequencer.apply(0, entry, &command(rng));
     }
@@ -154,27 +200,45 @@ fn hash_of<T: Debug>(
     (0..VALUES).fold(0xcbf2_9ce4_8422_2325, |sum, index| {
         let value = draw(&mut SimRng::new(1, "message", index));
         let bytes = write(&value);
-        assert_eq!(format!("{:?}", read(&bytes)), format!("{:?}", Ok::<_, DecodeError>(value)));
-        bytes.iter().fold(sum, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+        assert_eq!(
+            format!("{:?}", read(&bytes)),
+            format!("{:?}", Ok::<_, DecodeError>(value))
+        );
+        bytes.iter().fold(sum, |sum, byte| {
+            (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+        })
     })
 }
 
 #[test]
 fn messages_keep_their_bytes() {
-    let requests =
-        hash_of(request, |request| request.encode(7), |bytes| VoterRequest::decode(bytes).map(|(_, it)| it));
+    let requests = hash_of(
+        request,
+        |request| request.encode(7),
+        |bytes| VoterRequest::decode(bytes).map(|(_, it)| it),
+    );
     let responses = hash_of(response, VoterResponse::encode, VoterResponse::decode);
-    assert_eq!([requests, responses], [0x274e_2f19_87f0_d8f5, 0x14d6_86a1_c3ea_78da]);
+    assert_eq!(
+        [requests, responses],
+        [0x274e_2f19_87f0_d8f5, 0x14d6_86a1_c3ea_78da]
+    );
 }
 
 #[test]
 fn rows_keep_their_bytes() {
-    let snapshot = |rng: &mut SimRng| StoredSnapshot { meta: meta(rng), state: text(rng).into() };
+    let snapshot = |rng: &mut SimRng| StoredSnapshot {
+        meta: meta(rng),
+        state: text(rng).into(),
+    };
     let rows = [
         hash_of(entry, encode, decode),
         hash_of(vote, encode, decode),
         hash_of(some_log_id, encode, decode),
-        hash_of(snapshot, |snapshot| wire::encode(snapshot).into(), wire::decode),
+        hash_of(
+            snapshot,
+            |snapshot| wire::encode(snapshot).into(),
+            wire::decode,
+        ),
         hash_of(sequencer, Sequencer::encode, |row| Sequencer::decode(row)),
     ];
     assert_eq!(

@@ -28,19 +28,40 @@ pub(crate) struct GroupState {
 
 /// Extracts the commands for the consistent keys from an entry's messages. Only voters process them.
 pub(crate) fn take_commands(batches: &mut Vec<Batch>) -> Vec<Decided> {
-    let Some(at) = batches.iter().position(|batch| batch.topic == KEYS_TOPIC) else { return Vec::new() };
-    let Batch { first, time, payloads, .. } = batches.remove(at);
-    (first..).zip(payloads).map(|(revision, command)| Decided { revision, time, command }).collect()
+    let Some(at) = batches.iter().position(|batch| batch.topic == KEYS_TOPIC) else {
+        return Vec::new();
+    };
+    let Batch {
+        first,
+        time,
+        payloads,
+        ..
+    } = batches.remove(at);
+    (first..)
+        .zip(payloads)
+        .map(|(revision, command)| Decided {
+            revision,
+            time,
+            command,
+        })
+        .collect()
 }
 
 impl GroupState {
     #[cfg(test)]
     pub(crate) fn apply(&mut self, group: u32, entry: u64, command: &crate::types::LogCommand) {
         let (_, mut batches) = self.sequencer.apply(group, entry, command);
-        for Decided { revision, time, command } in take_commands(&mut batches) {
+        for Decided {
+            revision,
+            time,
+            command,
+        } in take_commands(&mut batches)
+        {
             self.keys.apply_encoded(revision, time, &command);
         }
-        if let Some(committed) = self.upload.apply(command, || self.keys.bytes_max_with_reserve())
+        if let Some(committed) = self
+            .upload
+            .apply(command, || self.keys.bytes_max_with_reserve())
             && let Ok(restored) = committed.restore(&self.keys, &mut self.sequencer, entry)
         {
             self.keys = restored;
@@ -59,7 +80,10 @@ impl GroupState {
         } else {
             VERSION_WITH_UPLOAD
         };
-        let mut out = wrap(|w| _ = w.uint(version).bytes(&sequencer), self.keys.encode());
+        let mut out = wrap(
+            |w| _ = w.uint(version).bytes(&sequencer),
+            self.keys.encode(),
+        );
         if version >= VERSION_WITH_UPLOAD {
             self.upload.write(&mut Writer::rpc(&mut out));
         }
@@ -70,7 +94,10 @@ impl GroupState {
         let r = &mut Reader::new(bytes);
         let version = r.u8("version")?;
         if !(VERSION_WITH_KEYS..=VERSION_WITH_CAPACITY).contains(&version) {
-            return Ok(Self { sequencer: Sequencer::decode(bytes)?, ..Self::default() });
+            return Ok(Self {
+                sequencer: Sequencer::decode(bytes)?,
+                ..Self::default()
+            });
         }
         let sequencer = Sequencer::decode(r.bytes("sequencer")?.unwrap_or_default())?;
         let keys = ConsistentStore::decode(r.bytes("keys")?.unwrap_or_default());
@@ -78,8 +105,15 @@ impl GroupState {
             SnapshotError::Malformed(error) => error,
             _ => DecodeError::Malformed("the data was written by a later version of thane"),
         })?;
-        let upload =
-            if version >= VERSION_WITH_UPLOAD { Upload::read(r, "upload")? } else { Upload::default() };
-        Ok(Self { sequencer, keys, upload })
+        let upload = if version >= VERSION_WITH_UPLOAD {
+            Upload::read(r, "upload")?
+        } else {
+            Upload::default()
+        };
+        Ok(Self {
+            sequencer,
+            keys,
+            upload,
+        })
     }
 }

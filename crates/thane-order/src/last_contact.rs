@@ -88,7 +88,10 @@ impl LastContact {
 
     pub(crate) fn is_reached(&self, voter: DiskId, within: Duration) -> bool {
         let state = self.state();
-        let is_reverted = state.followers.get(&voter).is_some_and(|follower| follower.is_reverted);
+        let is_reverted = state
+            .followers
+            .get(&voter)
+            .is_some_and(|follower| follower.is_reverted);
         !is_reverted && state.voters.is_reached(voter, within, Instant::now())
     }
 
@@ -105,7 +108,11 @@ impl LastContact {
     }
 
     pub(crate) fn follower(&self, voter: DiskId) -> FollowerState {
-        self.state().followers.get(&voter).copied().unwrap_or_default()
+        self.state()
+            .followers
+            .get(&voter)
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Changes a follower's state, unless a later leader is known.
@@ -138,7 +145,9 @@ impl LastContact {
 
     /// Whether the member of this follower, or a member that reads from it, may be waiting for the entry's commit.
     pub(crate) fn is_awaited_at(&self, follower: &str, leader: &str, entry: &Entry) -> bool {
-        let EntryPayload::Normal(command) = &entry.payload else { return true };
+        let EntryPayload::Normal(command) = &entry.payload else {
+            return true;
+        };
         let state = self.state();
         let feeds_own_replica = is_recent(state.own_replica, POLLED_WITHIN, Instant::now());
         command.proposals().iter().any(|proposal| {
@@ -147,7 +156,11 @@ impl LastContact {
             let reads_elsewhere = if writer == leader {
                 feeds_own_replica
             } else {
-                writer != follower && state.membership.nodes().any(|(_, node)| node.addr == writer)
+                writer != follower
+                    && state
+                        .membership
+                        .nodes()
+                        .any(|(_, node)| node.addr == writer)
             };
             proposal.has_commands() && (state.has_waiters || !reads_elsewhere)
         })

@@ -35,26 +35,42 @@ pub(crate) struct Leases {
 impl Leases {
     /// Returns the commands that end expired sessions and lock delays. Must be called several times per second.
     pub(crate) fn due(&mut self, store: &ConsistentStore, now: Instant) -> Vec<Command> {
-        if self.looked.replace(now).is_some_and(|before| now - before > STOOD_STILL) {
+        if self
+            .looked
+            .replace(now)
+            .is_some_and(|before| now - before > STOOD_STILL)
+        {
             (self.sessions, self.delays, self.absent) = Default::default();
         }
         let mut due = Vec::new();
         let mut sessions = BTreeMap::new();
         for (id, session) in store.sessions().filter(|(_, session)| session.lease_ms > 0) {
-            let known = self.sessions.get(&id).filter(|(renewed, _)| *renewed == session.renewed);
+            let known = self
+                .sessions
+                .get(&id)
+                .filter(|(renewed, _)| *renewed == session.renewed);
             let (renewed, since) = known.copied().unwrap_or((session.renewed, now));
             sessions.insert(id, (renewed, since));
             if now - since > Duration::from_millis(session.lease_ms) {
-                due.push(Command::Expire { session: id, renewed });
+                due.push(Command::Expire {
+                    session: id,
+                    renewed,
+                });
             }
         }
         let mut delays = BTreeMap::new();
         for (key, delay) in store.delays() {
-            let known = self.delays.get(key).filter(|(since, _)| *since == delay.since);
+            let known = self
+                .delays
+                .get(key)
+                .filter(|(since, _)| *since == delay.since);
             let (revision, since) = known.copied().unwrap_or((delay.since, now));
             delays.insert(Arc::clone(key), (revision, since));
             if now - since > Duration::from_millis(delay.lasts_ms) {
-                due.push(Command::EndDelay { key: Arc::clone(key), since: revision });
+                due.push(Command::EndDelay {
+                    key: Arc::clone(key),
+                    since: revision,
+                });
             }
         }
         self.sessions = sessions;
@@ -63,7 +79,11 @@ impl Leases {
     }
 
     /// Given the currently absent members, returns those that have been absent long enough to lose their sessions.
-    pub(crate) fn gone(&mut self, absent: BTreeMap<String, Absence>, now: Instant) -> BTreeSet<String> {
+    pub(crate) fn gone(
+        &mut self,
+        absent: BTreeMap<String, Absence>,
+        now: Instant,
+    ) -> BTreeSet<String> {
         self.absent.retain(|member, _| absent.contains_key(member));
         let is_gone = |(member, absence): &(String, Absence)| {
             let grace = match absence {
@@ -73,7 +93,11 @@ impl Leases {
             };
             now - *self.absent.entry(member.clone()).or_insert(now) >= grace
         };
-        absent.into_iter().filter(is_gone).map(|(member, _)| member).collect()
+        absent
+            .into_iter()
+            .filter(is_gone)
+            .map(|(member, _)| member)
+            .collect()
     }
 }
 
@@ -93,7 +117,12 @@ mod tests {
             ..Session::default()
         };
         store.apply(1, 0, &Command::Open { id, session });
-        let acquire = Step::Acquire { key: "lock".into(), value: "".into(), flags: 0, session: id };
+        let acquire = Step::Acquire {
+            key: "lock".into(),
+            value: "".into(),
+            flags: 0,
+            session: id,
+        };
         store.apply(2, 0, &Command::Transact(vec![acquire]));
         store
     }
@@ -122,11 +151,23 @@ mod tests {
         store.apply(3, 0, &Command::Renew(id));
         let (after, due) = look(&mut leases, &store, begun + LEASE, 2 * LEASE).unwrap();
         assert!(after > LEASE, "{after:?}");
-        assert_eq!(due, [Command::Expire { session: id, renewed: 3 }]);
+        assert_eq!(
+            due,
+            [Command::Expire {
+                session: id,
+                renewed: 3
+            }]
+        );
         store.apply(4, 0, &due[0]);
         let (after, due) = look(&mut leases, &store, begun + LEASE + after, 3 * LEASE).unwrap();
         assert!(after > 2 * LEASE, "{after:?}");
-        assert_eq!(due, [Command::EndDelay { key: "lock".into(), since: 4 }]);
+        assert_eq!(
+            due,
+            [Command::EndDelay {
+                key: "lock".into(),
+                since: 4
+            }]
+        );
     }
 
     #[test]
@@ -138,9 +179,16 @@ mod tests {
         ] {
             let mut leases = Leases::default();
             let begun = Instant::now();
-            let is_gone =
-                |after: &Duration| !leases.gone([("d".into(), absence)].into(), begun + *after).is_empty();
-            assert_eq!((0..60).map(Duration::from_secs).find(is_gone), Some(expected), "{absence:?}");
+            let is_gone = |after: &Duration| {
+                !leases
+                    .gone([("d".into(), absence)].into(), begun + *after)
+                    .is_empty()
+            };
+            assert_eq!(
+                (0..60).map(Duration::from_secs).find(is_gone),
+                Some(expected),
+                "{absence:?}"
+            );
         }
     }
 
@@ -150,7 +198,10 @@ mod tests {
         let mut now = Instant::now();
         for is_failed in [true, true, false, true, true] {
             let absent = is_failed.then(|| ("d".to_owned(), Absence::Failed));
-            assert_eq!(leases.gone(absent.into_iter().collect(), now), BTreeSet::new());
+            assert_eq!(
+                leases.gone(absent.into_iter().collect(), now),
+                BTreeSet::new()
+            );
             now += FAILED_GRACE * 3 / 4;
         }
     }
@@ -164,6 +215,11 @@ mod tests {
         assert_eq!(look(&mut leases, &store, begun, LEASE), None);
         // The holder may have tried to renew the lease in the meantime.
         assert_eq!(leases.due(&store, begun + 3 * LEASE), []);
-        assert!(look(&mut leases, &store, begun + 3 * LEASE, 2 * LEASE).unwrap().0 > LEASE);
+        assert!(
+            look(&mut leases, &store, begun + 3 * LEASE, 2 * LEASE)
+                .unwrap()
+                .0
+                > LEASE
+        );
     }
 }

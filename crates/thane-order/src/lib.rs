@@ -96,7 +96,10 @@ pub fn try_bytes(bytes: &Bytes) {
         assert_eq!(again, Ok(format!("{:?}", (to, request))));
     }
     if let Ok(response) = VoterResponse::decode(bytes) {
-        assert_eq!(VoterResponse::decode(&response.encode()).as_ref(), Ok(&response));
+        assert_eq!(
+            VoterResponse::decode(&response.encode()).as_ref(),
+            Ok(&response)
+        );
     }
     if let Ok(state) = GroupState::decode(bytes) {
         assert_eq!(GroupState::decode(&state.encode()).as_ref(), Ok(&state));
@@ -157,8 +160,14 @@ impl Settings {
     /// If the settings are invalid.
     pub fn check(&self, name: &str) -> Result<(), StartError> {
         let Setup { voters, groups } = &self.setup;
-        if let Some((twice, _)) = voters.iter().zip(voters.iter().skip(1)).find(|(a, b)| a == b) {
-            return Err(StartError::Setup(format!("{twice:?} appears twice in the list of voters")));
+        if let Some((twice, _)) = voters
+            .iter()
+            .zip(voters.iter().skip(1))
+            .find(|(a, b)| a == b)
+        {
+            return Err(StartError::Setup(format!(
+                "{twice:?} appears twice in the list of voters"
+            )));
         }
         if voters.len() > VOTERS_MAX {
             let given = voters.len();
@@ -166,8 +175,13 @@ impl Settings {
                 "{given} voters are too many; three or five are recommended"
             )));
         }
-        if voters.iter().any(|voter| voter.is_empty() || voter.contains(',')) {
-            return Err(StartError::Setup("a voter's name is empty or contains a comma".to_owned()));
+        if voters
+            .iter()
+            .any(|voter| voter.is_empty() || voter.contains(','))
+        {
+            return Err(StartError::Setup(
+                "a voter's name is empty or contains a comma".to_owned(),
+            ));
         }
         if !(1..=GROUPS_MAX).contains(groups) {
             return Err(StartError::Setup(format!(
@@ -175,7 +189,9 @@ impl Settings {
             )));
         }
         if self.folder.is_none() && voters.iter().any(|voter| voter == name) {
-            return Err(StartError::NoFolder { name: name.to_owned() });
+            return Err(StartError::NoFolder {
+                name: name.to_owned(),
+            });
         }
         Ok(())
     }
@@ -188,11 +204,18 @@ impl Settings {
         self.check(node.name())?;
         let Self { setup, folder } = self;
         // A member without a data directory can only publish, which the `thane` crate handles.
-        let Some(folder) = folder else { return Ok(Order { stop: None, closed: None }) };
+        let Some(folder) = folder else {
+            return Ok(Order {
+                stop: None,
+                closed: None,
+            });
+        };
         let is_voter = setup.voters.iter().any(|voter| voter == node.name());
         let (token, closed) = mpsc::channel(1);
         let has_disk = is_voter || folder.join(disk::FILE).exists();
-        let disk = has_disk.then(|| service::open(node.host(), &folder, &setup, &token)).transpose();
+        let disk = has_disk
+            .then(|| service::open(node.host(), &folder, &setup, &token))
+            .transpose();
         let disk = disk.map_err(|error| StartError::Disk(error.to_string()))?;
         let (stop, stopping) = oneshot::channel();
         let member = node.clone();
@@ -204,7 +227,10 @@ impl Settings {
                 () = Box::pin(service::run(member.clone(), &folder, setup, disk, token)) => {}
             }
         });
-        Ok(Order { stop: Some(stop), closed: Some(closed) })
+        Ok(Order {
+            stop: Some(stop),
+            closed: Some(closed),
+        })
     }
 }
 
@@ -222,7 +248,10 @@ impl Order {
     pub fn voters<Name: Into<String>>(names: impl IntoIterator<Item = Name>) -> Settings {
         let mut voters: Vec<String> = names.into_iter().map(Into::into).collect();
         voters.sort_unstable();
-        Settings { setup: Setup { voters, groups: 1 }, folder: None }
+        Settings {
+            setup: Setup { voters, groups: 1 },
+            folder: None,
+        }
     }
 
     /// Stops the voter, and waits until it has closed its files.

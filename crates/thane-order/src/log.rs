@@ -61,7 +61,8 @@ struct SizeAlarm {
 
 impl CachedLog {
     fn check_alarm(&mut self) {
-        let is_due = |alarm: &mut SizeAlarm| self.entries.len() > alarm.entries || self.bytes > alarm.bytes;
+        let is_due =
+            |alarm: &mut SizeAlarm| self.entries.len() > alarm.entries || self.bytes > alarm.bytes;
         if let Some(alarm) = self.alarm.take_if(is_due) {
             // The task may have stopped.
             _ = alarm.wake.send(());
@@ -70,11 +71,19 @@ impl CachedLog {
 }
 
 impl Log {
-    pub(crate) fn open(group: u32, own: DiskId, disk: Disk, content: &Content) -> Result<Self, DecodeError> {
+    pub(crate) fn open(
+        group: u32,
+        own: DiskId,
+        disk: Disk,
+        content: &Content,
+    ) -> Result<Self, DecodeError> {
         let state = |name: &str| content.state.get(&(group, name.to_owned()));
         let log_id = |name| state(name).map_or(Ok(None), decode);
         let mut cached = CachedLog {
-            vote: state(VOTE).map(decode).transpose()?.map(|vote| stored(vote, own)),
+            vote: state(VOTE)
+                .map(decode)
+                .transpose()?
+                .map(|vote| stored(vote, own)),
             purged: log_id(PURGED)?,
             ..CachedLog::default()
         };
@@ -96,7 +105,11 @@ impl Log {
 
     /// Waits until all entries are on disk, or have failed.
     pub(crate) async fn synced(&self) {
-        _ = self.unsynced.subscribe().wait_for(|appends| *appends == 0).await;
+        _ = self
+            .unsynced
+            .subscribe()
+            .wait_for(|appends| *appends == 0)
+            .await;
     }
 
     /// Waits until the log has more than this many entries or bytes. Only one task may wait at a time.
@@ -104,7 +117,11 @@ impl Log {
         let (wake, woken) = oneshot::channel();
         {
             let mut cached = self.cached();
-            cached.alarm = Some(SizeAlarm { entries, bytes, wake });
+            cached.alarm = Some(SizeAlarm {
+                entries,
+                bytes,
+                wake,
+            });
             cached.check_alarm();
         }
         _ = woken.await;
@@ -112,14 +129,23 @@ impl Log {
 
     /// Waits until the leader has appended an entry after this one.
     pub(crate) async fn grows_past(&self, last: Option<LogId>) {
-        _ = self.unsynced.subscribe().wait_for(|_| self.last() > last).await;
+        _ = self
+            .unsynced
+            .subscribe()
+            .wait_for(|_| self.last() > last)
+            .await;
     }
 
     /// Waits until this entry is committed in the term of its leader. A later leader may commit a different entry instead.
     pub(crate) async fn commits(&self, entry: LogId) {
-        let includes =
-            |committed: LogId| committed.leader_id == entry.leader_id && committed.index >= entry.index;
-        _ = self.committed.subscribe().wait_for(|committed| committed.is_some_and(includes)).await;
+        let includes = |committed: LogId| {
+            committed.leader_id == entry.leader_id && committed.index >= entry.index
+        };
+        _ = self
+            .committed
+            .subscribe()
+            .wait_for(|committed| committed.is_some_and(includes))
+            .await;
     }
 
     /// The last entry that this voter knows to be committed.
@@ -129,7 +155,9 @@ impl Log {
 
     /// Whether a log that has this entry cannot also have the entries that this voter knows to be committed.
     pub(crate) fn contradicts(&self, theirs: LogId) -> bool {
-        let Some(committed) = self.committed() else { return false };
+        let Some(committed) = self.committed() else {
+            return false;
+        };
         if theirs.index > committed.index {
             return theirs.leader_id < committed.leader_id;
         }
@@ -145,19 +173,30 @@ impl Log {
 
     pub(crate) fn last(&self) -> Option<LogId> {
         let cached = self.cached();
-        cached.entries.last_key_value().map(|(_, entry)| entry.log_id).or(cached.purged)
+        cached
+            .entries
+            .last_key_value()
+            .map(|(_, entry)| entry.log_id)
+            .or(cached.purged)
     }
 
     /// The first index of the longest suffix of the log that fits within this many entries and bytes.
     pub(crate) fn first_to_keep(&self, entries: usize, bytes: usize) -> u64 {
         let cached = self.cached();
         let mut room = bytes;
-        let last = cached.entries.iter().rev().take(entries).take_while(|(_, entry)| {
-            let fits = room >= entry_size(entry);
-            room = room.saturating_sub(entry_size(entry));
-            fits
-        });
-        last.last().or(cached.entries.last_key_value()).map_or(0, |(index, _)| *index)
+        let last = cached
+            .entries
+            .iter()
+            .rev()
+            .take(entries)
+            .take_while(|(_, entry)| {
+                let fits = room >= entry_size(entry);
+                room = room.saturating_sub(entry_size(entry));
+                fits
+            });
+        last.last()
+            .or(cached.entries.last_key_value())
+            .map_or(0, |(index, _)| *index)
     }
 
     /// The number of entries, and their total size in bytes.
@@ -172,24 +211,40 @@ impl Log {
             EntryPayload::Normal(command) => command.version(),
             _ => 0,
         };
-        self.cached().entries.values().map(version).max().unwrap_or_default()
+        self.cached()
+            .entries
+            .values()
+            .map(version)
+            .max()
+            .unwrap_or_default()
     }
 
     /// The writes that purge all entries up to this one.
     pub(crate) fn purge_writes(&self, upto: LogId) -> [Write; 2] {
-        let removed = Write::Remove { group: self.group, from: 0, until: upto.index + 1 };
+        let removed = Write::Remove {
+            group: self.group,
+            from: 0,
+            until: upto.index + 1,
+        };
         [removed, self.set(PURGED, encode(&Some(upto)))]
     }
 
     fn set(&self, name: &'static str, value: Bytes) -> Write {
-        Write::Set { group: self.group, name, value }
+        Write::Set {
+            group: self.group,
+            name,
+            value,
+        }
     }
 }
 
 /// Returns a vote as it is stored: this voter is never recorded as elected. Followers may have an entry that their leader
 /// loses in a crash. An earlier release would resume its term after a restart, and give a different entry the same ID.
 fn stored(vote: Vote, own: DiskId) -> Vote {
-    Vote { committed: vote.committed && vote.leader_id.node_id != own, ..vote }
+    Vote {
+        committed: vote.committed && vote.leader_id.node_id != own,
+        ..vote
+    }
 }
 
 impl RaftLogReader<TypeConfig> for Log {
@@ -197,7 +252,12 @@ impl RaftLogReader<TypeConfig> for Log {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        Ok(self.cached().entries.range(range).map(|(_, entry)| entry.clone()).collect())
+        Ok(self
+            .cached()
+            .entries
+            .range(range)
+            .map(|(_, entry)| entry.clone())
+            .collect())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -223,8 +283,14 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let cached = self.cached();
-        let last = cached.entries.last_key_value().map(|(_, entry)| entry.log_id);
-        Ok(LogState { last_purged_log_id: cached.purged, last_log_id: last.or(cached.purged) })
+        let last = cached
+            .entries
+            .last_key_value()
+            .map(|(_, entry)| entry.log_id);
+        Ok(LogState {
+            last_purged_log_id: cached.purged,
+            last_log_id: last.or(cached.purged),
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {
@@ -235,7 +301,10 @@ impl RaftLogStorage<TypeConfig> for Log {
         let row = stored(*vote, self.own);
         let is_new = self.cached().vote.map(|vote| stored(vote, self.own)) != Some(row);
         if is_new {
-            self.disk.write_and_wait(vec![self.set(VOTE, encode(&row))]).await.map_err(io::Error::other)?;
+            self.disk
+                .write_and_wait(vec![self.set(VOTE, encode(&row))])
+                .await
+                .map_err(io::Error::other)?;
         }
         self.cached().vote = Some(*vote);
         Ok(())
@@ -260,7 +329,11 @@ impl RaftLogStorage<TypeConfig> for Log {
         let mut cached = self.cached();
         for entry in entries {
             let index = entry.log_id.index;
-            writes.push(Write::Entry { group: self.group, index, entry: encode(&entry) });
+            writes.push(Write::Entry {
+                group: self.group,
+                index,
+                entry: encode(&entry),
+            });
             cached.bytes += entry_size(&entry);
             cached.entries.insert(index, entry);
         }
@@ -287,8 +360,15 @@ impl RaftLogStorage<TypeConfig> for Log {
             let gone = cached.entries.split_off(&from);
             cached.bytes -= gone.values().map(entry_size).sum::<usize>();
         }
-        let removed = Write::Remove { group: self.group, from, until: u64::MAX };
-        self.disk.write_and_wait(vec![removed]).await.map_err(io::Error::other)
+        let removed = Write::Remove {
+            group: self.group,
+            from,
+            until: u64::MAX,
+        };
+        self.disk
+            .write_and_wait(vec![removed])
+            .await
+            .map_err(io::Error::other)
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
@@ -299,7 +379,8 @@ impl RaftLogStorage<TypeConfig> for Log {
         cached.purged = Some(upto);
         drop(cached);
         // Raft does not report that an installed snapshot has committed its entries.
-        self.committed.send_modify(|committed| *committed = Some(upto).max(*committed));
+        self.committed
+            .send_modify(|committed| *committed = Some(upto).max(*committed));
         // If this fails, so does the next append.
         self.disk.write(self.purge_writes(upto).into(), drop);
         Ok(())

@@ -47,7 +47,10 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     fn serve(&self, service: u8) -> mpsc::Receiver<IncomingCall>;
 
     /// Sends a request to this member's topics layer. Returns `Err(None)` if the member has stopped.
-    fn tell_topics(&self, request: Request) -> impl Future<Output = Result<Reply, Option<String>>> + Send;
+    fn tell_topics(
+        &self,
+        request: Request,
+    ) -> impl Future<Output = Result<Reply, Option<String>>> + Send;
 
     /// The machine that the member runs on.
     fn host(&self) -> Host {
@@ -63,7 +66,10 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     fn mirror_consistent_keys(&self, replica: &Replica);
 
     /// Returns the given members that are not alive, each with the reason.
-    fn lost(&self, members: BTreeSet<String>) -> impl Future<Output = BTreeMap<String, Absence>> + Send;
+    fn lost(
+        &self,
+        members: BTreeSet<String>,
+    ) -> impl Future<Output = BTreeMap<String, Absence>> + Send;
 
     /// Rejects all proposals with this reason, until an operator intervenes. Pass `None` to resume.
     fn suspend_publishing(&self, why: Option<String>);
@@ -146,13 +152,16 @@ pub(crate) enum PlantedBug {
 /// suspended.
 fn refusal(held: Option<String>, by: &str, question: &Bytes) -> Option<Answer> {
     if Question::author(question).is_some_and(|author| author != by) {
-        return Some(Answer::Refused(format!("{by} cannot publish on behalf of another member")));
+        return Some(Answer::Refused(format!(
+            "{by} cannot publish on behalf of another member"
+        )));
     }
     let problem = held?;
     Some(match Question::decode(question) {
-        Ok(Question::Status) => {
-            Answer::Status(Box::new(VoterStatus { problem: Some(problem), ..VoterStatus::default() }))
-        }
+        Ok(Question::Status) => Answer::Status(Box::new(VoterStatus {
+            problem: Some(problem),
+            ..VoterStatus::default()
+        })),
         _ => Answer::Refused(problem),
     })
 }
@@ -170,7 +179,9 @@ impl Member for Node {
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         if question.len() > LONG_BYTES {
-            return self.call_out_of_band(member, service, question, timeout).await;
+            return self
+                .call_out_of_band(member, service, question, timeout)
+                .await;
         }
         Self::call(self, member, service, question, timeout).await
     }
@@ -182,12 +193,15 @@ impl Member for Node {
         let is_for_members = service < crate::network::service(0);
         tokio::spawn(async move {
             while let Some(call) = calls.next().await {
-                if is_for_members && let Some(refused) = refusal(node.held_authority(), &call.by, &call.body)
+                if is_for_members
+                    && let Some(refused) = refusal(node.held_authority(), &call.by, &call.body)
                 {
                     call.answer(refused.encode());
                     continue;
                 }
-                if !is_for_members && let Err(denied) = roles::require(&call.by, call.role(), Role::Voter) {
+                if !is_for_members
+                    && let Err(denied) = roles::require(&call.by, call.role(), Role::Voter)
+                {
                     call.answer(VoterResponse::Failed(denied.to_string()).encode());
                     continue;
                 }
@@ -195,7 +209,16 @@ impl Member for Node {
                 let role = call.role();
                 let body = call.body.clone();
                 let answer = Box::new(move |answer| Call::answer(call, answer));
-                if asked.send(IncomingCall { by, role, body, answer }).await.is_err() {
+                if asked
+                    .send(IncomingCall {
+                        by,
+                        role,
+                        body,
+                        answer,
+                    })
+                    .await
+                    .is_err()
+                {
                     return;
                 }
             }
@@ -204,10 +227,12 @@ impl Member for Node {
     }
 
     async fn tell_topics(&self, request: Request) -> Result<Reply, Option<String>> {
-        self.tell_from_authority(request).await.map_err(|error| match error {
-            CommandError::Stopped => None,
-            other => Some(other.to_string()),
-        })
+        self.tell_from_authority(request)
+            .await
+            .map_err(|error| match error {
+                CommandError::Stopped => None,
+                other => Some(other.to_string()),
+            })
     }
 
     fn host(&self) -> Host {
@@ -258,7 +283,9 @@ impl Member for Node {
 
     async fn trust_predecessor(&self, group: u32) {
         // This fails if the key is already trusted.
-        _ = self.trust_member_key(&thane::topics::authority::name(group), None).await;
+        _ = self
+            .trust_member_key(&thane::topics::authority::name(group), None)
+            .await;
     }
 }
 
@@ -270,12 +297,30 @@ mod tests {
 
     #[test]
     fn nobody_publishes_in_the_name_of_another_member() {
-        let sender = Sender { member: "ada".into(), life: 1 };
-        let question = Question::Publish { sender, number: 1, is_again: false, items: Vec::new() }.encode();
-        assert!(matches!(refusal(None, "ben", &question), Some(Answer::Refused(_))));
+        let sender = Sender {
+            member: "ada".into(),
+            life: 1,
+        };
+        let question = Question::Publish {
+            sender,
+            number: 1,
+            is_again: false,
+            items: Vec::new(),
+        }
+        .encode();
+        assert!(matches!(
+            refusal(None, "ben", &question),
+            Some(Answer::Refused(_))
+        ));
         assert_eq!(refusal(None, "ada", &question), None);
         let held = || Some("lost".to_owned());
-        assert_eq!(refusal(held(), "ada", &question), Some(Answer::Refused("lost".into())));
-        assert!(matches!(refusal(held(), "ada", &Question::Status.encode()), Some(Answer::Status(_))));
+        assert_eq!(
+            refusal(held(), "ada", &question),
+            Some(Answer::Refused("lost".into()))
+        );
+        assert!(matches!(
+            refusal(held(), "ada", &Question::Status.encode()),
+            Some(Answer::Status(_))
+        ));
     }
 }

@@ -22,7 +22,8 @@ use crate::log::Log;
 use crate::member::Member;
 use crate::state_machine::{SharedState, Snapshot, SnapshotData};
 use crate::types::{
-    AppendEntriesResponse, DiskId, LogId, SnapshotMeta, TypeConfig, Vote, VoterRequest, VoterResponse,
+    AppendEntriesResponse, DiskId, LogId, SnapshotMeta, TypeConfig, Vote, VoterRequest,
+    VoterResponse,
 };
 use crate::validation::is_possible_vote;
 
@@ -40,7 +41,8 @@ const BANDWIDTH_MIN: usize = 64 << 10;
 /// How long a commit that a voter is not waiting for may wait for the next entry to announce it.
 const COMMIT_DELAY: Duration = Duration::from_millis(1);
 /// The backoff for an unreachable voter.
-const BACKOFF: thane::Backoff = thane::Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+const BACKOFF: thane::Backoff =
+    thane::Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 /// The call service of a group's voters.
 pub(crate) const fn service(group: u32) -> u8 {
@@ -92,8 +94,12 @@ impl<M: Member> VoterNetwork<M> {
         timeout: Duration,
     ) -> Result<VoterResponse, Error> {
         let question = what.encode(to);
-        let timeout = timeout + Duration::from_secs(1) * question.len() as u32 / BANDWIDTH_MIN as u32;
-        let answer = self.member.call(name, service(self.group), question, timeout).await?;
+        let timeout =
+            timeout + Duration::from_secs(1) * question.len() as u32 / BANDWIDTH_MIN as u32;
+        let answer = self
+            .member
+            .call(name, service(self.group), question, timeout)
+            .await?;
         match VoterResponse::decode(&answer) {
             Ok(VoterResponse::Failed(why)) => Err(Error::unavailable(format!("{name}: {why}"))),
             Ok(response) => {
@@ -109,8 +115,19 @@ impl<M: Member> RaftNetworkFactory<TypeConfig> for Replication<M> {
     type Network = VoterConnection<M>;
 
     async fn new_client(&mut self, to: DiskId, node: &BasicNode) -> VoterConnection<M> {
-        let Self { network, log, shared } = self.clone();
-        VoterConnection { network, log, shared, to, name: node.addr.clone(), append_timeout: REQUEST_TIMEOUT }
+        let Self {
+            network,
+            log,
+            shared,
+        } = self.clone();
+        VoterConnection {
+            network,
+            log,
+            shared,
+            to,
+            name: node.addr.clone(),
+            append_timeout: REQUEST_TIMEOUT,
+        }
     }
 }
 
@@ -127,7 +144,10 @@ fn unexpected(response: &VoterResponse) -> Unreachable<TypeConfig> {
 
 /// Returns a vote from a response as Raft may adopt it. It could name this voter, if this disk has forgotten its term.
 fn adopted(vote: Vote) -> Vote {
-    Vote { committed: false, ..vote }
+    Vote {
+        committed: false,
+        ..vote
+    }
 }
 
 impl<M: Member> VoterConnection<M> {
@@ -136,11 +156,16 @@ impl<M: Member> VoterConnection<M> {
         what: VoterRequest,
         timeout: Duration,
     ) -> Result<VoterResponse, Unreachable<TypeConfig>> {
-        self.network.call(&self.name, self.to, &what, timeout).await.map_err(unreachable)
+        self.network
+            .call(&self.name, self.to, &what, timeout)
+            .await
+            .map_err(unreachable)
     }
 
     fn update(&self, vote: Vote, update: impl FnOnce(&mut FollowerState)) {
-        self.network.last_contact.update_follower(vote.leader_id, self.to, update);
+        self.network
+            .last_contact
+            .update_follower(vote.leader_id, self.to, update);
     }
 
     /// Sends a request that only announces a commit. If it fails, the next heartbeat repeats the commit index.
@@ -149,7 +174,9 @@ impl<M: Member> VoterConnection<M> {
         let name = self.name.clone();
         let to = self.to;
         let request = VoterRequest::AppendEntries(request);
-        tokio::spawn(Box::pin(async move { network.call(&name, to, &request, REQUEST_TIMEOUT).await }));
+        tokio::spawn(Box::pin(async move {
+            network.call(&name, to, &request, REQUEST_TIMEOUT).await
+        }));
     }
 
     /// Sends a request, and waits for its response.
@@ -165,19 +192,30 @@ impl<M: Member> VoterConnection<M> {
             return Err(unreachable("the voter's disk was restored from an older copy").into());
         }
         // The voter's snapshot can be more recent than Raft knows.
-        let known = request.entries.partition_point(|entry| Some(entry.log_id) <= follower.acknowledged);
-        let prev =
-            request.entries.drain(..known).next_back().map(|entry| entry.log_id).or(request.prev_log_id);
+        let known = request
+            .entries
+            .partition_point(|entry| Some(entry.log_id) <= follower.acknowledged);
+        let prev = request
+            .entries
+            .drain(..known)
+            .next_back()
+            .map(|entry| entry.log_id)
+            .or(request.prev_log_id);
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         request.prev_log_id = prev;
 
         let began = Instant::now();
-        match (self.call(VoterRequest::AppendEntries(request), timeout).await?, prev) {
+        match (
+            self.call(VoterRequest::AppendEntries(request), timeout)
+                .await?,
+            prev,
+        ) {
             (VoterResponse::AppendEntries(AppendEntriesResponse::Success), _) => {
                 self.update(vote, |follower| {
                     follower.acknowledged = follower.acknowledged.max(last);
-                    follower.last_append =
-                        (last > prev).then(|| (began, began.elapsed())).or(follower.last_append);
+                    follower.last_append = (last > prev)
+                        .then(|| (began, began.elapsed()))
+                        .or(follower.last_append);
                 });
                 Ok(Ok(last))
             }
@@ -206,8 +244,13 @@ impl<M: Member> VoterConnection<M> {
         last: LogId,
     ) -> Result<(AppendResult<TypeConfig>, Accepted), Failed> {
         let leader = self.network.member.name();
-        let is_awaited = |entry| self.network.last_contact.is_awaited_at(&self.name, &leader, entry);
-        let mut is_urgent = request.leader_commit < Some(last) && request.entries.iter().any(is_awaited);
+        let is_awaited = |entry| {
+            self.network
+                .last_contact
+                .is_awaited_at(&self.name, &leader, entry)
+        };
+        let mut is_urgent =
+            request.leader_commit < Some(last) && request.entries.iter().any(is_awaited);
         let vote = request.vote;
         let announce_early = async {
             if is_urgent {
@@ -250,13 +293,18 @@ impl<M: Member> VoterConnection<M> {
                 *accepted = result.is_ok().then_some(sent);
                 return Some(Ok(result));
             }
-            let Some(Accepted { is_urgent, .. }) =
-                accepted.take().filter(|it| Some(it.last) == request.prev_log_id)
+            let Some(Accepted { is_urgent, .. }) = accepted
+                .take()
+                .filter(|it| Some(it.last) == request.prev_log_id)
             else {
                 return Some(self.append(request, REQUEST_TIMEOUT).await);
             };
             let next_entry = self.log.grows_past(request.prev_log_id);
-            if is_urgent || tokio::time::timeout(COMMIT_DELAY, next_entry).await.is_err() {
+            if is_urgent
+                || tokio::time::timeout(COMMIT_DELAY, next_entry)
+                    .await
+                    .is_err()
+            {
                 self.announce(request);
             }
         }
@@ -265,7 +313,13 @@ impl<M: Member> VoterConnection<M> {
     /// Sends the current state, and returns the voter's vote.
     async fn send_state(&self, vote: Vote) -> Result<Vote, Unreachable<TypeConfig>> {
         // The copy is expensive, so the voter must respond first.
-        self.call(VoterRequest::Heartbeat { term: vote.leader_id.term }, REQUEST_TIMEOUT).await?;
+        self.call(
+            VoterRequest::Heartbeat {
+                term: vote.leader_id.term,
+            },
+            REQUEST_TIMEOUT,
+        )
+        .await?;
         let (meta, state) = self.shared.capture(&self.network.member).await;
         let last = meta.last_log_id;
         if last.is_some_and(|last| last.leader_id > vote.leader_id) {
@@ -277,7 +331,9 @@ impl<M: Member> VoterConnection<M> {
         self.update(vote, |follower| follower.receiving = None);
         match response? {
             VoterResponse::InstallSnapshot(theirs) if theirs == vote => {
-                self.update(vote, |follower| follower.acknowledged = follower.acknowledged.max(last));
+                self.update(vote, |follower| {
+                    follower.acknowledged = follower.acknowledged.max(last)
+                });
                 Ok(theirs)
             }
             VoterResponse::InstallSnapshot(theirs)
@@ -297,17 +353,32 @@ impl<M: Member> VoterConnection<M> {
         state: Bytes,
     ) -> Result<VoterResponse, Unreachable<TypeConfig>> {
         if state.len() <= PART_BYTES {
-            return self.call(VoterRequest::InstallSnapshot { vote, meta, state }, SNAPSHOT_TIMEOUT).await;
+            return self
+                .call(
+                    VoterRequest::InstallSnapshot { vote, meta, state },
+                    SNAPSHOT_TIMEOUT,
+                )
+                .await;
         }
         let mut offset = 0;
         loop {
             let end = state.len().min(offset + PART_BYTES);
             let part = state.slice(offset..end);
             let size = state.len() as u64;
-            let part =
-                VoterRequest::SnapshotPart { vote, meta: meta.clone(), offset: offset as u64, size, part };
+            let part = VoterRequest::SnapshotPart {
+                vote,
+                meta: meta.clone(),
+                offset: offset as u64,
+                size,
+                part,
+            };
             if end == state.len() {
-                return self.call(part, SNAPSHOT_TIMEOUT * end.div_ceil(INSTALLED_BYTES) as u32).await;
+                return self
+                    .call(
+                        part,
+                        SNAPSHOT_TIMEOUT * end.div_ceil(INSTALLED_BYTES) as u32,
+                    )
+                    .await;
             }
             match self.call(part, SNAPSHOT_TIMEOUT).await? {
                 VoterResponse::Yes => offset = end,
@@ -338,7 +409,9 @@ impl<M: Member> RaftNetworkV2<TypeConfig> for VoterConnection<M> {
     {
         let responses = stream::unfold(Some((self, requests, None)), |state| async move {
             let (connection, mut requests, mut accepted) = state?;
-            let response = connection.next_response(&mut requests, &mut accepted).await?;
+            let response = connection
+                .next_response(&mut requests, &mut accepted)
+                .await?;
             let state = matches!(response, Ok(Ok(_))).then_some((connection, requests, accepted));
             Some((response, state))
         });
@@ -351,7 +424,15 @@ impl<M: Member> RaftNetworkV2<TypeConfig> for VoterConnection<M> {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failed> {
-        match self.call(VoterRequest::PreVote { last: request.last_log_id }, REQUEST_TIMEOUT).await? {
+        match self
+            .call(
+                VoterRequest::PreVote {
+                    last: request.last_log_id,
+                },
+                REQUEST_TIMEOUT,
+            )
+            .await?
+        {
             VoterResponse::Yes => Ok(VoteResponse::new(request.vote, None, true)),
             _ => Ok(VoteResponse::new(Vote::new(0, 0), None, false)),
         }
@@ -363,7 +444,10 @@ impl<M: Member> RaftNetworkV2<TypeConfig> for VoterConnection<M> {
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failed> {
         // The voter syncs its vote first, however slow its disk is.
-        match self.call(VoterRequest::Vote(request), APPEND_TIMEOUT_MAX).await? {
+        match self
+            .call(VoterRequest::Vote(request), APPEND_TIMEOUT_MAX)
+            .await?
+        {
             VoterResponse::Vote(response) if is_possible_vote(response.vote) => Ok(response),
             other => Err(unexpected(&other).into()),
         }
@@ -385,6 +469,8 @@ impl<M: Member> RaftNetworkV2<TypeConfig> for VoterConnection<M> {
 
     fn backoff(&self) -> Option<Backoff> {
         let mut backoff = BACKOFF;
-        Some(Backoff::new(std::iter::repeat_with(move || backoff.advance())))
+        Some(Backoff::new(std::iter::repeat_with(move || {
+            backoff.advance()
+        })))
     }
 }

@@ -69,7 +69,10 @@ pub(crate) async fn discard_unused_log<M: Member>(
     let deadline = Instant::now() + CLOSE_TIMEOUT;
     let content = loop {
         let folder = folder.to_owned();
-        match member.offload(move || File::open(&folder).map(|mut file| file.read())).await {
+        match member
+            .offload(move || File::open(&folder).map(|mut file| file.read()))
+            .await
+        {
             Ok(content) => break content?,
             Err(problem) if Instant::now() >= deadline => return Err(problem),
             Err(_in_use) => sleep(CLOSE_CHECK_INTERVAL).await,
@@ -83,8 +86,9 @@ pub(crate) async fn discard_unused_log<M: Member>(
         member.trust_predecessor(group).await;
     }
     let path = folder.join(FILE);
-    std::fs::remove_file(&path)
-        .map_err(|error| DiskError::Io(format!("cannot delete {}", path.display()), error.into()))?;
+    std::fs::remove_file(&path).map_err(|error| {
+        DiskError::Io(format!("cannot delete {}", path.display()), error.into())
+    })?;
     tracing::warn!(target: "thane::order", kind = "order_log_discarded", "discarded this voter's new and unused log, because other members remember an earlier one");
     Ok(true)
 }
@@ -97,7 +101,9 @@ fn is_unused(content: &Content) -> bool {
             false
         }
         // A member's first proposal only registers it.
-        Ok(EntryPayload::Normal(command)) => command.proposals().iter().all(|it| it.items.is_empty()),
+        Ok(EntryPayload::Normal(command)) => {
+            command.proposals().iter().all(|it| it.items.is_empty())
+        }
         Err(_) => false,
     };
     !content.log.is_empty()

@@ -53,8 +53,8 @@ use crate::network::{Replication, VoterNetwork};
 use crate::recovery::reverted_id;
 use crate::state_machine::{ReceivedState, SharedState, Snapshot, StateMachine};
 use crate::types::{
-    ANY_DISK, AppendEntriesResponse, DiskId, LOG_VERSION, Proposal, Setup, SnapshotMeta, TypeConfig, Vote,
-    VoterRequest, VoterResponse,
+    ANY_DISK, AppendEntriesResponse, DiskId, LOG_VERSION, Proposal, Setup, SnapshotMeta,
+    TypeConfig, Vote, VoterRequest, VoterResponse,
 };
 
 /// A follower campaigns after this long without a heartbeat.
@@ -172,13 +172,25 @@ impl<M: Member> RaftGroup<M> {
         let (log, state_machine) = member.offload(load).await.map_err(unreadable)?;
         state_machine.tell_keys().await;
         let shared = Arc::clone(&state_machine.shared);
-        let network =
-            VoterNetwork { group, member: member.clone(), last_contact: Arc::new(LastContact::default()) };
-        let replication =
-            Replication { network: network.clone(), log: log.clone(), shared: Arc::clone(&shared) };
-        let raft = Raft::new(own, Arc::new(config()), replication, log.clone(), state_machine)
-            .await
-            .map_err(stopped)?;
+        let network = VoterNetwork {
+            group,
+            member: member.clone(),
+            last_contact: Arc::new(LastContact::default()),
+        };
+        let replication = Replication {
+            network: network.clone(),
+            log: log.clone(),
+            shared: Arc::clone(&shared),
+        };
+        let raft = Raft::new(
+            own,
+            Arc::new(config()),
+            replication,
+            log.clone(),
+            state_machine,
+        )
+        .await
+        .map_err(stopped)?;
         let (proposals, waiting) = mpsc::channel(PROPOSALS_MAX);
         let raft_group = Arc::new(Self {
             group,
@@ -244,27 +256,47 @@ impl<M: Member> RaftGroup<M> {
             () = async { while server.changed().await.is_ok() {} } => {}
             () = async { _ = given_up.wait_for(Option::is_some).await } => {}
         }
-        let fatal = self.metrics().running_state.err().map(|fatal| fatal.to_string());
-        fatal.or_else(|| given_up.borrow().clone()).unwrap_or_else(|| "Raft has stopped".to_owned())
+        let fatal = self
+            .metrics()
+            .running_state
+            .err()
+            .map(|fatal| fatal.to_string());
+        fatal
+            .or_else(|| given_up.borrow().clone())
+            .unwrap_or_else(|| "Raft has stopped".to_owned())
     }
 
     /// All other voters, by disk and name.
     fn others(&self, metrics: &Metrics) -> Vec<(DiskId, String)> {
         let members = metrics.membership_config.membership();
-        let others = members.voter_ids().filter(|id| *id != self.own).collect::<BTreeSet<DiskId>>();
+        let others = members
+            .voter_ids()
+            .filter(|id| *id != self.own)
+            .collect::<BTreeSet<DiskId>>();
         let name = |id| Some((id, members.get_node(&id)?.addr.clone()));
         others.into_iter().filter_map(name).collect()
     }
 
     fn is_voter(&self, metrics: &Metrics) -> bool {
-        metrics.membership_config.membership().voter_ids().any(|id| id == self.own)
+        metrics
+            .membership_config
+            .membership()
+            .voter_ids()
+            .any(|id| id == self.own)
     }
 
     /// The number of reachable voters, including this one, and the total number of voters.
     fn reached(&self, metrics: &Metrics) -> (u32, u32) {
-        let others = metrics.membership_config.membership().voter_ids().filter(|id| *id != self.own);
+        let others = metrics
+            .membership_config
+            .membership()
+            .voter_ids()
+            .filter(|id| *id != self.own);
         others.fold((1, 1), |(reached, voters), id| {
-            (reached + u32::from(self.network.last_contact.is_reached(id, REACHABLE_FOR)), voters + 1)
+            (
+                reached + u32::from(self.network.last_contact.is_reached(id, REACHABLE_FOR)),
+                voters + 1,
+            )
         })
     }
 
@@ -274,9 +306,14 @@ impl<M: Member> RaftGroup<M> {
 
     /// The leader that this voter knows. Raft's metrics do not change while it waits for its disk to save a vote.
     fn leader(&self, metrics: &Metrics) -> Option<DiskId> {
-        let later =
-            self.network.last_contact.latest_leader().filter(|leader| *leader > metrics.vote.leader_id);
-        later.map(|leader| leader.node_id).or(metrics.current_leader)
+        let later = self
+            .network
+            .last_contact
+            .latest_leader()
+            .filter(|leader| *leader > metrics.vote.leader_id);
+        later
+            .map(|leader| leader.node_id)
+            .or(metrics.current_leader)
     }
 
     fn term(&self) -> u64 {
@@ -286,10 +323,16 @@ impl<M: Member> RaftGroup<M> {
     async fn serve_voters(self: Arc<Self>) {
         let mut questions = self.member.serve(crate::network::service(self.group));
         let mut answers = JoinSet::new();
-        while let Some(IncomingCall { by, body, answer, .. }) = questions.recv().await {
+        while let Some(IncomingCall {
+            by, body, answer, ..
+        }) = questions.recv().await
+        {
             while answers.try_join_next().is_some() {}
             if answers.len() >= REQUESTS_MAX {
-                answer(VoterResponse::Failed("this voter is handling too many requests".to_owned()).encode());
+                answer(
+                    VoterResponse::Failed("this voter is handling too many requests".to_owned())
+                        .encode(),
+                );
                 continue;
             }
             let raft_group = Arc::clone(&self);
@@ -314,8 +357,11 @@ impl<M: Member> RaftGroup<M> {
 
     async fn handle_in_time(self: &Arc<Self>, by: &str, request: VoterRequest) -> VoterResponse {
         // Installing a large snapshot takes longer.
-        let size =
-            if let VoterRequest::SnapshotPart { size, .. } = request { size.min(STATE_BYTES_MAX) } else { 0 };
+        let size = if let VoterRequest::SnapshotPart { size, .. } = request {
+            size.min(STATE_BYTES_MAX)
+        } else {
+            0
+        };
         let time_limit = HANDLER_TIMEOUT * (1 + size / limits::DEFAULT_CAPACITY as u64) as u32;
         if let Ok(response) = timeout(time_limit, self.handle(by, request)).await {
             return response.unwrap_or_else(|error| VoterResponse::Failed(error.to_string()));
@@ -327,7 +373,11 @@ impl<M: Member> RaftGroup<M> {
         VoterResponse::Failed(why)
     }
 
-    async fn handle(self: &Arc<Self>, by: &str, request: VoterRequest) -> Result<VoterResponse, Error> {
+    async fn handle(
+        self: &Arc<Self>,
+        by: &str,
+        request: VoterRequest,
+    ) -> Result<VoterResponse, Error> {
         if let Some(vote) = request.leader()
             && self.with_metrics(|metrics| vote.leader_id >= metrics.vote.leader_id)
         {
@@ -336,15 +386,23 @@ impl<M: Member> RaftGroup<M> {
             self.network.last_contact.heard_from_leader();
         }
         Ok(match request {
-            VoterRequest::AppendEntries(request) => VoterResponse::AppendEntries(self.append(request).await?),
-            VoterRequest::Vote(request) => VoterResponse::Vote(self.vote(request).await?),
-            VoterRequest::InstallSnapshot { vote, meta, state } => self.install(vote, meta, state).await?,
-            VoterRequest::SnapshotPart { vote, meta, offset, size, part } => {
-                match self.assemble(&meta.snapshot_id, offset, size, &part)? {
-                    Some(state) => self.install(vote, meta, state).await?,
-                    None => VoterResponse::Yes,
-                }
+            VoterRequest::AppendEntries(request) => {
+                VoterResponse::AppendEntries(self.append(request).await?)
             }
+            VoterRequest::Vote(request) => VoterResponse::Vote(self.vote(request).await?),
+            VoterRequest::InstallSnapshot { vote, meta, state } => {
+                self.install(vote, meta, state).await?
+            }
+            VoterRequest::SnapshotPart {
+                vote,
+                meta,
+                offset,
+                size,
+                part,
+            } => match self.assemble(&meta.snapshot_id, offset, size, &part)? {
+                Some(state) => self.install(vote, meta, state).await?,
+                None => VoterResponse::Yes,
+            },
             VoterRequest::Heartbeat { term } => {
                 if term >= self.term() {
                     self.network.last_contact.heard_from_leader();
@@ -359,7 +417,13 @@ impl<M: Member> RaftGroup<M> {
                 }
             }
             VoterRequest::Hello { .. } => {
-                let has_members = self.metrics().membership_config.membership().nodes().next().is_some();
+                let has_members = self
+                    .metrics()
+                    .membership_config
+                    .membership()
+                    .nodes()
+                    .next()
+                    .is_some();
                 VoterResponse::Hello {
                     disk: self.own,
                     has_members,
@@ -370,9 +434,10 @@ impl<M: Member> RaftGroup<M> {
             VoterRequest::Campaign | VoterRequest::TimeoutNow => self.take_over(by).await?,
             VoterRequest::EndLease { term } => self.end_lease(term).await?,
             VoterRequest::CallBack => self.call_back(by).await,
-            VoterRequest::Progress => {
-                VoterResponse::Progress { last: self.log.last(), committed: self.log.committed() }
-            }
+            VoterRequest::Progress => VoterResponse::Progress {
+                last: self.log.last(),
+                committed: self.log.committed(),
+            },
             VoterRequest::Retire => self.retire(by).await?,
             VoterRequest::IsSaving if self.shared.has_next_snapshot() => VoterResponse::Yes,
             VoterRequest::IsSaving => VoterResponse::No,
@@ -383,23 +448,44 @@ impl<M: Member> RaftGroup<M> {
         &self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendEntriesResponse, Error> {
-        Ok(match self.raft.append_entries(request).await.map_err(stopped)? {
-            Ok(_) => AppendEntriesResponse::Success,
-            Err(AppendError::Conflict { .. }) => AppendEntriesResponse::Conflict,
-            Err(AppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+        Ok(
+            match self.raft.append_entries(request).await.map_err(stopped)? {
+                Ok(_) => AppendEntriesResponse::Success,
+                Err(AppendError::Conflict { .. }) => AppendEntriesResponse::Conflict,
+                Err(AppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
+            },
+        )
     }
 
-    async fn install(&self, vote: Vote, meta: SnapshotMeta, state: Bytes) -> Result<VoterResponse, Error> {
+    async fn install(
+        &self,
+        vote: Vote,
+        meta: SnapshotMeta,
+        state: Bytes,
+    ) -> Result<VoterResponse, Error> {
         let state = self.member.offload(|| ReceivedState::decode(state)).await;
-        let state = state.map_err(|error| Error::invalid(format!("the snapshot cannot be read: {error}")))?;
-        let snapshot = Snapshot { meta: meta.into(), snapshot: Some(state) };
-        let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
+        let state = state
+            .map_err(|error| Error::invalid(format!("the snapshot cannot be read: {error}")))?;
+        let snapshot = Snapshot {
+            meta: meta.into(),
+            snapshot: Some(state),
+        };
+        let response = self
+            .raft
+            .install_full_snapshot(vote, snapshot)
+            .await
+            .map_err(stopped)?;
         Ok(VoterResponse::InstallSnapshot(response.vote))
     }
 
     /// Adds a part to the incoming snapshot, and returns the whole state when it is complete.
-    fn assemble(&self, id: &str, offset: u64, size: u64, part: &[u8]) -> Result<Option<Bytes>, Error> {
+    fn assemble(
+        &self,
+        id: &str,
+        offset: u64,
+        size: u64,
+        part: &[u8],
+    ) -> Result<Option<Bytes>, Error> {
         let mut incoming = lock(&self.incoming_snapshot);
         if offset == 0 {
             *incoming = (id.to_owned(), BytesMut::new());

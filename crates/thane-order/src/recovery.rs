@@ -45,8 +45,8 @@ pub fn recover(folder: &Path, name: &str, only_look: bool) -> Result<Recovered, 
     }
     let mut file = File::open(folder)?;
     let content = file.read()?;
-    let (own, groups) =
-        identity(&content)?.ok_or_else(|| format!("{} contains no voter data", folder.display()))?;
+    let (own, groups) = identity(&content)?
+        .ok_or_else(|| format!("{} contains no voter data", folder.display()))?;
     if lacks_snapshot(&content, groups).map_err(|error| format!("the data is damaged: {error}"))? {
         return Err(format!(
             "{} is missing some committed entries; recover from a different voter",
@@ -73,13 +73,24 @@ pub fn recover(folder: &Path, name: &str, only_look: bool) -> Result<Recovered, 
 /// not list it, or cannot be read; [`recover`] reports why.
 pub fn voter_name(folder: &Path) -> Option<String> {
     // Opening a missing file would create it.
-    let content = folder.join(crate::disk::FILE).exists().then(|| File::open(folder))?.ok()?.read().ok()?;
+    let content = folder
+        .join(crate::disk::FILE)
+        .exists()
+        .then(|| File::open(folder))?
+        .ok()?
+        .read()
+        .ok()?;
     let (own, _) = identity(&content).ok()??;
     let name_in = |members: &Membership| Some(members.get_node(&own)?.addr.clone());
-    let in_log = content.log.values().rev().find_map(|entry| match decode::<Entry>(entry).ok()?.payload {
-        EntryPayload::Membership(members) => name_in(&members),
-        _ => None,
-    });
+    let in_log =
+        content
+            .log
+            .values()
+            .rev()
+            .find_map(|entry| match decode::<Entry>(entry).ok()?.payload {
+                EntryPayload::Membership(members) => name_in(&members),
+                _ => None,
+            });
     in_log.or_else(|| {
         // A snapshot starts with its metadata.
         let meta: SnapshotMeta = decode(content.state.get(&(0, SNAPSHOT.to_owned()))?).ok()?;
@@ -92,7 +103,10 @@ pub fn voter_name(folder: &Path) -> Option<String> {
 fn lacks_snapshot(content: &Content, groups: u32) -> Result<bool, DecodeError> {
     for group in 0..groups {
         let log_id = |name: &str| {
-            content.state.get(&(group, name.to_owned())).map_or(Ok(None), decode::<Option<LogId>>)
+            content
+                .state
+                .get(&(group, name.to_owned()))
+                .map_or(Ok(None), decode::<Option<LogId>>)
         };
         // A snapshot starts with the ID of its last entry.
         if log_id(PURGED)?.map(|it| it.index) > log_id(SNAPSHOT)?.map(|it| it.index) {
@@ -110,19 +124,28 @@ pub(crate) fn reverted_id(content: &Content) -> Option<DiskId> {
 /// Clears a disk that is [missing a snapshot](lacks_snapshot) or [was reverted](reverted_id), and gives it a new ID, so
 /// that it rejoins its groups as a new node. Such a disk never bootstraps a log.
 pub(crate) fn reset_incomplete_disk(content: &mut Content) -> Result<Vec<Write>, DiskError> {
-    let Some((own, groups)) = identity(content)? else { return Ok(Vec::new()) };
+    let Some((own, groups)) = identity(content)? else {
+        return Ok(Vec::new());
+    };
     let is_reverted = reverted_id(content) == Some(own);
     if !is_reverted && !lacks_snapshot(content, groups)? {
         return Ok(Vec::new());
     }
     let disk = random_disk_id(&thane::Host::default())?;
     let nowhere = encode(&None::<LogId>);
-    let empty = StoredSnapshot { meta: SnapshotMeta::default(), state: Sequencer::default().encode() };
+    let empty = StoredSnapshot {
+        meta: SnapshotMeta::default(),
+        state: Sequencer::default().encode(),
+    };
     let set = |group, name, value| Write::Set { group, name, value };
     let mut writes = vec![set(0, SETUP, identity_row(disk, groups))];
     for group in 0..groups {
         writes.extend([
-            Write::Remove { group, from: 0, until: u64::MAX },
+            Write::Remove {
+                group,
+                from: 0,
+                until: u64::MAX,
+            },
             set(group, PURGED, nowhere.clone()),
             set(group, COMMITTED, nowhere.clone()),
             set(group, VOTE, encode(&Vote::new(0, 0))),
@@ -164,7 +187,10 @@ fn sole_voter(
         None => purged,
     };
     let Some(last) = last else { return Ok(None) };
-    let vote = state(VOTE).map(decode::<Vote>).transpose()?.map_or(0, |vote| vote.leader_id.term);
+    let vote = state(VOTE)
+        .map(decode::<Vote>)
+        .transpose()?
+        .map_or(0, |vote| vote.leader_id.term);
     let term = vote.max(last.leader_id.term) + RECOVERED_TERM_MIN;
     let index = last.index + 1;
     let entry = Entry {
@@ -172,8 +198,16 @@ fn sole_voter(
         payload: EntryPayload::Membership(sole_member(own, name)),
     };
     let writes = vec![
-        Write::Entry { group, index, entry: encode(&entry) },
-        Write::Set { group, name: VOTE, value: encode(&Vote::new(term, own)) },
+        Write::Entry {
+            group,
+            index,
+            entry: encode(&entry),
+        },
+        Write::Set {
+            group,
+            name: VOTE,
+            value: encode(&Vote::new(term, own)),
+        },
     ];
     Ok(Some((last.index, writes)))
 }

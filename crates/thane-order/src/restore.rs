@@ -43,7 +43,11 @@ impl Upload {
 
     /// The number of bytes that have arrived for this restore.
     pub(crate) fn received(&self, id: u64) -> u64 {
-        if id == self.id { self.parts.iter().map(|part| part.len() as u64).sum() } else { 0 }
+        if id == self.id {
+            self.parts.iter().map(|part| part.len() as u64).sum()
+        } else {
+            0
+        }
     }
 
     /// Applies any log entry. Repeated and misplaced steps are ignored.
@@ -53,7 +57,10 @@ impl Upload {
         capacity: impl FnOnce() -> usize,
     ) -> Option<Committed> {
         match command {
-            LogCommand::Restore { time, step: RestoreStep::Part { id, offset, bytes } } => {
+            LogCommand::Restore {
+                time,
+                step: RestoreStep::Part { id, offset, bytes },
+            } => {
                 if *offset == self.received(*id)
                     && offset + bytes.len() as u64 <= capacity() as u64 + UPLOAD_HEADER_BYTES
                 {
@@ -65,9 +72,16 @@ impl Upload {
                     self.parts.push(bytes.clone());
                 }
             }
-            LogCommand::Restore { step: RestoreStep::Commit { id, size, above }, .. } => {
+            LogCommand::Restore {
+                step: RestoreStep::Commit { id, size, above },
+                ..
+            } => {
                 if *id == self.id && *size == self.received(*id) {
-                    return Some(Committed { id: *id, above: *above, parts: std::mem::take(self).parts });
+                    return Some(Committed {
+                        id: *id,
+                        above: *above,
+                        parts: std::mem::take(self).parts,
+                    });
                 }
             }
             LogCommand::Order { time, .. }
@@ -96,8 +110,16 @@ impl Committed {
             return Err(Why::Exists);
         }
         let backup = KeysBackup::decode(&self.parts.concat()).map_err(|_damaged| Why::Invalid)?;
-        let revision = sequencer.next_number(KEYS_TOPIC).max(self.above.saturating_add(1));
-        let restored = keys.restored(backup, Epoch { id: self.id, first: revision })?;
+        let revision = sequencer
+            .next_number(KEYS_TOPIC)
+            .max(self.above.saturating_add(1));
+        let restored = keys.restored(
+            backup,
+            Epoch {
+                id: self.id,
+                first: revision,
+            },
+        )?;
         sequencer.skip_to(revision, entry);
         Ok(restored)
     }
@@ -112,9 +134,19 @@ mod tests {
     use crate::group_state::GroupState;
 
     fn put(time: u64, value: &'static str) -> LogCommand {
-        let step = Step::Put { key: "key".into(), value: value.into(), flags: 0, expects: None };
+        let step = Step::Put {
+            key: "key".into(),
+            value: value.into(),
+            flags: 0,
+            expects: None,
+        };
         let own = vec![Command::Transact(vec![step]).encode()];
-        LogCommand::Decide { time, proposals: Vec::new(), own, above: 0 }
+        LogCommand::Decide {
+            time,
+            proposals: Vec::new(),
+            own,
+            above: 0,
+        }
     }
 
     /// Two parts and the commit of a backup in which the key has this value.
@@ -123,8 +155,16 @@ mod tests {
         let size = first.len() as u64;
         let second = first.split_off(5);
         [
-            RestoreStep::Part { id, offset: 0, bytes: first },
-            RestoreStep::Part { id, offset: 5, bytes: second },
+            RestoreStep::Part {
+                id,
+                offset: 0,
+                bytes: first,
+            },
+            RestoreStep::Part {
+                id,
+                offset: 5,
+                bytes: second,
+            },
             RestoreStep::Commit { id, size, above },
         ]
         .map(|step| LogCommand::Restore { time: 0, step })
@@ -142,20 +182,47 @@ mod tests {
 
     #[test]
     fn keys_change_only_when_a_complete_upload_is_committed_and_only_once() {
-        let (live, later, much_later) =
-            (&put(0, "live"), &put(0, "later"), &put(ABANDONED_AFTER_MS + 1, "later"));
+        let (live, later, much_later) = (
+            &put(0, "live"),
+            &put(0, "later"),
+            &put(ABANDONED_AFTER_MS + 1, "later"),
+        );
         let [a1, a2, commit_a] = &steps(1, "a", 0);
         let [b1, b2, commit_b] = &steps(2, "b", 0);
         for (name, log, value) in [
             ("complete", vec![live, a1, a2, commit_a], "a"),
             ("not committed", vec![live, a1, a2], "live"),
             ("a part is missing", vec![live, a1, commit_a], "live"),
-            ("repeated parts", vec![live, a1, a1, a2, a1, a2, commit_a], "a"),
-            ("a write during the upload", vec![live, a1, later, a2, commit_a], "a"),
-            ("a repeated commit", vec![live, a1, a2, commit_a, later, commit_a], "later"),
-            ("all steps repeated", vec![live, a1, a2, commit_a, later, a1, a2, commit_a], "later"),
-            ("overtaken", vec![live, a1, b1, a2, b2, commit_b, commit_a], "b"),
-            ("abandoned", vec![live, a1, a2, much_later, commit_a], "later"),
+            (
+                "repeated parts",
+                vec![live, a1, a1, a2, a1, a2, commit_a],
+                "a",
+            ),
+            (
+                "a write during the upload",
+                vec![live, a1, later, a2, commit_a],
+                "a",
+            ),
+            (
+                "a repeated commit",
+                vec![live, a1, a2, commit_a, later, commit_a],
+                "later",
+            ),
+            (
+                "all steps repeated",
+                vec![live, a1, a2, commit_a, later, a1, a2, commit_a],
+                "later",
+            ),
+            (
+                "overtaken",
+                vec![live, a1, b1, a2, b2, commit_b, commit_a],
+                "b",
+            ),
+            (
+                "abandoned",
+                vec![live, a1, a2, much_later, commit_a],
+                "later",
+            ),
         ] {
             assert_eq!(applied(log).keys.get("key").unwrap().value, value, "{name}");
         }
@@ -164,9 +231,16 @@ mod tests {
     #[test]
     fn revisions_continue_above_the_backup_even_beyond_the_limit_for_clocks() {
         let above = (1 << 52) + 1000;
-        let state =
-            applied([&put(0, "live")].into_iter().chain(&steps(1, "a", above)).chain([&put(0, "later")]));
-        assert_eq!((state.keys.start_of_epoch(1), state.keys.revision()), (Some(above + 1), above + 2));
+        let state = applied(
+            [&put(0, "live")]
+                .into_iter()
+                .chain(&steps(1, "a", above))
+                .chain([&put(0, "later")]),
+        );
+        assert_eq!(
+            (state.keys.start_of_epoch(1), state.keys.revision()),
+            (Some(above + 1), above + 2)
+        );
     }
 
     #[test]
@@ -179,11 +253,31 @@ mod tests {
 
     #[test]
     fn the_first_version_of_the_log_entries_and_the_raft_snapshot_is_still_read() {
-        let part = RestoreStep::Part { id: 7, offset: 0, bytes: "x".into() };
-        let part = LogCommand::Restore { time: 9, step: part };
-        let commit = LogCommand::Restore { time: 9, step: RestoreStep::Commit { id: 7, size: 1, above: 3 } };
-        assert_eq!(wire::decode(&Bytes::from_static(b"\x05\x09\x14\x07\x00\xc4\x01x")).as_ref(), Ok(&part));
-        assert_eq!(wire::decode(&Bytes::from_static(b"\x05\x09\x15\x07\x01\x03")), Ok(commit));
+        let part = RestoreStep::Part {
+            id: 7,
+            offset: 0,
+            bytes: "x".into(),
+        };
+        let part = LogCommand::Restore {
+            time: 9,
+            step: part,
+        };
+        let commit = LogCommand::Restore {
+            time: 9,
+            step: RestoreStep::Commit {
+                id: 7,
+                size: 1,
+                above: 3,
+            },
+        };
+        assert_eq!(
+            wire::decode(&Bytes::from_static(b"\x05\x09\x14\x07\x00\xc4\x01x")).as_ref(),
+            Ok(&part)
+        );
+        assert_eq!(
+            wire::decode(&Bytes::from_static(b"\x05\x09\x15\x07\x01\x03")),
+            Ok(commit)
+        );
         let snapshot =
             b"\x04\xc4\x05\x01\x00\x90\x90\x90\xc4\x06\x01\x00\x90\x90\x90\x90\x07\x09\x91\xc4\x01x";
         assert_eq!(GroupState::decode(snapshot), Ok(applied([&part])));

@@ -24,11 +24,19 @@ struct Scale {
 
 impl Scale {
     /// Counts from 2020, and has at most 14 digits until 2051.
-    const SHORT: Self = Self { begin: 1_577_836_800_000, per_ms: 100 };
-    const LONG: Self = Self { begin: 0, per_ms: 1000 };
+    const SHORT: Self = Self {
+        begin: 1_577_836_800_000,
+        per_ms: 100,
+    };
+    const LONG: Self = Self {
+        begin: 0,
+        per_ms: 1000,
+    };
 
     const fn at(self, clock_ms: u64) -> u64 {
-        clock_ms.saturating_sub(self.begin).saturating_mul(self.per_ms)
+        clock_ms
+            .saturating_sub(self.begin)
+            .saturating_mul(self.per_ms)
     }
 }
 
@@ -46,9 +54,17 @@ pub(crate) const fn epoch_floor(clock_ms: u64, known: u64, history: History) -> 
     // If nothing shows which scale the lost revisions had, only the microsecond scale is certain to be above
     // them.
     let is_scale_lost = matches!(history, History::Recovered) && known < SHORT_REVISION_MIN;
-    let scale = if known >= LONG_REVISION_MIN || is_scale_lost { Scale::LONG } else { Scale::SHORT };
+    let scale = if known >= LONG_REVISION_MIN || is_scale_lost {
+        Scale::LONG
+    } else {
+        Scale::SHORT
+    };
     let clock = scale.at(clock_ms);
-    if known < clock { clock } else { known.saturating_add(GAP_MS * scale.per_ms) }
+    if known < clock {
+        clock
+    } else {
+        known.saturating_add(GAP_MS * scale.per_ms)
+    }
 }
 
 /// Returns the revision above which numbering continues after a restore. `current` is the cluster's revision,
@@ -58,7 +74,11 @@ pub(crate) const fn epoch_floor(clock_ms: u64, known: u64, history: History) -> 
 /// its clock. A cluster on the same scale has made the same jumps.
 pub(crate) fn restore_floor(clock_ms: u64, current: u64, above: u64) -> u64 {
     let changes_scale = current < LONG_REVISION_MIN && above >= LONG_REVISION_MIN;
-    if changes_scale { above.max(Scale::LONG.at(clock_ms)) } else { above }
+    if changes_scale {
+        above.max(Scale::LONG.at(clock_ms))
+    } else {
+        above
+    }
 }
 
 #[cfg(test)]
@@ -75,13 +95,43 @@ mod tests {
         for (name, known, history, floor) in [
             ("a new cluster", 0, Original, SHORT_NOW),
             ("a later leader", SHORT_NOW - 5, Original, SHORT_NOW),
-            ("a clock that is behind", SHORT_NOW + 5, Original, SHORT_NOW + 13_500_005),
+            (
+                "a clock that is behind",
+                SHORT_NOW + 5,
+                Original,
+                SHORT_NOW + 13_500_005,
+            ),
             ("an upgraded cluster", LONG_NOW - 5, Original, LONG_NOW),
-            ("an upgraded cluster whose clock is behind", LONG_NOW, Original, LONG_NOW + GAP_MAX),
-            ("a recovered new cluster", SHORT_NOW - 5, Recovered, SHORT_NOW),
-            ("a recovered upgraded cluster", LONG_NOW - 5, Recovered, LONG_NOW),
-            ("a recovery in which all revisions are lost", 0, Recovered, LONG_NOW),
-            ("a recovery that only knows the numbers of topics", 2_000_000, Recovered, LONG_NOW),
+            (
+                "an upgraded cluster whose clock is behind",
+                LONG_NOW,
+                Original,
+                LONG_NOW + GAP_MAX,
+            ),
+            (
+                "a recovered new cluster",
+                SHORT_NOW - 5,
+                Recovered,
+                SHORT_NOW,
+            ),
+            (
+                "a recovered upgraded cluster",
+                LONG_NOW - 5,
+                Recovered,
+                LONG_NOW,
+            ),
+            (
+                "a recovery in which all revisions are lost",
+                0,
+                Recovered,
+                LONG_NOW,
+            ),
+            (
+                "a recovery that only knows the numbers of topics",
+                2_000_000,
+                Recovered,
+                LONG_NOW,
+            ),
         ] {
             assert_eq!(epoch_floor(NOW, known, history), floor, "{name}");
         }

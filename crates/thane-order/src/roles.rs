@@ -10,9 +10,8 @@ pub(crate) fn needed(question: Option<&Question>, is_relayed: bool) -> Role {
     match question {
         _ if is_relayed => Role::Voter,
         Some(Question::Change(_)) => Role::Voter,
-        Some(Question::Decide { .. } | Question::Follow { .. } | Question::Snapshot { .. }) | None => {
-            Role::Locks
-        }
+        Some(Question::Decide { .. } | Question::Follow { .. } | Question::Snapshot { .. })
+        | None => Role::Locks,
         Some(Question::Ends(topics)) if topics.contains(&KEYS_TOPIC) => Role::Locks,
         Some(Question::Publish { .. } | Question::Ends(_) | Question::Status) => Role::Member,
     }

@@ -73,7 +73,10 @@ const VERSION_WITH_RESERVED: u8 = 2;
 impl Sequencer {
     /// Creates an empty state that assigns only numbers above `reserved`.
     pub(crate) fn above(reserved: u64) -> Self {
-        Self { reserved, ..Self::default() }
+        Self {
+            reserved,
+            ..Self::default()
+        }
     }
 
     pub(crate) fn keys(&self) -> &[(KeySeed, u64)] {
@@ -91,7 +94,9 @@ impl Sequencer {
     }
 
     pub(crate) fn next_number(&self, topic: u64) -> u64 {
-        self.topics.get(&topic).map_or(self.reserved + 1, |(next, _)| *next)
+        self.topics
+            .get(&topic)
+            .map_or(self.reserved + 1, |(next, _)| *next)
     }
 
     /// The number that follows a topic's last message. Reserved numbers do not count, because a reader would wait for
@@ -127,9 +132,14 @@ impl Sequencer {
             }
             LogCommand::Resize { time, own, above } => {
                 self.time = self.time.max(*time);
-                batches.insert(KEYS_TOPIC, self.decide(group, entry, std::slice::from_ref(own), *above));
+                batches.insert(
+                    KEYS_TOPIC,
+                    self.decide(group, entry, std::slice::from_ref(own), *above),
+                );
             }
-            LogCommand::Decide { time, own, above, .. } => {
+            LogCommand::Decide {
+                time, own, above, ..
+            } => {
                 self.time = self.time.max(*time);
                 if !own.is_empty() {
                     batches.insert(KEYS_TOPIC, self.decide(group, entry, own, *above));
@@ -153,7 +163,14 @@ impl Sequencer {
         *last_entry = entry;
         let time = self.time;
         let payloads = own.to_vec();
-        Batch { group, topic: KEYS_TOPIC, first, time, origins: Vec::new(), payloads }
+        Batch {
+            group,
+            topic: KEYS_TOPIC,
+            first,
+            time,
+            origins: Vec::new(),
+            payloads,
+        }
     }
 
     /// Records that the log entry `entry` has used this revision, which must not be below the next one.
@@ -180,8 +197,16 @@ impl Sequencer {
         }
         let mut first_of = BTreeMap::new();
         let mut firsts = Vec::new();
-        for Item { topic, ahead, payloads } in &proposal.items {
-            let (next, last_entry) = self.topics.entry(*topic).or_insert((self.reserved + 1, entry));
+        for Item {
+            topic,
+            ahead,
+            payloads,
+        } in &proposal.items
+        {
+            let (next, last_entry) = self
+                .topics
+                .entry(*topic)
+                .or_insert((self.reserved + 1, entry));
             let first = *next;
             *next += payloads.len() as u64;
             *last_entry = entry;
@@ -197,10 +222,16 @@ impl Sequencer {
             });
             let count = payloads.len() as u32;
             match batch.origins.last_mut() {
-                Some(origin) if *ahead == 0 && origin.ahead == 0 && origin.sender == proposal.sender => {
+                Some(origin)
+                    if *ahead == 0 && origin.ahead == 0 && origin.sender == proposal.sender =>
+                {
                     origin.count += count;
                 }
-                _ => batch.origins.push(Origin { sender: proposal.sender.clone(), count, ahead: *ahead }),
+                _ => batch.origins.push(Origin {
+                    sender: proposal.sender.clone(),
+                    count,
+                    ahead: *ahead,
+                }),
             }
             batch.payloads.extend_from_slice(payloads);
         }
@@ -211,20 +242,30 @@ impl Sequencer {
             entry,
         };
         self.sessions.insert(proposal.sender.clone(), last);
-        Outcome::Ordered { time: self.time, firsts }
+        Outcome::Ordered {
+            time: self.time,
+            firsts,
+        }
     }
 
     /// Evicts the least recently used sessions and topics.
     fn evict(&mut self) {
         while self.sessions.len() > SESSIONS_MAX {
             let oldest = self.sessions.iter().min_by_key(|(_, last)| last.entry);
-            let Some(oldest) = oldest.map(|(sender, _)| sender.clone()) else { return };
+            let Some(oldest) = oldest.map(|(sender, _)| sender.clone()) else {
+                return;
+            };
             self.sessions.remove(&oldest);
         }
         while self.topics.len() > TOPICS_MAX {
-            let topics = self.topics.iter().filter(|(topic, _)| **topic != KEYS_TOPIC);
+            let topics = self
+                .topics
+                .iter()
+                .filter(|(topic, _)| **topic != KEYS_TOPIC);
             let oldest = topics.min_by_key(|(_, (_, entry))| *entry);
-            let Some((oldest, next)) = oldest.map(|(topic, (next, _))| (*topic, *next)) else { return };
+            let Some((oldest, next)) = oldest.map(|(topic, (next, _))| (*topic, *next)) else {
+                return;
+            };
             self.topics.remove(&oldest);
             // The topic may still be in use, and members drop messages with numbers that they have already seen.
             self.reserved = self.reserved.max(next - 1);
@@ -232,10 +273,22 @@ impl Sequencer {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let Self { time, topics, sessions, keys, reserved } = self;
+        let Self {
+            time,
+            topics,
+            sessions,
+            keys,
+            reserved,
+        } = self;
         let mut out = Vec::new();
         let mut w = Writer::rpc(&mut out);
-        w.uint(if *reserved == 0 { VERSION } else { VERSION_WITH_RESERVED }).uint(*time).array(topics.len());
+        w.uint(if *reserved == 0 {
+            VERSION
+        } else {
+            VERSION_WITH_RESERVED
+        })
+        .uint(*time)
+        .array(topics.len());
         for (topic, (next, entry)) in topics {
             w.uint(*topic).uint(*next).uint(*entry);
         }
@@ -255,16 +308,29 @@ impl Sequencer {
         let r = &mut Reader::new(bytes);
         let version = r.u8("version")?;
         if !(VERSION..=VERSION_WITH_RESERVED).contains(&version) {
-            return Err(DecodeError::Malformed("the data was written by a later version of thane"));
+            return Err(DecodeError::Malformed(
+                "the data was written by a later version of thane",
+            ));
         }
         let time = r.u64("time")?;
         let topics = r.list(|r| Ok((r.u64("topic")?, (r.u64("next")?, r.u64("entry")?))))?;
-        let sessions = r.list(|r| Ok((Unchecked::read(r, "sender")?, Session::read(r, "session")?)))?;
+        let sessions =
+            r.list(|r| Ok((Unchecked::read(r, "sender")?, Session::read(r, "session")?)))?;
         let keys = <Unbounded>::read(r, "keys")?;
-        let reserved = if version == VERSION { 0 } else { r.u64("taken")?.min(NUMBER_MAX) };
+        let reserved = if version == VERSION {
+            0
+        } else {
+            r.u64("taken")?.min(NUMBER_MAX)
+        };
         let topics = topics.into_iter().collect();
         let sessions = sessions.into_iter().collect();
-        Ok(Self { time, topics, sessions, keys, reserved })
+        Ok(Self {
+            time,
+            topics,
+            sessions,
+            keys,
+            reserved,
+        })
     }
 }
 
@@ -273,12 +339,20 @@ impl Session {
     fn again(&self, proposal: &Proposal) -> Outcome {
         let mut next: BTreeMap<u64, u64> = self.firsts.iter().copied().collect();
         let mut firsts = Vec::new();
-        for Item { topic, payloads, .. } in &proposal.items {
-            let Some(next) = next.get_mut(topic) else { return Outcome::Forgotten };
+        for Item {
+            topic, payloads, ..
+        } in &proposal.items
+        {
+            let Some(next) = next.get_mut(topic) else {
+                return Outcome::Forgotten;
+            };
             firsts.push(*next);
             *next += payloads.len() as u64;
         }
-        Outcome::Ordered { time: self.time, firsts }
+        Outcome::Ordered {
+            time: self.time,
+            firsts,
+        }
     }
 }
 
@@ -292,8 +366,16 @@ mod tests {
             ahead: 0,
             payloads: vec![Bytes::from(format!("{sender} {number}")); *count],
         };
-        let sender = Sender { member: sender.into(), life: 1 };
-        Proposal { sender, number, is_again: false, items: items.iter().map(item).collect() }
+        let sender = Sender {
+            member: sender.into(),
+            life: 1,
+        };
+        Proposal {
+            sender,
+            number,
+            is_again: false,
+            items: items.iter().map(item).collect(),
+        }
     }
 
     fn apply(
@@ -312,22 +394,49 @@ mod tests {
             &mut sequencer,
             1,
             100,
-            vec![proposal("a", 1, &[(7, 2), (8, 1), (7, 1)]), proposal("b", 1, &[(7, 1)])],
+            vec![
+                proposal("a", 1, &[(7, 2), (8, 1), (7, 1)]),
+                proposal("b", 1, &[(7, 1)]),
+            ],
         );
-        let firsts = |time: u64, firsts: &[u64]| Outcome::Ordered { time, firsts: firsts.to_vec() };
+        let firsts = |time: u64, firsts: &[u64]| Outcome::Ordered {
+            time,
+            firsts: firsts.to_vec(),
+        };
         assert_eq!(outcomes, [firsts(100, &[1, 1, 3]), firsts(100, &[4])]);
         let seven = &batches[0];
-        assert_eq!((seven.first, seven.payloads.len(), seven.origins.len()), (1, 4, 2));
+        assert_eq!(
+            (seven.first, seven.payloads.len(), seven.origins.len()),
+            (1, 4, 2)
+        );
         let (outcomes, batches) = apply(&mut sequencer, 2, 50, vec![proposal("b", 2, &[(7, 1)])]);
-        assert_eq!((&outcomes[..], batches[0].time), (&[firsts(100, &[5])][..], 100));
-        assert_eq!((sequencer.next_number(7), sequencer.next_number(8), sequencer.next_number(9)), (6, 2, 1));
+        assert_eq!(
+            (&outcomes[..], batches[0].time),
+            (&[firsts(100, &[5])][..], 100)
+        );
+        assert_eq!(
+            (
+                sequencer.next_number(7),
+                sequencer.next_number(8),
+                sequencer.next_number(9)
+            ),
+            (6, 2, 1)
+        );
     }
 
     #[test]
     fn a_retry_gets_the_original_result_and_is_ordered_once() {
         let mut sequencer = Sequencer::default();
-        let again = Proposal { is_again: true, ..proposal("a", 1, &[(7, 2), (8, 1), (7, 1)]) };
-        let (first, _) = apply(&mut sequencer, 1, 100, vec![proposal("a", 1, &[(7, 2), (8, 1), (7, 1)])]);
+        let again = Proposal {
+            is_again: true,
+            ..proposal("a", 1, &[(7, 2), (8, 1), (7, 1)])
+        };
+        let (first, _) = apply(
+            &mut sequencer,
+            1,
+            100,
+            vec![proposal("a", 1, &[(7, 2), (8, 1), (7, 1)])],
+        );
         apply(&mut sequencer, 2, 101, vec![proposal("b", 1, &[(7, 1)])]);
         let mut restored = Sequencer::decode(&sequencer.encode()).unwrap();
         assert_eq!(restored, sequencer);
@@ -337,9 +446,15 @@ mod tests {
         apply(&mut restored, 4, 103, vec![proposal("a", 2, &[(7, 1)])]);
         let late = vec![
             proposal("a", 1, &[(7, 1)]),
-            Proposal { is_again: true, ..proposal("stranger", 2, &[(7, 1)]) },
+            Proposal {
+                is_again: true,
+                ..proposal("stranger", 2, &[(7, 1)])
+            },
         ];
-        assert_eq!(apply(&mut restored, 5, 104, late).0, [Outcome::Forgotten, Outcome::Forgotten]);
+        assert_eq!(
+            apply(&mut restored, 5, 104, late).0,
+            [Outcome::Forgotten, Outcome::Forgotten]
+        );
         assert_eq!(restored.next_number(7), 6);
     }
 
@@ -347,8 +462,17 @@ mod tests {
     fn numbering_continues_above_the_reserved_numbers() {
         let mut sequencer = Sequencer::decode(&Sequencer::above(1000).encode()).unwrap();
         let (outcomes, _) = apply(&mut sequencer, 1, 100, vec![proposal("a", 1, &[(7, 2)])]);
-        assert_eq!(outcomes, [Outcome::Ordered { time: 100, firsts: vec![1001] }]);
-        assert_eq!((sequencer.next_number(7), sequencer.next_number(8)), (1003, 1001));
+        assert_eq!(
+            outcomes,
+            [Outcome::Ordered {
+                time: 100,
+                firsts: vec![1001]
+            }]
+        );
+        assert_eq!(
+            (sequencer.next_number(7), sequencer.next_number(8)),
+            (1003, 1001)
+        );
         assert_eq!((sequencer.end(7), sequencer.end(8)), (1003, 1));
         assert_eq!(Sequencer::decode(&sequencer.encode()), Ok(sequencer));
     }
@@ -359,12 +483,24 @@ mod tests {
         let mut sequencer = Sequencer::default();
         for entry in 0..SESSIONS_MAX as u64 + 10 {
             let name = format!("{entry:0>255}");
-            let items: Vec<(u64, usize)> =
-                (0..PROPOSAL_TOPICS_MAX as u64).map(|index| ((entry * 8 + index) << 40, 1)).collect();
-            apply(&mut sequencer, entry, 1 << 40, vec![proposal(&name, 1, &items)]);
+            let items: Vec<(u64, usize)> = (0..PROPOSAL_TOPICS_MAX as u64)
+                .map(|index| ((entry * 8 + index) << 40, 1))
+                .collect();
+            apply(
+                &mut sequencer,
+                entry,
+                1 << 40,
+                vec![proposal(&name, 1, &items)],
+            );
         }
-        assert_eq!((sequencer.sessions.len(), sequencer.topics.len()), (SESSIONS_MAX, TOPICS_MAX));
-        assert!(!sequencer.sessions.contains_key(&Sender { member: format!("{:0>255}", 3).into(), life: 1 }));
+        assert_eq!(
+            (sequencer.sessions.len(), sequencer.topics.len()),
+            (SESSIONS_MAX, TOPICS_MAX)
+        );
+        assert!(!sequencer.sessions.contains_key(&Sender {
+            member: format!("{:0>255}", 3).into(),
+            life: 1
+        }));
         let size = sequencer.encode().len();
         assert!(size < thane::calls::BODY_BYTES_MAX, "{size}");
     }
@@ -374,7 +510,12 @@ mod tests {
         let mut sequencer = Sequencer::default();
         apply(&mut sequencer, 1, 100, vec![proposal("a", 1, &[(1, 5)])]);
         for entry in 2..TOPICS_MAX as u64 + 10 {
-            apply(&mut sequencer, entry, 100, vec![proposal("a", entry, &[(entry, 1)])]);
+            apply(
+                &mut sequencer,
+                entry,
+                100,
+                vec![proposal("a", entry, &[(entry, 1)])],
+            );
         }
         assert!(sequencer.next_number(1) > 5, "{}", sequencer.next_number(1));
     }

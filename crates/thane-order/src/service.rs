@@ -43,7 +43,9 @@ pub(crate) struct OpenDisk {
 
 /// Reads the disk's ID and the number of groups.
 pub(crate) fn identity(content: &Content) -> Result<Option<(DiskId, u32)>, DiskError> {
-    let Some(bytes) = content.state.get(&(0, SETUP.to_owned())) else { return Ok(None) };
+    let Some(bytes) = content.state.get(&(0, SETUP.to_owned())) else {
+        return Ok(None);
+    };
     let (version, (own, groups)): (u32, (DiskId, u32)) = wire::decode(bytes)?;
     if version != VERSION {
         return Err(DiskError::LaterVersion(version));
@@ -63,7 +65,11 @@ pub(crate) fn has_members(content: &Content) -> bool {
 
 /// Whether this group has been initialized on a disk.
 fn has_begun(content: &Content, group: u32) -> bool {
-    content.log.range((group, 0)..(group + 1, 0)).next().is_some()
+    content
+        .log
+        .range((group, 0)..(group + 1, 0))
+        .next()
+        .is_some()
         || content.state.contains_key(&(group, SNAPSHOT.to_owned()))
 }
 
@@ -83,7 +89,11 @@ pub(crate) fn init_disk(
         return Ok((own, None));
     }
     let own = identity.map_or(new, |(own, _)| own);
-    let write = Write::Set { group: 0, name: SETUP, value: identity_row(own, setup.groups) };
+    let write = Write::Set {
+        group: 0,
+        name: SETUP,
+        value: identity_row(own, setup.groups),
+    };
     content.apply(&write);
     Ok((own, Some(write)))
 }
@@ -105,9 +115,18 @@ pub(crate) fn open(
     if let Some(write) = write {
         file.commit(&[write])?;
     }
-    let disk = Disk::start(host, file, folder, open.clone())
-        .map_err(|error| DiskError::Io("cannot start the disk writer thread".to_owned(), error.into()))?;
-    Ok(OpenDisk { disk, content, own, setup })
+    let disk = Disk::start(host, file, folder, open.clone()).map_err(|error| {
+        DiskError::Io(
+            "cannot start the disk writer thread".to_owned(),
+            error.into(),
+        )
+    })?;
+    Ok(OpenDisk {
+        disk,
+        content,
+        own,
+        setup,
+    })
 }
 
 /// Runs the voter for as long as the member runs.
@@ -159,15 +178,31 @@ async fn wait_and_open<M: Member>(
         return open(setup.clone()).await.map(Some);
     }
     let mut questions = member.serve(service(0));
-    while let Some(IncomingCall { by, body, answer, .. }) = questions.recv().await {
-        if let Ok((ANY_DISK, VoterRequest::Hello { joins: true, groups })) = VoterRequest::decode(&body)
+    while let Some(IncomingCall {
+        by, body, answer, ..
+    }) = questions.recv().await
+    {
+        if let Ok((
+            ANY_DISK,
+            VoterRequest::Hello {
+                joins: true,
+                groups,
+            },
+        )) = VoterRequest::decode(&body)
             && (setup.voters.contains(&by)
                 || is_voter_elsewhere(member, 0, setup.voters.iter().cloned().collect(), &by).await)
         {
-            let setup = Setup { groups: groups.clamp(1, GROUPS_MAX), ..setup.clone() };
+            let setup = Setup {
+                groups: groups.clamp(1, GROUPS_MAX),
+                ..setup.clone()
+            };
             let disk = open(setup.clone()).await?;
-            let hello =
-                VoterResponse::Hello { disk: disk.own, has_members: false, setup, commands: LOG_VERSION };
+            let hello = VoterResponse::Hello {
+                disk: disk.own,
+                has_members: false,
+                setup,
+                commands: LOG_VERSION,
+            };
             answer(hello.encode());
             return Ok(Some(disk));
         }
@@ -178,20 +213,37 @@ async fn wait_and_open<M: Member>(
 
 /// Runs all groups until one fails. Returns the reason.
 pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String {
-    let OpenDisk { disk, content, own, setup } = disk;
+    let OpenDisk {
+        disk,
+        content,
+        own,
+        setup,
+    } = disk;
     let content = Arc::new(content);
     let mut tasks = JoinSet::new();
     let mut raft_groups = Vec::new();
     for group in 0..setup.groups {
         let setup = setup.clone();
         let disk = disk.clone();
-        match RaftGroup::start(group, setup, member.clone(), own, disk, &content, &mut tasks).await {
+        match RaftGroup::start(
+            group,
+            setup,
+            member.clone(),
+            own,
+            disk,
+            &content,
+            &mut tasks,
+        )
+        .await
+        {
             Ok(raft_group) => raft_groups.push(raft_group),
             Err(error) => return error.to_string(),
         }
     }
     // A voter that was killed while bootstrapping may have only some of the groups.
-    if !(0..setup.groups).all(|group| has_begun(&content, group)) && setup.voters.contains(&member.name()) {
+    if !(0..setup.groups).all(|group| has_begun(&content, group))
+        && setup.voters.contains(&member.name())
+    {
         tasks.spawn(bootstrap(member.clone(), own, setup, raft_groups.clone()));
     }
     drop(content);
@@ -201,8 +253,11 @@ pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String 
         let raft_group = Arc::clone(raft_group);
         failures.spawn(async move { raft_group.failed().await });
     }
-    let problem =
-        failures.join_next().await.and_then(Result::ok).unwrap_or_else(|| "Raft has stopped".to_owned());
+    let problem = failures
+        .join_next()
+        .await
+        .and_then(Result::ok)
+        .unwrap_or_else(|| "Raft has stopped".to_owned());
     failures.shutdown().await;
     tasks.shutdown().await;
     for raft_group in raft_groups {
@@ -259,18 +314,31 @@ fn recovery_advice(name: &str, highest: u64) -> String {
 /// Returns the current voters if an operator has replaced all of the configured ones. In that case, their empty disks
 /// do not indicate a disaster.
 async fn successors<M: Member>(member: &M, setup: &Setup) -> Option<String> {
-    let Ok(Reply::Routes { card: Some(card), .. }) = member.tell_topics(Request::Routes(Vec::new())).await
+    let Ok(Reply::Routes {
+        card: Some(card), ..
+    }) = member.tell_topics(Request::Routes(Vec::new())).await
     else {
         return None;
     };
-    card.voters.iter().all(|voter| !setup.voters.contains(voter)).then(|| card.voters.join(","))
+    card.voters
+        .iter()
+        .all(|voter| !setup.voters.contains(voter))
+        .then(|| card.voters.join(","))
 }
 
 /// Bootstraps the uninitialized groups once all configured voters are reachable and have empty disks. A subset of the
 /// voters might start a second log alongside an existing one. No log is started if other members remember an earlier
 /// order, because the voters must then have lost their disks.
-async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups: Vec<Arc<RaftGroup<M>>>) {
-    let hello = VoterRequest::Hello { joins: false, groups: setup.groups };
+async fn bootstrap<M: Member>(
+    member: M,
+    own: DiskId,
+    setup: Setup,
+    raft_groups: Vec<Arc<RaftGroup<M>>>,
+) {
+    let hello = VoterRequest::Hello {
+        joins: false,
+        groups: setup.groups,
+    };
     let mut logged = String::new();
     let mut was_held = None;
     // One round is not enough, because the order that other members remember may be the one that these voters have just
@@ -278,10 +346,19 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
     let mut remembers = false;
     loop {
         let is_open = |raft_group: &&Arc<RaftGroup<M>>| {
-            raft_group.with_metrics(|metrics| metrics.membership_config.membership().nodes().next().is_none())
+            raft_group.with_metrics(|metrics| {
+                metrics
+                    .membership_config
+                    .membership()
+                    .nodes()
+                    .next()
+                    .is_none()
+            })
         };
         let open: Vec<_> = raft_groups.iter().filter(is_open).collect();
-        let Some(first) = open.first() else { return member.suspend_publishing(None) };
+        let Some(first) = open.first() else {
+            return member.suspend_publishing(None);
+        };
         let network = VoterNetwork {
             group: first.group,
             member: member.clone(),
@@ -293,7 +370,12 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
         let mut has_begun = false;
         for name in setup.voters.iter().filter(|voter| **voter != member.name()) {
             match network.call(name, ANY_DISK, &hello, RPC_TIMEOUT).await {
-                Ok(VoterResponse::Hello { disk, has_members, setup: theirs, .. }) => {
+                Ok(VoterResponse::Hello {
+                    disk,
+                    has_members,
+                    setup: theirs,
+                    ..
+                }) => {
                     has_begun |= has_members;
                     if theirs != setup {
                         differing = Some(format!(
@@ -355,7 +437,12 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
         was_held.clone_from(&held);
         member.suspend_publishing(held);
         logged = waits;
-        tokio::time::sleep(if asks { PROBE_INTERVAL / 4 } else { PROBE_INTERVAL }).await;
+        tokio::time::sleep(if asks {
+            PROBE_INTERVAL / 4
+        } else {
+            PROBE_INTERVAL
+        })
+        .await;
     }
 }
 
@@ -368,9 +455,13 @@ async fn explain_and_wait<M: Member>(member: &M, groups: u32, problem: &str) {
         let mut questions = member.serve(thane::topics::authority::service(group));
         let problem = Some(problem.to_owned());
         answering.spawn(async move {
-            while let Ok(Some(IncomingCall { body, answer, .. })) = timeout_at(until, questions.recv()).await
+            while let Ok(Some(IncomingCall { body, answer, .. })) =
+                timeout_at(until, questions.recv()).await
             {
-                let status = VoterStatus { problem: problem.clone(), ..VoterStatus::default() };
+                let status = VoterStatus {
+                    problem: problem.clone(),
+                    ..VoterStatus::default()
+                };
                 let reply = match Question::decode(&body) {
                     Ok(Question::Status) => Answer::Status(Box::new(status)).encode(),
                     _ => Answer::Led(None).encode(),

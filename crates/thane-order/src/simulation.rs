@@ -82,7 +82,9 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
             world.cut_off(None);
         }
         6 => {
-            world.disk(name).slow(Duration::from_millis(rng.between(100, 1500) as u64));
+            world
+                .disk(name)
+                .slow(Duration::from_millis(rng.between(100, 1500) as u64));
             tokio::time::sleep(while_it_lasts).await;
             world.disk(name).slow(Duration::ZERO);
         }
@@ -103,7 +105,11 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
         12 | 13 => fail_during_snapshot(world, rng, name, while_it_lasts).await,
         14 | 15 => {
             // The leader fails in the middle of a change.
-            let wanted = if rng.chance(0.5) { Change::Add(name.into()) } else { Change::Remove(name.into()) };
+            let wanted = if rng.chance(0.5) {
+                Change::Add(name.into())
+            } else {
+                Change::Remove(name.into())
+            };
             let leader = leader(world).await.map_or(name.to_owned(), |it| it.0);
             let fails = async {
                 tokio::time::sleep(Duration::from_millis(rng.between(0, 120) as u64)).await;
@@ -157,7 +163,12 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
 /// The leader's entries reach only one follower, so its successor may either commit or overwrite them.
 async fn reach_one_follower(world: &Arc<World>, name: &str, duration: Duration) {
     let leader = leader(world).await.map_or(name.to_owned(), |it| it.0);
-    let others: Vec<_> = world.members.iter().copied().filter(|it| *it != name).collect();
+    let others: Vec<_> = world
+        .members
+        .iter()
+        .copied()
+        .filter(|it| *it != name)
+        .collect();
     world.cut(&[&leader], &others);
     world.cut(world.members, &[&leader]);
     tokio::time::sleep(duration).await;
@@ -174,7 +185,12 @@ async fn firewall_leader(world: &Arc<World>, duration: Duration) {
 }
 
 /// A voter that is far behind receives a snapshot. The power can fail during any write of the snapshot.
-async fn fail_during_snapshot(world: &Arc<World>, rng: &mut SimRng, name: &str, downtime: Duration) {
+async fn fail_during_snapshot(
+    world: &Arc<World>,
+    rng: &mut SimRng,
+    name: &str,
+    downtime: Duration,
+) {
     world.crash(name);
     tokio::time::sleep(downtime).await;
     world.disk(name).fail_after(rng.below(10));
@@ -193,7 +209,15 @@ async fn fail_during_snapshot(world: &Arc<World>, rng: &mut SimRng, name: &str, 
 async fn leader(world: &Arc<World>) -> Option<(String, Vec<Voter>)> {
     for &member in world.members {
         let question = Question::Status.encode();
-        let answer = world.ask("operator", member, service(0), question, Duration::from_secs(1)).await;
+        let answer = world
+            .ask(
+                "operator",
+                member,
+                service(0),
+                question,
+                Duration::from_secs(1),
+            )
+            .await;
         if let Ok(Ok(Answer::Status(status))) = answer.map(|bytes| Answer::decode(&bytes))
             && status.leader.as_deref() == Some(member)
         {
@@ -210,7 +234,9 @@ async fn is_whole(world: &Arc<World>) -> bool {
         let is_settled = world.disk(&voter.name).voter_sets().len() == 1;
         is_settled && voter.has_vote && voter.is_reached && voter.behind.is_some_and(|lag| lag < 3)
     };
-    leader(world).await.is_some_and(|(_, voters)| voters.len() >= 3 && voters.iter().all(has_all))
+    leader(world)
+        .await
+        .is_some_and(|(_, voters)| voters.len() >= 3 && voters.iter().all(has_all))
 }
 
 /// Liveness: without faults, all voters catch up, no membership change stays half done, and each voter can lead and commit.
@@ -221,13 +247,21 @@ async fn recovers(world: &Arc<World>) -> (Vec<Wanted>, Vec<String>) {
         return (wanted, vec!["there is no leader".to_owned()]);
     };
     let voters = voters.into_iter().filter(|it| it.has_vote);
-    for Voter { name, is_reached, behind, .. } in voters {
+    for Voter {
+        name,
+        is_reached,
+        behind,
+        ..
+    } in voters
+    {
         if !is_reached || behind.is_none_or(|lag| lag > 3) {
             wrong.push(format!("{name} did not rejoin its group"));
             continue;
         }
         if world.disk(&name).voter_sets().len() != 1 {
-            wrong.push(format!("{name} still knows of a change of voters that is half done"));
+            wrong.push(format!(
+                "{name} still knows of a change of voters that is half done"
+            ));
         }
         let until = tokio::time::Instant::now() + LEADS_WITHIN;
         while leader(world).await.is_none_or(|current| current.0 != name)
@@ -237,7 +271,9 @@ async fn recovers(world: &Arc<World>) -> (Vec<Wanted>, Vec<String>) {
         }
         let mut publisher = Publisher::new(world, &format!("operator at {name}"));
         if !publisher.commits("after the faults").await {
-            wrong.push(format!("no message was ordered after leadership was transferred to {name}"));
+            wrong.push(format!(
+                "no message was ordered after leadership was transferred to {name}"
+            ));
         }
         wanted.append(&mut publisher.wanted);
     }
@@ -249,8 +285,15 @@ async fn recovers(world: &Arc<World>) -> (Vec<Wanted>, Vec<String>) {
 async fn change(world: &Arc<World>, change: Change) {
     let question = Question::Change(change).encode();
     for &member in world.members {
-        let answer =
-            world.ask("operator", member, service(0), question.clone(), Duration::from_secs(5)).await;
+        let answer = world
+            .ask(
+                "operator",
+                member,
+                service(0),
+                question.clone(),
+                Duration::from_secs(5),
+            )
+            .await;
         let answer = answer.map(|bytes| Answer::decode(&bytes));
         world.note(&|| format!("{member} responded to the operator: {answer:?}"));
         if matches!(answer, Ok(Ok(Answer::Done | Answer::Refused(_)))) {
@@ -291,7 +334,12 @@ async fn all_disks_lost(world: &Arc<World>) -> bool {
 
 /// Isolates the leader while writes wait for slow disks, for long enough that a snapshot replaces their entries.
 async fn leaders_cut_off(world: &Arc<World>) -> bool {
-    let slow = |extra| world.members.iter().for_each(|name| world.disk(name).slow(extra));
+    let slow = |extra| {
+        world
+            .members
+            .iter()
+            .for_each(|name| world.disk(name).slow(extra))
+    };
     for _ in 0..3 {
         tokio::time::sleep(FAULTS / 15).await;
         slow(Duration::from_millis(300));
@@ -305,26 +353,42 @@ async fn leaders_cut_off(world: &Arc<World>) -> bool {
     true
 }
 
-async fn run(seed: u64, bug: Bug, voters: Names, faults: impl AsyncFnOnce(&Arc<World>) -> bool) -> Run {
+async fn run(
+    seed: u64,
+    bug: Bug,
+    voters: Names,
+    faults: impl AsyncFnOnce(&Arc<World>) -> bool,
+) -> Run {
     let world = World::new(seed, bug, voters, &MEMBERS[..=voters.len()]);
     for it in world.members.iter().chain(&NON_VOTERS) {
         world.start(it);
     }
-    let publishers: Vec<_> =
-        (0..PUBLISHERS).map(|number| tokio::spawn(publish(Arc::clone(&world), number))).collect();
+    let publishers: Vec<_> = (0..PUBLISHERS)
+        .map(|number| tokio::spawn(publish(Arc::clone(&world), number)))
+        .collect();
     tokio::spawn(intrude(Arc::clone(&world)));
     let clients = (0..CLIENTS).map(|number| tokio::spawn(use_keys(Arc::clone(&world), number)));
-    let clients: Vec<_> = clients.chain([tokio::spawn(restore_backups(Arc::clone(&world)))]).collect();
+    let clients: Vec<_> = clients
+        .chain([tokio::spawn(restore_backups(Arc::clone(&world)))])
+        .collect();
     let is_to_recover = faults(&world).await;
     world.stop_publishing();
     tokio::time::sleep(PEACE).await;
-    let (mut wanted, mut wrong) = if is_to_recover { recovers(&world).await } else { Default::default() };
+    let (mut wanted, mut wrong) = if is_to_recover {
+        recovers(&world).await
+    } else {
+        Default::default()
+    };
     for publisher in publishers {
         wanted.extend(publisher.await.expect("the publisher does not panic"));
     }
     let mut seen = Seen::default();
     for client in clients {
-        let Seen { history, held, restores } = client.await.expect("the client does not panic");
+        let Seen {
+            history,
+            held,
+            restores,
+        } = client.await.expect("the client does not panic");
         seen.history.extend(history);
         seen.held.extend(held);
         seen.restores += restores;
@@ -332,7 +396,12 @@ async fn run(seed: u64, bug: Bug, voters: Names, faults: impl AsyncFnOnce(&Arc<W
     let operations = seen.history.len();
     let restores = seen.restores;
     wrong.extend(seen.wrong());
-    wrong.extend(world.problems().into_iter().filter(|problem| problem.contains("panic")));
+    wrong.extend(
+        world
+            .problems()
+            .into_iter()
+            .filter(|problem| problem.contains("panic")),
+    );
     wrong.extend(world.views.wrong());
     if is_to_recover {
         wrong.extend(world.views.lagging());
@@ -348,7 +417,11 @@ async fn run(seed: u64, bug: Bug, voters: Names, faults: impl AsyncFnOnce(&Arc<W
 }
 
 fn simulate(seed: u64, bug: Bug) -> Run {
-    let voters: Names = if seed.is_multiple_of(4) { &FIVE_VOTERS } else { &VOTERS };
+    let voters: Names = if seed.is_multiple_of(4) {
+        &FIVE_VOTERS
+    } else {
+        &VOTERS
+    };
     in_virtual_time(run(seed, bug, voters, any_faults))
 }
 
@@ -357,7 +430,10 @@ fn simulate_with(seed: u64, bug: Bug, faults: impl AsyncFnOnce(&Arc<World>) -> b
 }
 
 fn in_virtual_time<T>(story: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build();
     runtime.expect("the runtime can be created").block_on(story)
 }
 
@@ -365,11 +441,14 @@ fn in_virtual_time<T>(story: impl Future<Output = T>) -> T {
 /// seed and prints its events.
 fn seeds(default: u64) -> Range<u64> {
     let given = std::env::var("THANE_SEEDS").unwrap_or_default();
-    let (count, base) =
-        given.split_once('@').map_or((given.as_str(), None), |(count, base)| (count, Some(base)));
+    let (count, base) = given
+        .split_once('@')
+        .map_or((given.as_str(), None), |(count, base)| (count, Some(base)));
     let mut chance = [0; 4];
     getrandom::fill(&mut chance).expect("the system provides random numbers");
-    let base = base.and_then(|text| text.parse().ok()).unwrap_or(u32::from_le_bytes(chance).into());
+    let base = base
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(u32::from_le_bytes(chance).into());
     base..base + count.parse().unwrap_or(default)
 }
 
@@ -378,12 +457,16 @@ fn seeds(default: u64) -> Range<u64> {
 /// The threads are detached, because nothing guarantees that a run with a planted bug finishes. Such a run must not
 /// delay a caller that has found what it was looking for in another run.
 fn simulate_all(seeds: Range<u64>, bug: Bug) -> impl Iterator<Item = (u64, Run)> {
-    let threads = thread::available_parallelism().map_or(1, usize::from).max(2);
+    let threads = thread::available_parallelism()
+        .map_or(1, usize::from)
+        .max(2);
     let (finished, runs) = mpsc::channel();
     for offset in 0..threads {
         let mut share = seeds.clone().skip(offset).step_by(threads);
         let finished = finished.clone();
-        thread::spawn(move || share.try_for_each(|seed| finished.send((seed, simulate(seed, bug)))));
+        thread::spawn(move || {
+            share.try_for_each(|seed| finished.send((seed, simulate(seed, bug))))
+        });
     }
     // Expecting one result per seed makes a panic in a thread fail the test.
     seeds.map(move |_| runs.recv().expect("no run panics"))
@@ -397,15 +480,25 @@ fn total_order_holds_and_no_acknowledged_message_is_lost_under_any_fault() {
     let mut restores = 0;
     let seeds = seeds(200);
     for (seed, run) in simulate_all(seeds.clone(), Bug::None) {
-        assert!(run.wrong.is_empty(), "THANE_SEEDS=1@{seed}: {}", run.wrong.join("\n"));
+        assert!(
+            run.wrong.is_empty(),
+            "THANE_SEEDS=1@{seed}: {}",
+            run.wrong.join("\n")
+        );
         acknowledged += run.acknowledged;
         operations += run.operations;
         restores += run.restores;
     }
     let count = seeds.end - seeds.start;
-    println!("{acknowledged} messages and {operations} operations in {count} runs from {}", seeds.start);
+    println!(
+        "{acknowledged} messages and {operations} operations in {count} runs from {}",
+        seeds.start
+    );
     assert!(restores as u64 >= count / 2, "too few restores succeeded");
-    assert!(operations as u64 > 100 * count, "{operations} operations on keys are too few for a test");
+    assert!(
+        operations as u64 > 100 * count,
+        "{operations} operations on keys are too few for a test"
+    );
     assert!(
         acknowledged as u64 > 100 * count,
         "{acknowledged} messages in {count} runs are too few for a test"
@@ -417,7 +510,11 @@ fn total_order_holds_and_no_acknowledged_message_is_lost_under_any_fault() {
 fn total_order_holds_for_a_few_fresh_seeds() {
     for seed in seeds(4).take(4) {
         let run = simulate(seed, Bug::None);
-        assert!(run.wrong.is_empty(), "THANE_SEEDS=1@{seed}: {}", run.wrong.join("\n"));
+        assert!(
+            run.wrong.is_empty(),
+            "THANE_SEEDS=1@{seed}: {}",
+            run.wrong.join("\n")
+        );
     }
 }
 
@@ -427,9 +524,19 @@ fn voters_that_all_lost_their_disks_do_not_start_a_new_log() {
     let lose_all = |seed, bug| simulate_with(seed, bug, all_disks_lost);
     for seed in seeds(5) {
         let run = lose_all(seed, Bug::None);
-        assert!(run.wrong.is_empty(), "THANE_SEEDS=1@{seed}: {}", run.wrong.join("\n"));
-        assert!(run.acknowledged > 0, "nothing was published before the disks were lost");
-        assert!(!lose_all(seed, Bug::ForgetsThePast).wrong.is_empty(), "the planted bug was not caught");
+        assert!(
+            run.wrong.is_empty(),
+            "THANE_SEEDS=1@{seed}: {}",
+            run.wrong.join("\n")
+        );
+        assert!(
+            run.acknowledged > 0,
+            "nothing was published before the disks were lost"
+        );
+        assert!(
+            !lose_all(seed, Bug::ForgetsThePast).wrong.is_empty(),
+            "the planted bug was not caught"
+        );
     }
 }
 
@@ -438,7 +545,11 @@ fn voters_that_all_lost_their_disks_do_not_start_a_new_log() {
 fn a_leader_that_was_cut_off_under_load_leads_again() {
     for seed in seeds(3) {
         let run = simulate_with(seed, Bug::None, leaders_cut_off);
-        assert!(run.wrong.is_empty(), "THANE_SEEDS=1@{seed}: {}", run.wrong.join("\n"));
+        assert!(
+            run.wrong.is_empty(),
+            "THANE_SEEDS=1@{seed}: {}",
+            run.wrong.join("\n")
+        );
     }
 }
 
@@ -452,16 +563,27 @@ fn planted_bugs_are_caught() {
         (Bug::ForgetsDoubt, "never published"),
         (Bug::LocksTwice, "has the lock"),
         (Bug::InVoters(PlantedBug::AnswersAnyone), ""),
-        (Bug::InVoters(PlantedBug::ReadsWithoutQuorum), "fit no order"),
-        (Bug::InVoters(PlantedBug::EndsSessionsByClock), "has the lock"),
+        (
+            Bug::InVoters(PlantedBug::ReadsWithoutQuorum),
+            "fit no order",
+        ),
+        (
+            Bug::InVoters(PlantedBug::EndsSessionsByClock),
+            "has the lock",
+        ),
         (Bug::ServesWhileLoading, "went back in time"),
         (Bug::IsNeverStale, "claims to be current"),
     ] {
         let seeds = seeds(2000);
         let has_trace = |run: &Run| run.wrong.iter().any(|violation| violation.contains(trace));
-        let caught = simulate_all(seeds.clone(), bug).find_map(|(seed, run)| has_trace(&run).then_some(seed));
+        let caught = simulate_all(seeds.clone(), bug)
+            .find_map(|(seed, run)| has_trace(&run).then_some(seed));
         println!("{bug:?}: {caught:?} of {seeds:?}");
-        assert!(caught.is_some(), "{bug:?} was not caught from seed {} on", seeds.start);
+        assert!(
+            caught.is_some(),
+            "{bug:?} was not caught from seed {} on",
+            seeds.start
+        );
     }
 }
 
@@ -470,7 +592,11 @@ fn a_large_message_crosses_slow_links_and_small_messages_follow() {
     in_virtual_time(async {
         let (world, mut publisher) = three_voters(Bug::None).await;
         world.slow_lines(1_000_000);
-        assert!(publisher.publish(vec![("x".repeat(900_000), Authority::Required)]).await);
+        assert!(
+            publisher
+                .publish(vec![("x".repeat(900_000), Authority::Required)])
+                .await
+        );
         assert!(publisher.commits("second").await);
     });
 }
@@ -479,7 +605,8 @@ fn a_large_message_crosses_slow_links_and_small_messages_follow() {
 fn snapshots_keep_the_log_short_under_load() {
     in_virtual_time(async {
         let (world, _) = three_voters(Bug::None).await;
-        let publishers = (0..PUBLISHERS).map(|index| tokio::spawn(publish(Arc::clone(&world), index)));
+        let publishers =
+            (0..PUBLISHERS).map(|index| tokio::spawn(publish(Arc::clone(&world), index)));
         let publishers: Vec<_> = publishers.collect();
         tokio::time::sleep(FAULTS).await;
         let entries = VOTERS.map(|name| world.disk(name).entries());
@@ -488,7 +615,10 @@ fn snapshots_keep_the_log_short_under_load() {
         for it in publishers {
             published += it.await.expect("the publisher does not panic").len();
         }
-        assert!(published > 800 && entries.iter().all(|count| *count < 300), "{entries:?} of {published}");
+        assert!(
+            published > 800 && entries.iter().all(|count| *count < 300),
+            "{entries:?} of {published}"
+        );
     });
 }
 
@@ -502,8 +632,9 @@ fn a_voter_recovers_from_a_crash_between_two_writes_of_an_earlier_version() {
         world.start("b");
         tokio::time::sleep(PEACE).await;
         let (_, voters) = leader(&world).await.expect("there is a leader");
-        let has_all =
-            |voter: &Voter| voter.has_vote && voter.is_reached && voter.behind.is_some_and(|lag| lag < 3);
+        let has_all = |voter: &Voter| {
+            voter.has_vote && voter.is_reached && voter.behind.is_some_and(|lag| lag < 3)
+        };
         voters.len() == 3 && voters.iter().all(has_all)
     };
     assert!(in_virtual_time(returns(Bug::None)));
@@ -539,7 +670,11 @@ fn a_leader_that_removed_itself_and_failed_does_not_block_the_others() {
         world.disk("a").slow(Duration::ZERO);
         tokio::time::sleep(Duration::from_millis(100)).await;
         world.crash("b");
-        assert_eq!(["a", "b"].map(|name| world.disk(name).voter_sets()), [[2], [1]], "only b has the entry");
+        assert_eq!(
+            ["a", "b"].map(|name| world.disk(name).voter_sets()),
+            [[2], [1]],
+            "only b has the entry"
+        );
         removal.await.expect("the operator gets a response");
         world.start("a");
         world.start("b");
@@ -575,7 +710,10 @@ fn a_new_leader_completes_a_change_that_its_predecessor_left_half_done() {
         world.disk("a").voter_sets()
     };
     assert_eq!(in_virtual_time(voter_sets(Bug::None)), [3]);
-    assert_eq!(in_virtual_time(voter_sets(Bug::InVoters(PlantedBug::LeavesChangesHalfDone))), [3, 3]);
+    assert_eq!(
+        in_virtual_time(voter_sets(Bug::InVoters(PlantedBug::LeavesChangesHalfDone))),
+        [3, 3]
+    );
 }
 
 #[test]
@@ -583,10 +721,17 @@ fn voters_reject_raft_requests_from_non_voters() {
     in_virtual_time(async {
         let (world, mut publisher) = three_voters(Bug::None).await;
         let (before, _) = leader(&world).await.expect("there is a leader");
-        let disk_of_a = disk_of(&world, "a").await.expect("a voter reports its disk ID");
+        let disk_of_a = disk_of(&world, "a")
+            .await
+            .expect("a voter reports its disk ID");
         for to in VOTERS {
-            let disk = disk_of(&world, to).await.expect("a voter reports its disk ID");
-            for request in [INTRUDER_DISK, disk, disk_of_a].into_iter().flat_map(|id| requests(50, id)) {
+            let disk = disk_of(&world, to)
+                .await
+                .expect("a voter reports its disk ID");
+            for request in [INTRUDER_DISK, disk, disk_of_a]
+                .into_iter()
+                .flat_map(|id| requests(50, id))
+            {
                 let heard = send(&world, INTRUDER, to, &request).await;
                 assert!(
                     matches!(heard, Some(VoterResponse::Failed(_))),
@@ -595,12 +740,17 @@ fn voters_reject_raft_requests_from_non_voters() {
             }
         }
         // Nor can a voter impersonate another voter.
-        for request in requests(50, disk_of_a)
-            .iter()
-            .filter(|request| matches!(request, VoterRequest::Vote(_) | VoterRequest::AppendEntries(_)))
-        {
+        for request in requests(50, disk_of_a).iter().filter(|request| {
+            matches!(
+                request,
+                VoterRequest::Vote(_) | VoterRequest::AppendEntries(_)
+            )
+        }) {
             assert!(
-                matches!(send(&world, "b", "c", request).await, Some(VoterResponse::Failed(_))),
+                matches!(
+                    send(&world, "b", "c", request).await,
+                    Some(VoterResponse::Failed(_))
+                ),
                 "{request:?}"
             );
         }
@@ -620,7 +770,11 @@ fn a_returning_voter_follows_voters_that_it_does_not_know() {
         in_virtual_time(async {
             let (world, mut publisher) = three_voters(Bug::None).await;
             world.crash("c");
-            let added = if are_replaced { &["d", "e"][..] } else { &["d"] };
+            let added = if are_replaced {
+                &["d", "e"][..]
+            } else {
+                &["d"]
+            };
             for it in added {
                 world.start(it);
                 change(&world, Change::Add((*it).to_owned())).await;
@@ -633,11 +787,20 @@ fn a_returning_voter_follows_voters_that_it_does_not_know() {
                 world.crash("b");
             }
             world.start("c");
-            assert!(publisher.commits("second").await, "all replaced: {are_replaced}");
+            assert!(
+                publisher.commits("second").await,
+                "all replaced: {are_replaced}"
+            );
             tokio::time::sleep(Duration::from_secs(2)).await;
             let (leader, voters) = leader(&world).await.expect("there is a leader");
-            let c = voters.iter().find(|voter| voter.name == "c").expect("it is a voter");
-            assert!(leader != "c" && c.is_reached && c.behind == Some(0), "{leader} leads {voters:?}");
+            let c = voters
+                .iter()
+                .find(|voter| voter.name == "c")
+                .expect("it is a voter");
+            assert!(
+                leader != "c" && c.is_reached && c.behind == Some(0),
+                "{leader} leads {voters:?}"
+            );
         });
     }
 }

@@ -56,7 +56,10 @@ pub(crate) struct ReceivedState {
 
 impl ReceivedState {
     pub(crate) fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
-        Ok(Self { state: GroupState::decode(&encoded)?, encoded })
+        Ok(Self {
+            state: GroupState::decode(&encoded)?,
+            encoded,
+        })
     }
 }
 
@@ -92,7 +95,9 @@ impl SharedState {
     }
 
     pub(crate) fn refusal_of_restore(&self, id: u64) -> Option<Why> {
-        lock(&self.refused_restore).filter(|(refused, _)| *refused == id).map(|(_, why)| why)
+        lock(&self.refused_restore)
+            .filter(|(refused, _)| *refused == id)
+            .map(|(_, why)| why)
     }
 
     /// Replaces the keys with a backup. Installing them wakes all watchers, and makes every member that follows this voter load a snapshot.
@@ -100,7 +105,10 @@ impl SharedState {
         // Decoding takes long, so the sequencer must not stay locked.
         let id = committed.id;
         let mut sequencer = self.sequencer().clone();
-        match self.replica.read(|keys| committed.restore(keys, &mut sequencer, entry)) {
+        match self
+            .replica
+            .read(|keys| committed.restore(keys, &mut sequencer, entry))
+        {
             Ok(restored) => {
                 *self.sequencer() = sequencer;
                 self.replica.install(restored);
@@ -109,7 +117,14 @@ impl SharedState {
         }
     }
 
-    fn install(&self, GroupState { sequencer, keys, upload }: GroupState) {
+    fn install(
+        &self,
+        GroupState {
+            sequencer,
+            keys,
+            upload,
+        }: GroupState,
+    ) {
         *self.sequencer() = sequencer;
         *self.upload() = upload;
         self.replica.install(keys);
@@ -119,8 +134,14 @@ impl SharedState {
     pub(crate) async fn capture(self: &Arc<Self>, member: &impl Member) -> Capture {
         let applied = self.applied.lock().await;
         let shared = Arc::clone(self);
-        let keys = member.offload(move || shared.replica.read(Clone::clone)).await;
-        let state = GroupState { keys, sequencer: self.sequencer().clone(), upload: self.upload().clone() };
+        let keys = member
+            .offload(move || shared.replica.read(Clone::clone))
+            .await;
+        let state = GroupState {
+            keys,
+            sequencer: self.sequencer().clone(),
+            upload: self.upload().clone(),
+        };
         (applied.clone().into(), Arc::new(state))
     }
 
@@ -139,7 +160,11 @@ impl SharedState {
     pub(crate) fn set_persisted(&self, persisted: &BTreeMap<u64, u64>) {
         let mut unpersisted = lock(&self.unpersisted);
         while let Some((_, ends)) = unpersisted.front()
-            && ends.iter().all(|(topic, end)| persisted.get(topic).is_some_and(|persisted| persisted >= end))
+            && ends.iter().all(|(topic, end)| {
+                persisted
+                    .get(topic)
+                    .is_some_and(|persisted| persisted >= end)
+            })
         {
             unpersisted.pop_front();
         }
@@ -155,13 +180,17 @@ impl SharedState {
             let capture = self.capture(member).await;
             *lock(&self.next_snapshot) = Some(capture);
         }
-        lock(&self.next_snapshot).as_ref().is_some_and(|capture| self.can_save(capture))
+        lock(&self.next_snapshot)
+            .as_ref()
+            .is_some_and(|capture| self.can_save(capture))
     }
 
     /// Whether the topics layer has persisted the messages of all entries in this copy. Until then, a restart has to
     /// apply those entries again.
     fn can_save(&self, (meta, _): &Capture) -> bool {
-        lock(&self.unpersisted).front().is_none_or(|(first, _)| Some(*first) > meta.last_log_id)
+        lock(&self.unpersisted)
+            .front()
+            .is_none_or(|(first, _)| Some(*first) > meta.last_log_id)
     }
 }
 
@@ -212,14 +241,26 @@ impl<M: Member> StateMachine<M> {
         }
         let shared = Arc::new(shared);
         let snapshot = Arc::new(Mutex::new(snapshot));
-        Ok(Self { group, member, disk, shared, log, snapshot, saving: Arc::default() })
+        Ok(Self {
+            group,
+            member,
+            disk,
+            shared,
+            log,
+            snapshot,
+            saving: Arc::default(),
+        })
     }
 
     /// Passes the group's signing keys to this member's topics layer.
     pub(crate) async fn tell_keys(&self) {
         let keys = self.shared.sequencer().keys().to_vec();
         if !keys.is_empty() {
-            self.tell(Request::Keys { group: self.group, keys }).await;
+            self.tell(Request::Keys {
+                group: self.group,
+                keys,
+            })
+            .await;
         }
     }
 
@@ -245,10 +286,19 @@ impl<M: Member> StateMachine<M> {
         state: Bytes,
         changes: impl IntoIterator<Item = Write>,
     ) -> io::Result<()> {
-        self.shared.saved_bytes.store(state.len(), Ordering::Relaxed);
+        self.shared
+            .saved_bytes
+            .store(state.len(), Ordering::Relaxed);
         let head = meta.clone();
-        let value = self.member.offload(move || wrap(|w| RaftForm::write(&head, w), state).into()).await;
-        let write = Write::Set { group: self.group, name: SNAPSHOT, value };
+        let value = self
+            .member
+            .offload(move || wrap(|w| RaftForm::write(&head, w), state).into())
+            .await;
+        let write = Write::Set {
+            group: self.group,
+            name: SNAPSHOT,
+            value,
+        };
         self.disk
             .write_and_wait([write].into_iter().chain(changes).collect())
             .await
@@ -258,7 +308,10 @@ impl<M: Member> StateMachine<M> {
     }
 
     fn saved(&self) -> Option<Snapshot> {
-        lock(&self.snapshot).clone().map(|meta| Snapshot { meta: meta.into(), snapshot: None })
+        lock(&self.snapshot).clone().map(|meta| Snapshot {
+            meta: meta.into(),
+            snapshot: None,
+        })
     }
 }
 
@@ -290,17 +343,21 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
             match &entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Membership(members) => {
-                    applied.last_membership = StoredMembership::new(Some(entry.log_id), members.clone());
+                    applied.last_membership =
+                        StoredMembership::new(Some(entry.log_id), members.clone());
                 }
                 EntryPayload::Normal(command) => {
                     let (done, mut new) =
-                        self.shared.sequencer().apply(self.group, entry.log_id.index, command);
+                        self.shared
+                            .sequencer()
+                            .apply(self.group, entry.log_id.index, command);
                     messages += new.iter().map(|batch| batch.payloads.len()).sum::<usize>();
                     self.shared.replica.apply(take_commands(&mut new));
-                    let committed = self
-                        .shared
-                        .upload()
-                        .apply(command, || self.shared.replica.read(ConsistentStore::bytes_max_with_reserve));
+                    let committed = self.shared.upload().apply(command, || {
+                        self.shared
+                            .replica
+                            .read(ConsistentStore::bytes_max_with_reserve)
+                    });
                     if let Some(committed) = committed {
                         let shared = Arc::clone(&self.shared);
                         self.member
@@ -352,7 +409,10 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
         let _one_at_a_time = self.saving.lock().await;
         let mut applied = self.shared.applied.lock().await;
         // Use one transaction, so that the log and the snapshot are consistent after a crash.
-        let replaced = meta.last_log_id.into_iter().flat_map(|id| self.log.purge_writes(id));
+        let replaced = meta
+            .last_log_id
+            .into_iter()
+            .flat_map(|id| self.log.purge_writes(id));
         self.save(meta.clone().into(), encoded, replaced).await?;
         let shared = Arc::clone(&self.shared);
         self.member.offload(move || shared.install(state)).await;
@@ -374,14 +434,18 @@ impl<M: Member> RaftSnapshotBuilder<TypeConfig> for StateMachine<M> {
     /// Saves the [prepared](SharedState::prepare_snapshot) state, or else returns the previous snapshot.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let _one_at_a_time = self.saving.lock().await;
-        let prepared =
-            lock(&self.shared.next_snapshot).clone().filter(|capture| self.shared.can_save(capture));
+        let prepared = lock(&self.shared.next_snapshot)
+            .clone()
+            .filter(|capture| self.shared.can_save(capture));
         if let Some((meta, state)) = prepared {
             let encoded = self.member.offload(move || state.encode()).await;
             self.save(meta, encoded, []).await?;
             let saved = lock(&self.shared.next_snapshot).take();
             self.member.offload(|| drop(saved)).await;
         }
-        Ok(self.saved().unwrap_or_else(|| Snapshot { meta: SnapshotMeta::default().into(), snapshot: None }))
+        Ok(self.saved().unwrap_or_else(|| Snapshot {
+            meta: SnapshotMeta::default().into(),
+            snapshot: None,
+        }))
     }
 }

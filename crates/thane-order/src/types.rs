@@ -57,14 +57,29 @@ pub(crate) struct SnapshotMeta {
 
 impl From<alias::SnapshotMetaOf<TypeConfig>> for SnapshotMeta {
     fn from(meta: alias::SnapshotMetaOf<TypeConfig>) -> Self {
-        let snapshot_id = meta.last_log_id.map_or_else(String::new, |log_id| log_id.to_string());
-        Self { last_log_id: meta.last_log_id, last_membership: meta.last_membership, snapshot_id }
+        let snapshot_id = meta
+            .last_log_id
+            .map_or_else(String::new, |log_id| log_id.to_string());
+        Self {
+            last_log_id: meta.last_log_id,
+            last_membership: meta.last_membership,
+            snapshot_id,
+        }
     }
 }
 
 impl From<SnapshotMeta> for alias::SnapshotMetaOf<TypeConfig> {
-    fn from(SnapshotMeta { last_log_id, last_membership, .. }: SnapshotMeta) -> Self {
-        Self { last_log_id, last_membership }
+    fn from(
+        SnapshotMeta {
+            last_log_id,
+            last_membership,
+            ..
+        }: SnapshotMeta,
+    ) -> Self {
+        Self {
+            last_log_id,
+            last_membership,
+        }
     }
 }
 
@@ -107,10 +122,19 @@ impl fmt::Display for LogCommand {
 impl LogCommand {
     /// Builds the log entry for these proposals, in the oldest format that can represent them.
     pub(crate) fn of_proposals(time: u64, proposals: Vec<Proposal>) -> Self {
-        if proposals.iter().flat_map(Proposal::commands).any(|command| Command::is_admitted(command)) {
+        if proposals
+            .iter()
+            .flat_map(Proposal::commands)
+            .any(|command| Command::is_admitted(command))
+        {
             Self::DecideLarge { time, proposals }
         } else if proposals.iter().any(Proposal::has_commands) {
-            Self::Decide { time, proposals, own: Vec::new(), above: 0 }
+            Self::Decide {
+                time,
+                proposals,
+                own: Vec::new(),
+                above: 0,
+            }
         } else {
             Self::Order { time, proposals }
         }
@@ -157,11 +181,17 @@ impl Proposal {
 
     /// The encoded commands for the consistent keys.
     pub(crate) fn commands(&self) -> impl Iterator<Item = &Bytes> {
-        self.items.iter().filter(|item| item.topic == KEYS_TOPIC).flat_map(|item| &item.payloads)
+        self.items
+            .iter()
+            .filter(|item| item.topic == KEYS_TOPIC)
+            .flat_map(|item| &item.payloads)
     }
 
     pub(crate) fn commands_mut(&mut self) -> impl Iterator<Item = &mut Bytes> {
-        self.items.iter_mut().filter(|item| item.topic == KEYS_TOPIC).flat_map(|item| &mut item.payloads)
+        self.items
+            .iter_mut()
+            .filter(|item| item.topic == KEYS_TOPIC)
+            .flat_map(|item| &mut item.payloads)
     }
 
     pub(crate) fn messages(&self) -> usize {
@@ -169,7 +199,11 @@ impl Proposal {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.items.iter().flat_map(|it| &it.payloads).map(Bytes::len).sum()
+        self.items
+            .iter()
+            .flat_map(|it| &it.payloads)
+            .map(Bytes::len)
+            .sum()
     }
 }
 
@@ -324,10 +358,15 @@ wire! {
 /// The approximate size of an entry in memory, which exceeds its encoded size.
 pub(crate) fn entry_size(entry: &Entry) -> usize {
     const OVERHEAD: usize = 64;
-    let EntryPayload::Normal(command) = &entry.payload else { return OVERHEAD };
+    let EntryPayload::Normal(command) = &entry.payload else {
+        return OVERHEAD;
+    };
     let own = match &**command {
         LogCommand::Decide { own, .. } => own.iter().map(|command| command.len() + OVERHEAD).sum(),
-        LogCommand::Restore { step: RestoreStep::Part { bytes, .. }, .. } => bytes.len(),
+        LogCommand::Restore {
+            step: RestoreStep::Part { bytes, .. },
+            ..
+        } => bytes.len(),
         _ => 0,
     };
     let size = |proposal: &Proposal| proposal.bytes() + OVERHEAD * (proposal.messages() + 1);
@@ -337,7 +376,11 @@ pub(crate) fn entry_size(entry: &Entry) -> usize {
 impl VoterRequest {
     /// Encodes the request for the voter with this disk.
     pub(crate) fn encode(&self, to: DiskId) -> Bytes {
-        let entries = if let Self::AppendEntries(request) = self { &request.entries[..] } else { &[] };
+        let entries = if let Self::AppendEntries(request) = self {
+            &request.entries[..]
+        } else {
+            &[]
+        };
         let mut out = Vec::with_capacity(128 + entries.iter().map(entry_size).sum::<usize>());
         self.write(Writer::rpc(&mut out).uint(to));
         out.into()
@@ -419,7 +462,10 @@ mod tests {
     fn requests_and_responses_survive_a_round_trip() {
         for request in requests() {
             let bytes = request.encode(9);
-            assert_eq!(format!("{:?}", VoterRequest::decode(&bytes).unwrap()), format!("{:?}", (9, request)));
+            assert_eq!(
+                format!("{:?}", VoterRequest::decode(&bytes).unwrap()),
+                format!("{:?}", (9, request))
+            );
             for cut in 0..bytes.len() {
                 assert!(VoterRequest::decode(&bytes.slice(..cut)).is_err());
             }
@@ -431,21 +477,37 @@ mod tests {
 
     fn requests() -> [VoterRequest; 7] {
         let proposal = Proposal {
-            sender: Sender { member: "ada".into(), life: 1 },
+            sender: Sender {
+                member: "ada".into(),
+                life: 1,
+            },
             number: 2,
             is_again: true,
-            items: vec![Item { topic: 1, ahead: 0, payloads: vec!["a".into(), Bytes::new()] }],
+            items: vec![Item {
+                topic: 1,
+                ahead: 0,
+                payloads: vec!["a".into(), Bytes::new()],
+            }],
         };
         let payloads = [
             EntryPayload::Blank,
             EntryPayload::Membership(members()),
-            EntryPayload::Normal(Arc::new(LogCommand::Order { time: 9, proposals: vec![proposal] })),
-            EntryPayload::Normal(Arc::new(LogCommand::Key { seed: [7; 32], made: 1 })),
+            EntryPayload::Normal(Arc::new(LogCommand::Order {
+                time: 9,
+                proposals: vec![proposal],
+            })),
+            EntryPayload::Normal(Arc::new(LogCommand::Key {
+                seed: [7; 32],
+                made: 1,
+            })),
         ];
         let entries = payloads
             .into_iter()
             .zip(1..)
-            .map(|(payload, index)| Entry { log_id: log_id(index), payload })
+            .map(|(payload, index)| Entry {
+                log_id: log_id(index),
+                payload,
+            })
             .collect();
         let vote = Vote::new_committed(3, 7);
         let meta = SnapshotMeta {
@@ -461,10 +523,17 @@ mod tests {
                 leader_commit: Some(log_id(1)),
             }),
             VoterRequest::Vote(VoteRequest::new(vote, Some(log_id(1)))),
-            VoterRequest::InstallSnapshot { vote, meta, state: "state".into() },
+            VoterRequest::InstallSnapshot {
+                vote,
+                meta,
+                state: "state".into(),
+            },
             VoterRequest::Heartbeat { term: 3 },
             VoterRequest::PreVote { last: None },
-            VoterRequest::Hello { joins: true, groups: 2 },
+            VoterRequest::Hello {
+                joins: true,
+                groups: 2,
+            },
             VoterRequest::TimeoutNow,
         ]
     }
@@ -476,14 +545,21 @@ mod tests {
             VoterResponse::AppendEntries(AppendEntriesResponse::PartialSuccess(Some(log_id(1)))),
             VoterResponse::AppendEntries(AppendEntriesResponse::Conflict),
             VoterResponse::AppendEntries(AppendEntriesResponse::HigherVote(vote)),
-            VoterResponse::Vote(VoteResponse { vote, vote_granted: true, last_log_id: None }),
+            VoterResponse::Vote(VoteResponse {
+                vote,
+                vote_granted: true,
+                last_log_id: None,
+            }),
             VoterResponse::InstallSnapshot(vote),
             VoterResponse::Yes,
             VoterResponse::No,
             VoterResponse::Hello {
                 disk: 7,
                 has_members: true,
-                setup: Setup { voters: vec!["ada".into()], groups: 2 },
+                setup: Setup {
+                    voters: vec!["ada".into()],
+                    groups: 2,
+                },
                 commands: 0,
             },
             VoterResponse::Failed("why".into()),

@@ -41,7 +41,9 @@ impl VoterRequest {
             }
             _ => (None, &[][..]),
         };
-        first.into_iter().chain(entries.iter().map(|entry| entry.log_id))
+        first
+            .into_iter()
+            .chain(entries.iter().map(|entry| entry.log_id))
     }
 
     /// Whether any correct voter could have sent this request.
@@ -55,9 +57,14 @@ impl VoterRequest {
         }
         match self {
             Self::AppendEntries(request) => {
-                let mut entries = request.entries.iter().zip(request.prev_log_id.next_index()..);
+                let mut entries = request
+                    .entries
+                    .iter()
+                    .zip(request.prev_log_id.next_index()..);
                 self.log_ids().is_sorted()
-                    && request.leader_commit.is_none_or(|commit| can_have(request.vote, commit))
+                    && request
+                        .leader_commit
+                        .is_none_or(|commit| can_have(request.vote, commit))
                     && entries.all(|(entry, index)| match &entry.payload {
                         EntryPayload::Membership(members) if !has_voters(members) => false,
                         _ => entry.log_id.index == index,

@@ -1,6 +1,9 @@
 //! Total order among real nodes, as an application sees it.
 
-#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "tests should panic on unexpected results"
+)]
 
 #[allow(dead_code, unreachable_pub, reason = "tests share it")]
 mod members;
@@ -21,8 +24,16 @@ impl Member {
         let mut messages = self.node.topic(topic).subscribe(StartAt::Oldest);
         let mut read = Vec::new();
         while read.len() < count {
-            let item = tokio::time::timeout(PATIENCE, messages.next()).await.unwrap().unwrap();
-            let Delivery::Message { number, payload, .. } = item else { panic!("{item:?}") };
+            let item = tokio::time::timeout(PATIENCE, messages.next())
+                .await
+                .unwrap()
+                .unwrap();
+            let Delivery::Message {
+                number, payload, ..
+            } = item
+            else {
+                panic!("{item:?}")
+            };
             read.push((number, String::from_utf8(payload.to_vec()).unwrap()));
         }
         read
@@ -50,7 +61,11 @@ impl Member {
     /// The status that this member itself reports, rather than the leader's.
     async fn own_status(&self) -> Option<VoterStatus> {
         let question = Question::Status.encode();
-        let answer = self.node.call(self.node.name(), service(0), question, PATIENCE).await.ok()?;
+        let answer = self
+            .node
+            .call(self.node.name(), service(0), question, PATIENCE)
+            .await
+            .ok()?;
         match Answer::decode(&answer) {
             Ok(Answer::Status(status)) => Some(*status),
             _ => None,
@@ -62,18 +77,32 @@ impl Member {
         let until = Instant::now() + PATIENCE;
         loop {
             if let Some(status) = self.own_status().await {
-                let own = status.voters.iter().filter(|voter| voter.name == self.node.name());
+                let own = status
+                    .voters
+                    .iter()
+                    .filter(|voter| voter.name == self.node.name());
                 if status.decided > 0 && own.map(|it| it.has_vote).eq([true]) {
                     return;
                 }
             }
-            assert!(Instant::now() < until, "{} did not become a voter", self.node.name());
+            assert!(
+                Instant::now() < until,
+                "{} did not become a voter",
+                self.node.name()
+            );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
     async fn knows(&self, topic: &str) {
-        while self.node.topics().await.unwrap().iter().all(|known| known.name != topic) {
+        while self
+            .node
+            .topics()
+            .await
+            .unwrap()
+            .iter()
+            .all(|known| known.name != topic)
+        {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -84,14 +113,21 @@ async fn all_members_read_the_same_order_even_after_all_were_killed() {
     let net = Network::new(1);
     let settings = Order::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
-    members[0].node.create_topic("ledger", [("order", "total")]).await.unwrap();
+    members[0]
+        .node
+        .create_topic("ledger", [("order", "total")])
+        .await
+        .unwrap();
     let mut publishers = Vec::new();
     for member in &members {
         member.knows("ledger").await;
         let node = member.node.clone();
         publishers.push(tokio::spawn(async move {
             for number in 0..20 {
-                node.topic("ledger").publish(format!("{} {number}", node.name())).await.unwrap();
+                node.topic("ledger")
+                    .publish(format!("{} {number}", node.name()))
+                    .await
+                    .unwrap();
             }
         }));
     }
@@ -108,7 +144,12 @@ async fn all_members_read_the_same_order_even_after_all_were_killed() {
         member.stop().await;
     }
     let members = three(&net, &settings).await;
-    let published = members[1].node.topic("ledger").publish("again").await.unwrap();
+    let published = members[1]
+        .node
+        .topic("ledger")
+        .publish("again")
+        .await
+        .unwrap();
     assert_eq!((published.first, published.group), (61, Some(0)));
     for member in &members {
         assert_eq!(member.read("ledger", 61).await[..60], read);
@@ -123,10 +164,19 @@ async fn without_a_quorum_publishers_get_an_error_or_continue_unordered() {
     let net = Network::new(1);
     let settings = Order::voters(["a", "b", "c"]);
     let [a, b, c] = three(&net, &settings).await;
-    a.node.create_topic("strict", [("order", "total")]).await.unwrap();
-    a.node.create_topic("loose", [("order", "total"), ("authority", "preferred")]).await.unwrap();
+    a.node
+        .create_topic("strict", [("order", "total")])
+        .await
+        .unwrap();
+    a.node
+        .create_topic("loose", [("order", "total"), ("authority", "preferred")])
+        .await
+        .unwrap();
     a.node.topic("strict").publish("1").await.unwrap();
-    assert_eq!(a.node.topic("loose").publish("1").await.unwrap().group, Some(0));
+    assert_eq!(
+        a.node.topic("loose").publish("1").await.unwrap().group,
+        Some(0)
+    );
     b.stop().await;
     c.stop().await;
     // A message that is in flight when the other voters fail may or may not be published.
@@ -137,8 +187,14 @@ async fn without_a_quorum_publishers_get_an_error_or_continue_unordered() {
             Err(error) => break error.to_string(),
         }
     };
-    assert!(refused.contains("no quorum: 1 of 3 voters reachable"), "{refused}");
-    assert_eq!(a.node.topic("loose").publish("2").await.unwrap().group, None);
+    assert!(
+        refused.contains("no quorum: 1 of 3 voters reachable"),
+        "{refused}"
+    );
+    assert_eq!(
+        a.node.topic("loose").publish("2").await.unwrap().group,
+        None
+    );
     let mut messages = a.node.topic("loose").subscribe(StartAt::Oldest);
     for expected in [SequencedBy::ByAuthority { group: 0 }, SequencedBy::Nowhere] {
         let Delivery::Message { placed, .. } = messages.next().await.unwrap() else {
@@ -154,18 +210,30 @@ async fn voters_can_be_changed_and_one_that_lost_its_disk_is_added_again() {
     let net = Network::new(1);
     let settings = Order::voters(["a", "b", "c"]);
     let [a, b, c] = three(&net, &settings).await;
-    a.node.create_topic("ledger", [("order", "total")]).await.unwrap();
+    a.node
+        .create_topic("ledger", [("order", "total")])
+        .await
+        .unwrap();
     a.node.topic("ledger").publish("1").await.unwrap();
     let d = Member::start(&net, "d", &Order::voters(["a", "b", "c"]), Some(&a.node)).await;
     let change = async |change: Change| {
-        assert_eq!(a.node.ask_authority(0, &Question::Change(change)).await, Ok(Answer::Done));
+        assert_eq!(
+            a.node.ask_authority(0, &Question::Change(change)).await,
+            Ok(Answer::Done)
+        );
     };
     change(Change::Add("d".into())).await;
     change(Change::Remove("c".into())).await;
     change(Change::Lead("d".into())).await;
-    let names =
-        |status: &VoterStatus| status.voters.iter().map(|it| it.name.clone()).collect::<Vec<String>>();
-    a.wait_for(|status| names(status) == ["a", "b", "d"] && status.leader.as_deref() == Some("d")).await;
+    let names = |status: &VoterStatus| {
+        status
+            .voters
+            .iter()
+            .map(|it| it.name.clone())
+            .collect::<Vec<String>>()
+    };
+    a.wait_for(|status| names(status) == ["a", "b", "d"] && status.leader.as_deref() == Some("d"))
+        .await;
     assert_eq!(c.node.topic("ledger").publish("2").await.unwrap().first, 2);
     b.stop().await;
     std::fs::remove_dir_all(net.data_dir("b")).unwrap();
@@ -175,7 +243,10 @@ async fn voters_can_be_changed_and_one_that_lost_its_disk_is_added_again() {
     // Without the vote of the new disk there would be no quorum.
     d.stop().await;
     assert_eq!(c.node.topic("ledger").publish("3").await.unwrap().first, 3);
-    assert_eq!(b.read("ledger", 3).await, [(1, "1".into()), (2, "2".into()), (3, "3".into())]);
+    assert_eq!(
+        b.read("ledger", 3).await,
+        [(1, "1".into()), (2, "2".into()), (3, "3".into())]
+    );
     for member in [a, b, c] {
         member.stop().await;
     }
@@ -186,15 +257,26 @@ async fn a_voter_can_be_removed_immediately_after_the_leader() {
     let net = Network::new(1);
     let settings = Order::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
-    members[0].node.create_topic("ledger", [("order", "total")]).await.unwrap();
+    members[0]
+        .node
+        .create_topic("ledger", [("order", "total")])
+        .await
+        .unwrap();
     members[0].node.topic("ledger").publish("1").await.unwrap();
     let leader = members[0].status().await.unwrap().leader.unwrap();
-    let others: Vec<&Member> = members.iter().filter(|member| member.node.name() != leader).collect();
+    let others: Vec<&Member> = members
+        .iter()
+        .filter(|member| member.node.name() != leader)
+        .collect();
     others[1].knows("ledger").await;
     others[1].wait_for(|status| status.leader.is_some()).await;
     for name in [&leader, others[0].node.name()] {
         let removal = Question::Change(Change::Remove(name.to_owned()));
-        assert_eq!(others[1].node.ask_authority(0, &removal).await, Ok(Answer::Done), "{name}");
+        assert_eq!(
+            others[1].node.ask_authority(0, &removal).await,
+            Ok(Answer::Done),
+            "{name}"
+        );
     }
     for member in members {
         member.stop().await;
@@ -205,7 +287,11 @@ async fn a_voter_can_be_removed_immediately_after_the_leader() {
 async fn reinstalled_voters(net: &Network, settings: &Settings) -> ([Member; 3], Member) {
     let voters = three(net, settings).await;
     let witness = Member::start(net, "d", settings, Some(&voters[0].node)).await;
-    witness.node.create_topic("ledger", [("order", "total")]).await.unwrap();
+    witness
+        .node
+        .create_topic("ledger", [("order", "total")])
+        .await
+        .unwrap();
     witness.wait_for(|status| status.leader.is_some()).await;
     witness.node.topic("ledger").publish("old").await.unwrap();
     witness.read("ledger", 1).await;
@@ -226,14 +312,31 @@ async fn reinstalled_voters_discard_their_new_log_when_a_member_remembers_the_ol
     let net = Network::new(1);
     let settings = Order::voters(["a", "b", "c"]);
     let (voters, witness) = reinstalled_voters(&net, &settings).await;
-    witness.node.join(voters[0].node.local_addr()).await.unwrap();
-    witness.node.topic("ledger").publish("new").await.unwrap_err();
+    witness
+        .node
+        .join(voters[0].node.local_addr())
+        .await
+        .unwrap();
+    witness
+        .node
+        .topic("ledger")
+        .publish("new")
+        .await
+        .unwrap_err();
     for voter in &voters {
         voter.knows("ledger").await;
         assert_eq!(voter.read("ledger", 1).await, [(1, "old".into())]);
         let until = Instant::now() + PATIENCE;
-        while !voter.node.held_authority().is_some_and(|why| why.contains("-above=")) {
-            assert!(Instant::now() < until, "{} reports no recovery advice", voter.node.name());
+        while !voter
+            .node
+            .held_authority()
+            .is_some_and(|why| why.contains("-above="))
+        {
+            assert!(
+                Instant::now() < until,
+                "{} reports no recovery advice",
+                voter.node.name()
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -247,18 +350,52 @@ async fn a_log_that_is_in_use_is_kept_but_reused_numbers_are_not_acknowledged() 
     let net = Network::new(1);
     let settings = Order::voters(["a", "b", "c"]);
     let (voters, witness) = reinstalled_voters(&net, &settings).await;
-    voters[0].node.create_topic("jobs", [("order", "total")]).await.unwrap();
+    voters[0]
+        .node
+        .create_topic("jobs", [("order", "total")])
+        .await
+        .unwrap();
     voters[0].node.topic("jobs").publish("1").await.unwrap();
-    witness.node.join(voters[0].node.local_addr()).await.unwrap();
+    witness
+        .node
+        .join(voters[0].node.local_addr())
+        .await
+        .unwrap();
     witness.knows("jobs").await;
     let until = Instant::now() + PATIENCE;
-    while witness.node.member_keys().await.unwrap().iter().filter(|key| key.member == "(order)").count() < 2 {
+    while witness
+        .node
+        .member_keys()
+        .await
+        .unwrap()
+        .iter()
+        .filter(|key| key.member == "(order)")
+        .count()
+        < 2
+    {
         assert!(Instant::now() < until, "the new key did not arrive");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let error = witness.node.topic("ledger").publish("new").await.unwrap_err();
-    assert!(error.to_string().contains("an earlier message already has"), "{error}");
-    assert_eq!(voters[0].node.topic("jobs").publish("2").await.unwrap().first, 2);
+    let error = witness
+        .node
+        .topic("ledger")
+        .publish("new")
+        .await
+        .unwrap_err();
+    assert!(
+        error.to_string().contains("an earlier message already has"),
+        "{error}"
+    );
+    assert_eq!(
+        voters[0]
+            .node
+            .topic("jobs")
+            .publish("2")
+            .await
+            .unwrap()
+            .first,
+        2
+    );
     for member in voters.into_iter().chain([witness]) {
         member.stop().await;
     }
@@ -269,7 +406,11 @@ async fn one_voter_continues_after_the_others_are_permanently_lost() {
     let net = Network::new(1);
     let settings = Order::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
-    members[0].node.create_topic("ledger", [("order", "total")]).await.unwrap();
+    members[0]
+        .node
+        .create_topic("ledger", [("order", "total")])
+        .await
+        .unwrap();
     members[2].knows("ledger").await;
     members[2].node.topic("ledger").publish("1").await.unwrap();
     // A majority has the entry, but that majority need not include `c`.
@@ -296,8 +437,17 @@ async fn one_voter_continues_after_the_others_are_permanently_lost() {
     ];
     let until = Instant::now() + PATIENCE;
     for member in &old {
-        while member.own_status().await.and_then(|it| it.problem).is_none_or(|it| !it.contains("obsolete")) {
-            assert!(Instant::now() < until, "{} did not notice the recovery", member.node.name());
+        while member
+            .own_status()
+            .await
+            .and_then(|it| it.problem)
+            .is_none_or(|it| !it.contains("obsolete"))
+        {
+            assert!(
+                Instant::now() < until,
+                "{} did not notice the recovery",
+                member.node.name()
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -306,10 +456,16 @@ async fn one_voter_continues_after_the_others_are_permanently_lost() {
     }
     std::fs::remove_dir_all(net.data_dir("a")).unwrap();
     let a = Member::start(&net, "a", &settings, Some(&c.node)).await;
-    let added = c.node.ask_authority(0, &Question::Change(Change::Add("a".into()))).await;
+    let added = c
+        .node
+        .ask_authority(0, &Question::Change(Change::Add("a".into())))
+        .await;
     assert_eq!(added, Ok(Answer::Done));
     a.knows("ledger").await;
-    assert_eq!(a.read("ledger", 2).await, [(1, "1".into()), (2, "2".into())]);
+    assert_eq!(
+        a.read("ledger", 2).await,
+        [(1, "1".into()), (2, "2".into())]
+    );
     a.stop().await;
     c.stop().await;
 }
@@ -319,13 +475,23 @@ async fn groups_share_the_work_and_long_messages_travel_ahead() {
     let net = Network::new(1);
     let settings = Order::voters(["a", "b", "c"]).groups(3);
     let members = three(&net, &settings).await;
-    let topic = [("order", "total"), ("shard", "key"), ("start", "optimistic"), ("token", "hash")];
+    let topic = [
+        ("order", "total"),
+        ("shard", "key"),
+        ("start", "optimistic"),
+        ("token", "hash"),
+    ];
     members[0].node.create_topic("jobs", topic).await.unwrap();
     let mut groups = Vec::new();
     for number in 0..24 {
         let key = format!("key {}", number % 8).into();
         let payload = vec![b'm'; 100_000].into();
-        let published = members[0].node.topic("jobs").publish_with_key(Some(key), [payload]).await.unwrap();
+        let published = members[0]
+            .node
+            .topic("jobs")
+            .publish_with_key(Some(key), [payload])
+            .await
+            .unwrap();
         groups.push(published.group.unwrap());
     }
     // Each key always has the same group, and the keys are spread over all groups.
@@ -346,37 +512,76 @@ async fn a_rolled_back_publisher_continues_with_a_new_identity() {
     let net = Network::new(1);
     let settings = Order::voters(["a"]);
     let a = Member::start(&net, "a", &settings, None).await;
-    a.node.create_topic("ledger", [("order", "total")]).await.unwrap();
+    a.node
+        .create_topic("ledger", [("order", "total")])
+        .await
+        .unwrap();
     let before = a.node.topic("ledger").publish("1").await.unwrap();
     // Simulate a proposal that this member sent before its virtual machine was rolled back to a snapshot.
     let sender = before.sender.clone();
-    let later = Question::Publish { sender, number: u64::MAX / 2, is_again: false, items: Vec::new() };
-    assert!(matches!(a.node.ask_authority(0, &later).await, Ok(Answer::Published { .. })));
+    let later = Question::Publish {
+        sender,
+        number: u64::MAX / 2,
+        is_again: false,
+        items: Vec::new(),
+    };
+    assert!(matches!(
+        a.node.ask_authority(0, &later).await,
+        Ok(Answer::Published { .. })
+    ));
     let after = a.node.topic("ledger").publish("2").await.unwrap();
     assert_eq!(after.first, 2);
     assert_ne!(after.sender, before.sender);
     a.knows("ledger").await;
-    assert_eq!(a.read("ledger", 2).await, [(1, "1".into()), (2, "2".into())]);
+    assert_eq!(
+        a.read("ledger", 2).await,
+        [(1, "1".into()), (2, "2".into())]
+    );
     a.stop().await;
 }
 
 #[tokio::test]
 async fn invalid_settings_are_rejected_with_advice() {
-    let node = Node::builder().name("a").bind("127.0.0.1:0").topics(true).start().await.unwrap();
+    let node = Node::builder()
+        .name("a")
+        .bind("127.0.0.1:0")
+        .topics(true)
+        .start()
+        .await
+        .unwrap();
     let refused = |settings: Settings| settings.start(&node).unwrap_err();
-    assert_eq!(refused(Order::voters(["a", "b", "c"])), StartError::NoFolder { name: "a".into() });
+    assert_eq!(
+        refused(Order::voters(["a", "b", "c"])),
+        StartError::NoFolder { name: "a".into() }
+    );
     for (settings, problem) in [
         (Order::voters(["a", "b", "b"]), "appears twice"),
-        (Order::voters(["b"]).groups(9), "invalid number of groups: 9"),
-        (Order::voters((0..12).map(|it| it.to_string())), "12 voters are too many"),
+        (
+            Order::voters(["b"]).groups(9),
+            "invalid number of groups: 9",
+        ),
+        (
+            Order::voters((0..12).map(|it| it.to_string())),
+            "12 voters are too many",
+        ),
         (Order::voters(["a,b"]), "contains a comma"),
-        (Order::voters(["a"]).data_dir("/proc/nowhere"), "/proc/nowhere"),
+        (
+            Order::voters(["a"]).data_dir("/proc/nowhere"),
+            "/proc/nowhere",
+        ),
     ] {
         let refused = refused(settings).to_string();
         assert!(refused.contains(problem), "{refused}");
     }
-    let refused = node.create_topic("ledger", [("order", "total"), ("authority", "off")]).await;
-    assert!(refused.unwrap_err().to_string().contains("requires the authority"));
+    let refused = node
+        .create_topic("ledger", [("order", "total"), ("authority", "off")])
+        .await;
+    assert!(
+        refused
+            .unwrap_err()
+            .to_string()
+            .contains("requires the authority")
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -384,11 +589,16 @@ async fn a_reader_does_not_wait_for_the_messages_of_a_deleted_topic() {
     let net = Network::new(1);
     let member = Member::start(&net, "a", &Order::voters(["a"]), None).await;
     member.takes_part().await;
-    member.node.create_topic("batch", [("order", "total")]).await.unwrap();
+    member
+        .node
+        .create_topic("batch", [("order", "total")])
+        .await
+        .unwrap();
     let topic = member.node.topic("batch");
     topic.publish("work").await.unwrap();
     // The deletion takes effect after the reader has looked up the topic, and before the voter has responded.
-    let (caught_up, deleted) = tokio::join!(biased; topic.catch_up(), member.node.delete_topic("batch"));
+    let (caught_up, deleted) =
+        tokio::join!(biased; topic.catch_up(), member.node.delete_topic("batch"));
     deleted.unwrap();
     let problem = caught_up.unwrap_err().to_string();
     assert!(problem.contains("was deleted"), "{problem}");
@@ -402,8 +612,14 @@ async fn use_and_delete(node: &Node, name: &str, payload: &'static str) {
     let mut messages = topic.subscribe(StartAt::Oldest);
     for _ in 0..2 {
         topic.publish(payload).await.unwrap();
-        let next = tokio::time::timeout(PATIENCE, messages.next()).await.unwrap().unwrap();
-        assert!(matches!(&next, Delivery::Message { payload: text, .. } if text == payload), "{next:?}");
+        let next = tokio::time::timeout(PATIENCE, messages.next())
+            .await
+            .unwrap()
+            .unwrap();
+        assert!(
+            matches!(&next, Delivery::Message { payload: text, .. } if text == payload),
+            "{next:?}"
+        );
     }
     node.delete_topic(name).await.unwrap();
     let refused = topic.publish("lost").await.unwrap_err().to_string();
@@ -419,7 +635,11 @@ async fn a_single_member_delivers_only_the_new_messages_of_a_recreated_topic() {
     use_and_delete(&member.node, "batch", "first").await;
     use_and_delete(&member.node, "batch", "second").await;
     // A topic without messages must not make the member forget the earlier ones.
-    member.node.create_topic("batch", [("order", "total")]).await.unwrap();
+    member
+        .node
+        .create_topic("batch", [("order", "total")])
+        .await
+        .unwrap();
     member.node.delete_topic("batch").await.unwrap();
     // The voter applies its log again, including the deleted messages.
     member.stop().await;
@@ -434,24 +654,49 @@ async fn a_topic_that_a_single_member_deleted_survives_in_the_cluster_that_it_jo
     for is_recreated in [false, true] {
         let net = Network::new(1);
         let settings = Order::voters(["a"]);
-        let other = Node::builder().name("b").test_network(&net).topics(true).start().await.unwrap();
-        other.create_topic("batch", [("order", "none")]).await.unwrap();
+        let other = Node::builder()
+            .name("b")
+            .test_network(&net)
+            .topics(true)
+            .start()
+            .await
+            .unwrap();
+        other
+            .create_topic("batch", [("order", "none")])
+            .await
+            .unwrap();
         other.topic("batch").publish("kept").await.unwrap();
-        let witness = Node::builder().name("c").test_network(&net).topics(true).start().await.unwrap();
+        let witness = Node::builder()
+            .name("c")
+            .test_network(&net)
+            .topics(true)
+            .start()
+            .await
+            .unwrap();
         witness.join(other.local_addr()).await.unwrap();
         let mut member = Member::start(&net, "a", &settings, None).await;
         member.takes_part().await;
         use_and_delete(&member.node, "batch", "first").await;
         if is_recreated {
-            member.node.create_topic("batch", [("order", "total")]).await.unwrap();
+            member
+                .node
+                .create_topic("batch", [("order", "total")])
+                .await
+                .unwrap();
         }
         member.stop().await;
         member = Member::start(&net, "a", &settings, Some(&other)).await;
         tokio::time::sleep(PATIENCE).await;
         for node in [&other, &witness] {
             let mut messages = node.topic("batch").subscribe(StartAt::Oldest);
-            let next = tokio::time::timeout(PATIENCE, messages.next()).await.unwrap().unwrap();
-            assert!(matches!(&next, Delivery::Message { payload, .. } if payload == "kept"), "{next:?}");
+            let next = tokio::time::timeout(PATIENCE, messages.next())
+                .await
+                .unwrap()
+                .unwrap();
+            assert!(
+                matches!(&next, Delivery::Message { payload, .. } if payload == "kept"),
+                "{next:?}"
+            );
         }
         member.stop().await;
     }
@@ -464,12 +709,21 @@ async fn two_clusters_with_voters_do_not_merge() {
     let settings = Order::voters(["x", "y"]);
     let x = Member::start(&net, "x", &settings, None).await;
     let y = Member::start(&net, "y", &settings, Some(&x.node)).await;
-    let plain = Node::builder().name("plain").test_network(&net).start().await.unwrap();
+    let plain = Node::builder()
+        .name("plain")
+        .test_network(&net)
+        .start()
+        .await
+        .unwrap();
     tokio::time::sleep(Duration::from_secs(10)).await;
 
     // A member without topics learns of its cluster's log from the exchange alone.
     plain.join(x.node.local_addr()).await.unwrap();
-    for (from, to) in [(&y.node, &one[2].node), (&plain, &one[0].node), (&one[1].node, &plain)] {
+    for (from, to) in [
+        (&y.node, &one[2].node),
+        (&plain, &one[0].node),
+        (&one[1].node, &plain),
+    ] {
         let error = from.join(to.local_addr()).await.unwrap_err().to_string();
         assert!(error.contains("each with its own voters"), "{error}");
     }
@@ -490,14 +744,33 @@ async fn a_newcomer_with_an_address_in_each_cluster_joins_only_one() {
     let one = three(&net, &Order::voters(["a", "b", "c"])).await;
     let other = Member::start(&net, "x", &Order::voters(["x"]), None).await;
     other.takes_part().await;
-    other.node.consistent_kv().await.unwrap().put("origin", "x").await.unwrap();
+    other
+        .node
+        .consistent_kv()
+        .await
+        .unwrap()
+        .put("origin", "x")
+        .await
+        .unwrap();
     tokio::time::sleep(Duration::from_secs(10)).await;
 
-    let newcomer = Node::builder().name("new").topics(true).test_network(&net).start().await.unwrap();
-    let report = newcomer.join([one[0].node.local_addr(), other.node.local_addr()]).await.unwrap();
+    let newcomer = Node::builder()
+        .name("new")
+        .topics(true)
+        .test_network(&net)
+        .start()
+        .await
+        .unwrap();
+    let report = newcomer
+        .join([one[0].node.local_addr(), other.node.local_addr()])
+        .await
+        .unwrap();
     assert_eq!(report.contacted, 1, "{report:?}");
     tokio::time::sleep(PATIENCE).await;
-    let sizes = [one[0].node.members().await.len(), other.node.members().await.len()];
+    let sizes = [
+        one[0].node.members().await.len(),
+        other.node.members().await.len(),
+    ];
     assert!(matches!(sizes, [4, 1] | [3, 2]), "{sizes:?}");
 }
 
@@ -519,15 +792,25 @@ async fn a_voter_with_the_log_of_another_cluster_yields_to_the_voters_that_it_jo
                 .await
                 .unwrap();
         }
-        stranger.node.join(members[0].node.local_addr()).await.unwrap();
+        stranger
+            .node
+            .join(members[0].node.local_addr())
+            .await
+            .unwrap();
         let until = Instant::now() + PATIENCE;
         while stranger.node.held_authority().is_none() {
-            assert!(Instant::now() < until, "seed {seed}: both sets of voters are still serving");
+            assert!(
+                Instant::now() < until,
+                "seed {seed}: both sets of voters are still serving"
+            );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         for member in members.iter().cycle().take(12) {
             tokio::time::sleep(Duration::from_millis(300)).await;
-            assert_eq!(member.node.authority().await.unwrap().unwrap().voters, ["a", "b", "c"]);
+            assert_eq!(
+                member.node.authority().await.unwrap().unwrap().voters,
+                ["a", "b", "c"]
+            );
             assert_eq!(member.node.held_authority(), None);
             let kv = member.node.consistent_kv().await.unwrap();
             kv.catch_up().await.unwrap();
@@ -547,7 +830,14 @@ async fn a_single_voter_keeps_serving_when_another_with_a_longer_log_joins() {
     for (member, writes) in [(&voter, 1), (&stranger, 50)] {
         member.takes_part().await;
         for number in 0..writes {
-            member.node.consistent_kv().await.unwrap().put("count", number.to_string()).await.unwrap();
+            member
+                .node
+                .consistent_kv()
+                .await
+                .unwrap()
+                .put("count", number.to_string())
+                .await
+                .unwrap();
         }
     }
     stranger.node.join(voter.node.local_addr()).await.unwrap();

@@ -1,7 +1,13 @@
 //! Locks, leaders and consistent keys among real nodes.
 
-#![allow(clippy::many_single_char_names, reason = "members are named a, b and so on")]
-#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
+#![allow(
+    clippy::many_single_char_names,
+    reason = "members are named a, b and so on"
+)]
+#![allow(
+    clippy::unwrap_used,
+    reason = "tests should panic on unexpected results"
+)]
 
 #[allow(dead_code, unreachable_pub, reason = "tests share it")]
 mod members;
@@ -11,8 +17,8 @@ use std::time::Duration;
 use members::{Member, PATIENCE, three};
 use thane::Node;
 use thane::consistent::{
-    ConsistentError, ConsistentStore, Election, Lock, LockOptions, OnEnd, Position, Session, Step, Why,
-    limits, lock_key, waiters,
+    ConsistentError, ConsistentStore, Election, Lock, LockOptions, OnEnd, Position, Session, Step,
+    Why, limits, lock_key, waiters,
 };
 use thane::testing::Network;
 use thane::topics::authority::{Answer, Change, KEYS, Question};
@@ -23,7 +29,13 @@ const LEASE: Duration = Duration::from_secs(2);
 
 /// A member without a vote.
 async fn other(net: &Network, name: &str, seed: &Node) -> Node {
-    let node = Node::builder().name(name).test_network(net).topics(true).start().await.unwrap();
+    let node = Node::builder()
+        .name(name)
+        .test_network(net)
+        .topics(true)
+        .start()
+        .await
+        .unwrap();
     node.join(seed.local_addr()).await.unwrap();
     node
 }
@@ -89,7 +101,9 @@ async fn waiters_get_the_lock_in_order_with_four_commands_each() {
     let b = other(&net, "b", &a.node).await;
     let kv = a.node.consistent_kv().await.unwrap();
     let options = LockOptions::default().lease(PATIENCE * 9);
-    let first = Lock::acquire_with(&a.node, "job", options.clone()).await.unwrap();
+    let first = Lock::acquire_with(&a.node, "job", options.clone())
+        .await
+        .unwrap();
     let mut queue = Vec::new();
     for number in 0..20 {
         let node = [&a.node, &b][number % 2].clone();
@@ -100,7 +114,10 @@ async fn waiters_get_the_lock_in_order_with_four_commands_each() {
             lock.release().await.unwrap();
             fence
         }));
-        until("the next waiter", || kv.read(|store| waiters(store, &lock_key("job")).len()) > number).await;
+        until("the next waiter", || {
+            kv.read(|store| waiters(store, &lock_key("job")).len()) > number
+        })
+        .await;
     }
     queue.remove(10).abort();
     let start = first.fence();
@@ -124,11 +141,14 @@ async fn a_holder_learns_that_its_key_was_deleted_or_its_session_ended() {
     let kv = a.node.consistent_kv().await.unwrap();
     let key = lock_key("job");
     for ends_session in [false, true] {
-        let lock =
-            Lock::acquire_with(&a.node, "job", LockOptions::default().lease(PATIENCE * 9)).await.unwrap();
+        let lock = Lock::acquire_with(&a.node, "job", LockOptions::default().lease(PATIENCE * 9))
+            .await
+            .unwrap();
         assert!(!lock.is_lost());
         if ends_session {
-            kv.end_session(kv.get(&key).unwrap().holder.unwrap().session).await.unwrap();
+            kv.end_session(kv.get(&key).unwrap().holder.unwrap().session)
+                .await
+                .unwrap();
         } else {
             kv.delete(&key).await.unwrap();
         }
@@ -147,11 +167,22 @@ async fn a_leader_that_dies_is_replaced_once_its_lease_is_over() {
     let c = other(&net, "c", &a.node).await;
     let options = LockOptions::default().lease(LEASE);
     let first = Election::new(&b, "reports").await.unwrap();
-    let leads = first.campaign_with(options.clone().value("b")).await.unwrap();
+    let leads = first
+        .campaign_with(options.clone().value("b"))
+        .await
+        .unwrap();
     let mut second = Election::new(&c, "reports").await.unwrap();
-    until("the first leader", || second.leader().is_some_and(|leader| leader.value == "b")).await;
-    let late = second.campaign_with(options.clone().value("c").wait(Duration::from_millis(100))).await;
-    assert!(matches!(late, Err(ConsistentError::TimedOut(_))), "{late:?}");
+    until("the first leader", || {
+        second.leader().is_some_and(|leader| leader.value == "b")
+    })
+    .await;
+    let late = second
+        .campaign_with(options.clone().value("c").wait(Duration::from_millis(100)))
+        .await;
+    assert!(
+        matches!(late, Err(ConsistentError::TimedOut(_))),
+        "{late:?}"
+    );
     let begun = Instant::now();
     // The leader keeps renewing beyond the length of one lease.
     while begun.elapsed() < 2 * LEASE {
@@ -160,11 +191,16 @@ async fn a_leader_that_dies_is_replaced_once_its_lease_is_over() {
     }
     // Simulate a crash, which notifies no member.
     b.shutdown().await;
-    let next =
-        tokio::time::timeout(PATIENCE, second.campaign_with(options.value("c"))).await.unwrap().unwrap();
+    let next = tokio::time::timeout(PATIENCE, second.campaign_with(options.value("c")))
+        .await
+        .unwrap()
+        .unwrap();
     assert!(next.fence() > leads.fence());
     leads.lost().await;
-    until("the second leader", || second.leader().is_some_and(|leader| leader.value == "c")).await;
+    until("the second leader", || {
+        second.leader().is_some_and(|leader| leader.value == "c")
+    })
+    .await;
     assert!(second.next_leader().await.is_some());
     c.shutdown().await;
     a.stop().await;
@@ -177,12 +213,17 @@ async fn keys_are_there_again_after_all_voters_were_killed_and_new_voters_get_th
     let members = three(&net, &settings).await;
     let kv = members[1].node.consistent_kv().await.unwrap();
     let first = kv.put("config", "1").await.unwrap();
-    assert_eq!(kv.put_if("config", "2", 0).await.unwrap_err().refusal(), Some(Why::Changed));
+    assert_eq!(
+        kv.put_if("config", "2", 0).await.unwrap_err().refusal(),
+        Some(Why::Changed)
+    );
     let second = kv.put_if("config", "2", first.modified).await.unwrap();
     // More data than fits in one call.
     let long = vec![b'x'; limits::VALUE_BYTES_MAX];
     for number in 0..5 {
-        kv.put(&format!("long/{number}"), long.clone()).await.unwrap();
+        kv.put(&format!("long/{number}"), long.clone())
+            .await
+            .unwrap();
     }
     drop(kv);
     for member in members {
@@ -197,7 +238,10 @@ async fn keys_are_there_again_after_all_voters_were_killed_and_new_voters_get_th
         kv.put("count", number.to_string()).await.unwrap();
     }
     let d = Member::start(&net, "d", &settings, Some(&a.node)).await;
-    let added = a.node.ask_authority(0, &Question::Change(Change::Add("d".into()))).await;
+    let added = a
+        .node
+        .ask_authority(0, &Question::Change(Change::Add("d".into())))
+        .await;
     assert_eq!(added, Ok(Answer::Done));
     let e = other(&net, "e", &a.node).await;
     for node in [&d.node, &e] {
@@ -224,7 +268,14 @@ async fn fences_rise_after_a_recovery_and_after_a_restored_backup() {
         fence
     };
     let mut last = fence(&members[0].node).await;
-    members[2].node.consistent_kv().await.unwrap().catch_up().await.unwrap();
+    members[2]
+        .node
+        .consistent_kv()
+        .await
+        .unwrap()
+        .catch_up()
+        .await
+        .unwrap();
     for member in members {
         member.stop().await;
     }
@@ -240,7 +291,8 @@ async fn fences_rise_after_a_recovery_and_after_a_restored_backup() {
         }
         c.stop().await;
         // In the last round, the restored voter has forgotten the previous round's fencing tokens.
-        let saved = backup.get_or_insert_with(|| files.clone().map(|path| std::fs::read(path).unwrap()));
+        let saved =
+            backup.get_or_insert_with(|| files.clone().map(|path| std::fs::read(path).unwrap()));
         for (file, saved) in files.iter().zip(saved) {
             std::fs::write(file, saved).unwrap();
         }
@@ -261,14 +313,37 @@ async fn a_session_ends_with_its_member_and_its_locks_are_delayed() {
         checks: vec!["serfHealth".to_owned()],
         ..Session::default()
     };
-    let of_b = b.consistent_kv().await.unwrap().open_session(session("b", 1000)).await.unwrap();
+    let of_b = b
+        .consistent_kv()
+        .await
+        .unwrap()
+        .open_session(session("b", 1000))
+        .await
+        .unwrap();
     let of_a = kv.open_session(session("a", 0)).await.unwrap();
-    let acquire = |session| Step::Acquire { key: "key".into(), value: "".into(), flags: 0, session };
+    let acquire = |session| Step::Acquire {
+        key: "key".into(),
+        value: "".into(),
+        flags: 0,
+        session,
+    };
     kv.transact(vec![acquire(of_b)]).await.unwrap();
     b.shutdown().await;
-    until("the end of the session", || kv.read(|store| store.session(of_b).is_none())).await;
-    assert_eq!(kv.transact(vec![acquire(of_a)]).await.unwrap_err().refusal(), Some(Why::Delayed));
-    until("the end of the delay", || kv.read(|store| !store.is_delayed("key"))).await;
+    until("the end of the session", || {
+        kv.read(|store| store.session(of_b).is_none())
+    })
+    .await;
+    assert_eq!(
+        kv.transact(vec![acquire(of_a)])
+            .await
+            .unwrap_err()
+            .refusal(),
+        Some(Why::Delayed)
+    );
+    until("the end of the delay", || {
+        kv.read(|store| !store.is_delayed("key"))
+    })
+    .await;
     kv.transact(vec![acquire(of_a)]).await.unwrap();
     assert!(kv.read(|store| store.session(of_a).is_some()));
     a.stop().await;
@@ -283,15 +358,38 @@ async fn a_large_transaction_reaches_every_replica_and_an_earlier_release_gets_a
     let kv = d.consistent_kv().await.unwrap();
     kv.put("before", "").await.unwrap();
     // Like an earlier release, `ask_authority` does not announce that it can apply large transactions.
-    let poll =
-        async |position| d.ask_authority(0, &Question::Follow { position, wait_ms: 1000 }).await.unwrap();
+    let poll = async |position| {
+        d.ask_authority(
+            0,
+            &Question::Follow {
+                position,
+                wait_ms: 1000,
+            },
+        )
+        .await
+        .unwrap()
+    };
     // The voter now has a snapshot from before the transaction, which it must not reuse.
-    assert!(matches!(poll(Position { epoch: 1, revision: 1 }).await, Answer::Snapshot { .. }));
+    assert!(matches!(
+        poll(Position {
+            epoch: 1,
+            revision: 1
+        })
+        .await,
+        Answer::Snapshot { .. }
+    ));
     let before = kv.read(ConsistentStore::position);
 
-    let put =
-        |key| Step::Put { key: format!("large/{key}").into(), value: "".into(), flags: 0, expects: None };
-    let written = kv.transact((0..limits::LARGE_STEPS_MAX).map(put).collect()).await.unwrap();
+    let put = |key| Step::Put {
+        key: format!("large/{key}").into(),
+        value: "".into(),
+        flags: 0,
+        expects: None,
+    };
+    let written = kv
+        .transact((0..limits::LARGE_STEPS_MAX).map(put).collect())
+        .await
+        .unwrap();
     for member in &members {
         let kv = member.node.consistent_kv().await.unwrap();
         kv.catch_up().await.unwrap();
@@ -317,7 +415,9 @@ async fn fencing_tokens_have_14_digits_until_a_backup_with_longer_ones_is_restor
     // The cluster of an earlier release could issue tokens up to its clock in microseconds after the backup.
     let lost = a.node.host().unix_ms() * 1000;
     let kv = a.node.consistent_kv().await.unwrap();
-    kv.restore(&kv.backup(), lost - 86_400_000_000, drop).await.unwrap();
+    kv.restore(&kv.backup(), lost - 86_400_000_000, drop)
+        .await
+        .unwrap();
     let second = Lock::acquire(&a.node, "second").await.unwrap().fence();
     assert!(second > lost, "{second} after {lost}");
     a.stop().await;
@@ -331,18 +431,38 @@ async fn nobody_writes_to_consistent_keys_by_hand() {
     let lock = Lock::acquire(&a.node, "backup").await.unwrap();
     assert!(a.node.topics().await.unwrap().is_empty());
     assert!(a.node.topic(KEYS).publish("x").await.is_err());
-    assert!(a.node.create_topic(KEYS, [("order", "total")]).await.is_err());
+    assert!(
+        a.node
+            .create_topic(KEYS, [("order", "total")])
+            .await
+            .is_err()
+    );
     assert!(a.node.delete_topic(KEYS).await.is_err());
     let kv = a.node.consistent_kv().await.unwrap();
-    assert_eq!(kv.get(&lock_key("backup")).unwrap().holder.unwrap().fence, lock.fence());
+    assert_eq!(
+        kv.get(&lock_key("backup")).unwrap().holder.unwrap().fence,
+        lock.fence()
+    );
     drop(lock);
-    until("the end of a lock that was dropped", || kv.get(&lock_key("backup")).is_none()).await;
+    until("the end of a lock that was dropped", || {
+        kv.get(&lock_key("backup")).is_none()
+    })
+    .await;
     a.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_voters_the_error_says_what_is_missing() {
-    let node = Node::builder().name("alone").bind("127.0.0.1:0").topics(true).start().await.unwrap();
-    let refused = Lock::acquire(&node, "backup").await.unwrap_err().to_string();
+    let node = Node::builder()
+        .name("alone")
+        .bind("127.0.0.1:0")
+        .topics(true)
+        .start()
+        .await
+        .unwrap();
+    let refused = Lock::acquire(&node, "backup")
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(refused.contains("-voters"), "{refused}");
 }

@@ -1,6 +1,9 @@
 //! Voters and their storage under the faults of a test network.
 
-#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "tests should panic on unexpected results"
+)]
 
 use std::time::Duration;
 
@@ -19,19 +22,39 @@ struct Voter {
 }
 
 async fn start(net: &Network, name: &str) -> Voter {
-    let builder = Node::builder().name(name).test_network(net).seeds(VOTERS).kv(true);
-    let (node, order) = Order::voters(VOTERS).data_dir(net.data_dir(name)).start_node(builder).await.unwrap();
-    Voter { node, _order: order }
+    let builder = Node::builder()
+        .name(name)
+        .test_network(net)
+        .seeds(VOTERS)
+        .kv(true);
+    let (node, order) = Order::voters(VOTERS)
+        .data_dir(net.data_dir(name))
+        .start_node(builder)
+        .await
+        .unwrap();
+    Voter {
+        node,
+        _order: order,
+    }
 }
 
 async fn start_all(net: &Network) -> [Voter; 3] {
-    [start(net, "a").await, start(net, "b").await, start(net, "c").await]
+    [
+        start(net, "a").await,
+        start(net, "b").await,
+        start(net, "c").await,
+    ]
 }
 
 /// Campaigns until the node leads, through any outage.
 async fn lead(node: &Node) -> Lock {
     loop {
-        let campaign = async { Election::new(node, "job").await?.campaign(node.name().to_owned()).await };
+        let campaign = async {
+            Election::new(node, "job")
+                .await?
+                .campaign(node.name().to_owned())
+                .await
+        };
         match campaign.await {
             Ok(leadership) => return leadership,
             Err(_unavailable) => sleep(Duration::from_millis(100)).await,
@@ -46,7 +69,10 @@ async fn the_leader_moves_to_the_majority_of_a_partition() {
     let first = lead(&a.node).await;
     net.partition(["a"], ["b", "c"]);
     let second = lead(&b.node).await;
-    assert!(first.is_lost(), "the first leader must know before the second one leads");
+    assert!(
+        first.is_lost(),
+        "the first leader must know before the second one leads"
+    );
     assert!(second.fence() > first.fence());
 
     net.heal();
@@ -58,7 +84,11 @@ async fn the_leader_moves_to_the_majority_of_a_partition() {
 async fn a_write_leaves_an_unreachable_leader_before_its_call_times_out_and_locks_stay() {
     let net = Network::new(7);
     let _voters = start_all(&net).await;
-    let client = Node::builder().name("client").test_network(&net).seeds(VOTERS).locks(true);
+    let client = Node::builder()
+        .name("client")
+        .test_network(&net)
+        .seeds(VOTERS)
+        .locks(true);
     let client = client.start().await.unwrap();
     let lock = lead(&client).await;
     // Observers connect one per second.
@@ -66,12 +96,22 @@ async fn a_write_leaves_an_unreachable_leader_before_its_call_times_out_and_lock
     let keys = client.consistent_kv().await.unwrap();
     keys.put("key", "0").await.unwrap();
     let leader = client.consistent_leader().unwrap();
-    net.partition([&*leader], VOTERS.into_iter().filter(|voter| *voter != leader).chain(["client"]));
+    net.partition(
+        [&*leader],
+        VOTERS
+            .into_iter()
+            .filter(|voter| *voter != leader)
+            .chain(["client"]),
+    );
 
     sleep(Duration::from_secs(1)).await;
     let began = Instant::now();
     keys.put("key", "1").await.unwrap();
-    assert!(began.elapsed() < thane::topics::proposer::CALL_TIMEOUT, "{:?}", began.elapsed());
+    assert!(
+        began.elapsed() < thane::topics::proposer::CALL_TIMEOUT,
+        "{:?}",
+        began.elapsed()
+    );
     assert!(client.is_unreachable(&leader).await);
     assert!(!lock.is_lost());
 }
@@ -81,7 +121,13 @@ async fn both_key_spaces_survive_a_crash_of_every_node() {
     let net = Network::new(7);
     let [a, _b, _c] = start_all(&net).await;
     let _leadership = lead(&a.node).await;
-    a.node.consistent_kv().await.unwrap().put("consistent", "1").await.unwrap();
+    a.node
+        .consistent_kv()
+        .await
+        .unwrap()
+        .put("consistent", "1")
+        .await
+        .unwrap();
     a.node.kv().put("store", "2").await.unwrap();
     net.crash("b").await;
     net.crash("c").await;
@@ -90,8 +136,20 @@ async fn both_key_spaces_survive_a_crash_of_every_node() {
     let a = net.restart("a", async || start(&net, "a").await).await;
     let _b = start(&net, "b").await;
     let _leadership = lead(&a.node).await;
-    assert_eq!(a.node.consistent_kv().await.unwrap().get("consistent").unwrap().value, "1");
-    assert_eq!(a.node.kv().get("store").unwrap().value.bytes().unwrap(), "2");
+    assert_eq!(
+        a.node
+            .consistent_kv()
+            .await
+            .unwrap()
+            .get("consistent")
+            .unwrap()
+            .value,
+        "1"
+    );
+    assert_eq!(
+        a.node.kv().get("store").unwrap().value.bytes().unwrap(),
+        "2"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,19 +158,43 @@ async fn an_observer_learns_that_its_node_has_stopped() {
     let [a, _b, _c] = start_all(&net).await;
     let _leadership = lead(&a.node).await;
     let mut election = Election::new(&a.node, "job").await.unwrap();
-    let (next, ()) = tokio::join!(timeout(Duration::from_secs(60), election.next_leader()), net.crash("a"));
+    let (next, ()) = tokio::join!(
+        timeout(Duration::from_secs(60), election.next_leader()),
+        net.crash("a")
+    );
     assert_eq!(next, Ok(None));
-    assert_eq!(election.changed().await.unwrap_err().code(), Some(ErrorCode::Stopped));
+    assert_eq!(
+        election.changed().await.unwrap_err().code(),
+        Some(ErrorCode::Stopped)
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_without_voters_fails_when_its_wait_ends() {
     let net = Network::new(7);
-    let client = Node::builder().name("client").test_network(&net).locks(true).start().await.unwrap();
+    let client = Node::builder()
+        .name("client")
+        .test_network(&net)
+        .locks(true)
+        .start()
+        .await
+        .unwrap();
     let voter = start(&net, "a").await;
-    for (node, advice) in [(&client, "Order::voters"), (&voter.node, "have not joined yet")] {
-        let attempt = Lock::acquire_with(node, "job", LockOptions::default().wait(Duration::from_secs(1)));
-        let error = Error::from(timeout(Duration::from_millis(1100), attempt).await.unwrap().unwrap_err());
+    for (node, advice) in [
+        (&client, "Order::voters"),
+        (&voter.node, "have not joined yet"),
+    ] {
+        let attempt = Lock::acquire_with(
+            node,
+            "job",
+            LockOptions::default().wait(Duration::from_secs(1)),
+        );
+        let error = Error::from(
+            timeout(Duration::from_millis(1100), attempt)
+                .await
+                .unwrap()
+                .unwrap_err(),
+        );
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
         assert!(error.message().contains(advice), "{error}");
     }
@@ -120,7 +202,10 @@ async fn a_lock_without_voters_fails_when_its_wait_ends() {
 
 /// Runs competing leaders through loss, a partition and a restart. Returns everything that they saw, with its time.
 fn history(seed: u64) -> Vec<(Duration, String)> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build();
     runtime.unwrap().block_on(async {
         let net = Network::new(seed);
         let begun = Instant::now();
@@ -129,12 +214,16 @@ fn history(seed: u64) -> Vec<(Duration, String)> {
         let mut observe = |Voter { node, .. }: &Voter| {
             let log = log.clone();
             let name = node.name().to_owned();
-            let note = move |line: String| _ = log.send((begun.elapsed(), format!("{name} {line}")));
+            let note =
+                move |line: String| _ = log.send((begun.elapsed(), format!("{name} {line}")));
             let (node, mut events, note_event) = (node.clone(), node.events(), note.clone());
             tasks.spawn(async move {
                 while let Some(event) = events.next().await {
                     if let Event::Joined(change) | Event::Failed(change) = event {
-                        note_event(format!("sees {} as {}", change.member.name, change.member.status));
+                        note_event(format!(
+                            "sees {} as {}",
+                            change.member.name, change.member.status
+                        ));
                     }
                 }
             });
@@ -168,16 +257,37 @@ fn history(seed: u64) -> Vec<(Duration, String)> {
 fn the_same_seed_gives_the_same_run() {
     let histories: Vec<_> = (0..2).map(history).collect();
     for (seed, first) in (0..).zip(&histories) {
-        assert!(first.iter().filter(|(_, line)| line.contains("leads")).count() > 5, "{first:#?}");
+        assert!(
+            first
+                .iter()
+                .filter(|(_, line)| line.contains("leads"))
+                .count()
+                > 5,
+            "{first:#?}"
+        );
         let second = history(seed);
-        let difference = first.iter().zip(&second).find(|(first, second)| first != second);
-        assert_eq!((difference, first.len()), (None, second.len()), "seed {seed}");
+        let difference = first
+            .iter()
+            .zip(&second)
+            .find(|(first, second)| first != second);
+        assert_eq!(
+            (difference, first.len()),
+            (None, second.len()),
+            "seed {seed}"
+        );
     }
     assert_ne!(histories[0], histories[1]);
 }
 
 async fn start_client(net: &Network, seed: &str) -> Node {
-    Node::builder().name("client").test_network(net).seeds([seed]).locks(true).start().await.unwrap()
+    Node::builder()
+        .name("client")
+        .test_network(net)
+        .seeds([seed])
+        .locks(true)
+        .start()
+        .await
+        .unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -187,14 +297,21 @@ async fn a_free_lock_is_not_reported_as_held_when_the_voters_are_unreachable() {
     let client = start_client(&net, "a").await;
     let _leadership = lead(&client).await;
     net.partition(["client"], VOTERS);
-    let attempt = Lock::acquire_with(&client, "free", LockOptions::default().wait(Duration::ZERO)).await;
-    assert_eq!(Error::from(attempt.unwrap_err()).kind(), ErrorKind::Unavailable);
+    let attempt =
+        Lock::acquire_with(&client, "free", LockOptions::default().wait(Duration::ZERO)).await;
+    assert_eq!(
+        Error::from(attempt.unwrap_err()).kind(),
+        ErrorKind::Unavailable
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn locks_and_calls_report_that_the_node_has_not_joined() {
     let client = start_client(&Network::new(7), "absent").await;
-    let call = client.call_named("a", "echo", "", Duration::from_secs(1)).await.unwrap_err();
+    let call = client
+        .call_named("a", "echo", "", Duration::from_secs(1))
+        .await
+        .unwrap_err();
     let lock = Lock::acquire(&client, "job").await.unwrap_err();
     for message in [call.to_string(), lock.to_string()] {
         assert!(message.contains("has not joined its cluster"), "{message}");
@@ -206,8 +323,12 @@ async fn a_lock_that_is_dropped_during_an_outage_is_freed_when_the_voters_return
     let net = Network::new(7);
     let [a, b, _c] = start_all(&net).await;
     drop(lead(&a.node).await);
-    let options = LockOptions::default().lease(Duration::from_secs(600)).wait(Duration::from_secs(60));
-    let lock = Lock::acquire_with(&a.node, "job", options.clone()).await.unwrap();
+    let options = LockOptions::default()
+        .lease(Duration::from_secs(600))
+        .wait(Duration::from_secs(60));
+    let lock = Lock::acquire_with(&a.node, "job", options.clone())
+        .await
+        .unwrap();
     net.partition(["a"], ["b", "c"]);
     sleep(Duration::from_secs(10)).await;
     drop(lock);
@@ -229,11 +350,21 @@ async fn a_busy_lock_has_one_holder_at_a_time_and_shows_that_holders_value() {
         let value = number.to_string();
         tasks.spawn(async move {
             for _ in 0..10 {
-                let options = LockOptions::default().value(value.clone()).wait(Duration::from_secs(5));
+                let options = LockOptions::default()
+                    .value(value.clone())
+                    .wait(Duration::from_secs(5));
                 let lock = Lock::acquire_with(&node, "busy", options).await.unwrap();
                 let mut last_fence = last_fence.try_lock().expect("holders never overlap");
                 assert!(std::mem::replace(&mut *last_fence, lock.fence()) < lock.fence());
-                assert_eq!(node.consistent_kv().await.unwrap().get("locks/busy").unwrap().value, value);
+                assert_eq!(
+                    node.consistent_kv()
+                        .await
+                        .unwrap()
+                        .get("locks/busy")
+                        .unwrap()
+                        .value,
+                    value
+                );
                 sleep(Duration::from_millis(2)).await;
                 drop(last_fence);
                 lock.release().await.unwrap();
@@ -266,14 +397,27 @@ async fn calls_to_a_silent_member_leave_room_for_calls_to_other_members() {
     let [a, b, c] = start_all(&net).await;
     drop(lead(&a.node).await);
     for callee in [&b, &c] {
-        callee.node.serve("echo", async |request| Ok(request.body)).await.unwrap();
+        callee
+            .node
+            .serve("echo", async |request| Ok(request.body))
+            .await
+            .unwrap();
     }
-    let call = |member| a.node.call_named(member, "echo", "hello", Duration::from_millis(1));
+    let call = |member| {
+        a.node
+            .call_named(member, "echo", "hello", Duration::from_millis(1))
+    };
     _ = call("b").await;
     sleep(Duration::from_secs(1)).await;
     net.partition(["a"], ["b"]);
     for _ in 0..=thane::calls::WAITING_MAX {
         call("b").await.unwrap_err();
     }
-    assert_eq!(a.node.call_named("c", "echo", "hello", Duration::from_secs(1)).await.unwrap(), "hello");
+    assert_eq!(
+        a.node
+            .call_named("c", "echo", "hello", Duration::from_secs(1))
+            .await
+            .unwrap(),
+        "hello"
+    );
 }

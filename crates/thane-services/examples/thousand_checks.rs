@@ -25,32 +25,53 @@ async fn main() -> Result<()> {
         return serve().await;
     }
     let mut server = Command::new(std::env::current_exe()?);
-    let mut server = server.arg("serve").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let mut server = server
+        .arg("serve")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
     let mut address = String::new();
     std::io::BufReader::new(server.stdout.take().ok_or("no output")?).read_line(&mut address)?;
 
-    let node = thane::Node::builder().name("a").bind("127.0.0.1:0").services(true).start().await?;
+    let node = thane::Node::builder()
+        .name("a")
+        .bind("127.0.0.1:0")
+        .services(true)
+        .start()
+        .await?;
     let registry = Registry::start(&node).await?;
     let began = Instant::now();
     let used = processor_time();
     for id in 0..CHECKS {
         let definition = definition(id, address.trim());
-        registry.register_service(definition, ExistingChecks::Keep, Source::Program).await?;
+        registry
+            .register_service(definition, ExistingChecks::Keep, Source::Program)
+            .await?;
     }
     report("to register them", began, used);
     let began = Instant::now();
     let used = processor_time();
     for id in 0..CHECKS {
         let definition = definition(id, address.trim());
-        registry.register_service(definition, ExistingChecks::Keep, Source::Program).await?;
+        registry
+            .register_service(definition, ExistingChecks::Keep, Source::Program)
+            .await?;
     }
     report("to register them again", began, used);
     tokio::time::sleep(INTERVAL + Duration::from_secs(1)).await;
-    let passing = registry.checks().iter().filter(|own| own.check.health == Health::Passing).count();
+    let passing = registry
+        .checks()
+        .iter()
+        .filter(|own| own.check.health == Health::Passing)
+        .count();
     let began = Instant::now();
     let used = processor_time();
     tokio::time::sleep(MEASURED).await;
-    report(&format!("to check {CHECKS} services every {INTERVAL:?}; {passing} pass"), began, used);
+    report(
+        &format!("to check {CHECKS} services every {INTERVAL:?}; {passing} pass"),
+        began,
+        used,
+    );
     // The server exits when its input is closed.
     drop(server.stdin.take());
     server.wait()?;
@@ -58,7 +79,11 @@ async fn main() -> Result<()> {
 }
 
 fn definition(id: usize, address: &str) -> ServiceDefinition {
-    let service = Service { id: format!("web-{id}"), name: format!("web-{}", id % 50), ..Service::default() };
+    let service = Service {
+        id: format!("web-{id}"),
+        name: format!("web-{}", id % 50),
+        ..Service::default()
+    };
     let check = CheckDefinition {
         id: None,
         name: String::new(),
@@ -78,22 +103,34 @@ fn definition(id: usize, address: &str) -> ServiceDefinition {
         failures_before_critical: 1,
         deregister_after: None,
     };
-    ServiceDefinition { service, checks: vec![check] }
+    ServiceDefinition {
+        service,
+        checks: vec![check],
+    }
 }
 
 fn processor_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
-    Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or_default())
+    Duration::new(
+        time.tv_sec.unsigned_abs(),
+        u32::try_from(time.tv_nsec).unwrap_or_default(),
+    )
 }
 
 #[expect(clippy::print_stdout, reason = "the example prints its results")]
 fn report(what: &str, began: Instant, used: Duration) {
     let took = began.elapsed();
     let used = processor_time().saturating_sub(used);
-    println!("{:5.1} % of a core, {used:.1?} in {took:.1?}, {what}", 100.0 * used.div_duration_f64(took));
+    println!(
+        "{:5.1} % of a core, {used:.1?} in {took:.1?}, {what}",
+        100.0 * used.div_duration_f64(took)
+    );
 }
 
-#[expect(clippy::print_stdout, reason = "the parent process reads the address from standard output")]
+#[expect(
+    clippy::print_stdout,
+    reason = "the parent process reads the address from standard output"
+)]
 async fn serve() -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     println!("{}", listener.local_addr()?);
@@ -105,8 +142,14 @@ async fn serve() -> Result<()> {
         let (mut stream, _) = listener.accept().await?;
         tokio::spawn(async move {
             let mut request = [0; 1024];
-            if stream.read(&mut request).await.is_ok_and(|length| length > 0) {
-                _ = stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nup").await;
+            if stream
+                .read(&mut request)
+                .await
+                .is_ok_and(|length| length > 0)
+            {
+                _ = stream
+                    .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nup")
+                    .await;
             }
         });
     }

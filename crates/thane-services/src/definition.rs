@@ -123,7 +123,10 @@ mod health {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
     use thane::services::Health;
 
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
+    #[expect(
+        clippy::trivially_copy_pass_by_ref,
+        reason = "serde requires this signature"
+    )]
     pub(super) fn serialize<S: Serializer>(health: &Health, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(health.as_str())
     }

@@ -12,6 +12,6 @@ pub use thane_config::document;
 
 pub use self::checks::{children, server_verifier};
 pub use self::registry::{
-    Counters, ExistingChecks, External, ExternalCheck, ExternalPart, FailureMark, OwnCheck, Registry,
-    RegistryError, Source,
+    Counters, ExistingChecks, External, ExternalCheck, ExternalPart, FailureMark, OwnCheck,
+    Registry, RegistryError, Source,
 };

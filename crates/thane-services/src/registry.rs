@@ -64,13 +64,17 @@ pub enum ExistingChecks {
 #[non_exhaustive]
 pub enum RegistryError {
     /// There is no such service on this member.
-    #[error("Unknown service ID {0:?}. Ensure that the service ID is passed, not the service name.")]
+    #[error(
+        "Unknown service ID {0:?}. Ensure that the service ID is passed, not the service name."
+    )]
     UnknownService(String),
     /// There is no such check on this member.
     #[error("Unknown check ID {0:?}. Ensure that the check ID is passed, not the check name.")]
     UnknownCheck(String),
     /// Clients can only report the status of TTL checks.
-    #[error("the check {0:?} has no TTL: this agent determines its status, so clients cannot set it")]
+    #[error(
+        "the check {0:?} has no TTL: this agent determines its status, so clients cannot set it"
+    )]
     NotReported(String),
     /// A client tried to register a script check. Allowing that would let any API client run arbitrary commands.
     #[error(
@@ -105,9 +109,13 @@ impl From<RegistryError> for thane::Error {
     fn from(error: RegistryError) -> Self {
         let message = error.to_string();
         match error {
-            RegistryError::UnknownService(_) | RegistryError::UnknownCheck(_) => Self::not_found(message),
+            RegistryError::UnknownService(_) | RegistryError::UnknownCheck(_) => {
+                Self::not_found(message)
+            }
             RegistryError::NotReported(_) | RegistryError::Invalid(_) => Self::invalid(message),
-            RegistryError::ScriptFromProgram(_) | RegistryError::TagsAreFixed(_) => Self::denied(message),
+            RegistryError::ScriptFromProgram(_) | RegistryError::TagsAreFixed(_) => {
+                Self::denied(message)
+            }
             RegistryError::Unreadable { .. } => Self::internal(message),
             RegistryError::NotWritten(error) => error.into(),
         }
@@ -211,7 +219,9 @@ impl Registry {
                 }
                 // An earlier release may have accepted an invalid address. Refusing to start would take down every
                 // other service too.
-                if let Some(Err(invalid)) = entry.service().map(|service| validate_addresses(service)) {
+                if let Some(Err(invalid)) =
+                    entry.service().map(|service| validate_addresses(service))
+                {
                     tracing::warn!(target: "thane::services", "restored a registration that is no longer valid: {invalid}");
                 }
                 restored.insert(id, Some(entry));
@@ -223,17 +233,32 @@ impl Registry {
         shared.expire_overdue().await;
         let external = external::start(node.services().external()).await;
         let driver = tokio::spawn(driver::run(Arc::clone(&shared))).abort_handle();
-        Ok(Self(Arc::new(Running { shared, driver, external })))
+        Ok(Self(Arc::new(Running {
+            shared,
+            driver,
+            external,
+        })))
     }
 
     /// All services of this member with their checks, ordered by ID.
     pub fn services(&self) -> Vec<Arc<Service>> {
-        self.0.shared.state().own_entries().filter_map(|(_, entry)| entry.service().cloned()).collect()
+        self.0
+            .shared
+            .state()
+            .own_entries()
+            .filter_map(|(_, entry)| entry.service().cloned())
+            .collect()
     }
 
     /// The service with this ID.
     pub fn service(&self, id: &str) -> Option<Arc<Service>> {
-        self.0.shared.state().entries.get(&RecordId::service(id))?.service().cloned()
+        self.0
+            .shared
+            .state()
+            .entries
+            .get(&RecordId::service(id))?
+            .service()
+            .cloned()
     }
 
     /// Returns this member's checks, ordered by ID. They have their latest output, which other members receive with the
@@ -243,7 +268,12 @@ impl Registry {
         let own = |(_, entry): (_, &Arc<Entry>)| {
             let service = entry.service().cloned();
             let checks = entry.checks().iter().cloned();
-            checks.map(move |check| OwnCheck { check, service: service.clone() }).collect::<Vec<_>>()
+            checks
+                .map(move |check| OwnCheck {
+                    check,
+                    service: service.clone(),
+                })
+                .collect::<Vec<_>>()
         };
         let mut checks: Vec<_> = state.own_entries().flat_map(own).collect();
         drop(state);
@@ -254,7 +284,10 @@ impl Registry {
     /// The registry's counters.
     pub fn counters(&self) -> Counters {
         let state = self.0.shared.state();
-        Counters { probes_not_run: state.probes_not_run.total(), outputs_cut: state.outputs_cut.total() }
+        Counters {
+            probes_not_run: state.probes_not_run.total(),
+            outputs_cut: state.outputs_cut.total(),
+        }
     }
 
     /// Watches this member's services and checks. The value changes once the methods above return the new state.
@@ -277,7 +310,13 @@ impl Registry {
     /// so the agent uses this to log a warning.
     pub async fn registered_by_program(&self) {
         // The sender lives as long as this handle.
-        _ = self.0.shared.has_programs.subscribe().wait_for(|has| *has).await;
+        _ = self
+            .0
+            .shared
+            .has_programs
+            .subscribe()
+            .wait_for(|has| *has)
+            .await;
     }
 
     /// Registers a service with its checks, or replaces the one with the same ID. Unchanged checks keep their status. If
@@ -291,7 +330,8 @@ impl Registry {
         existing: ExistingChecks,
         source: Source,
     ) -> Result<(), RegistryError> {
-        self.change(|draft| draft.register_service(definition, existing, source)).await
+        self.change(|draft| draft.register_service(definition, existing, source))
+            .await
     }
 
     /// Registers services and checks atomically: if one is rejected, none is registered.
@@ -308,7 +348,9 @@ impl Registry {
             for service in services {
                 draft.register_service(service, ExistingChecks::Replace, source)?;
             }
-            checks.into_iter().try_for_each(|check| draft.register_check(check, source))
+            checks
+                .into_iter()
+                .try_for_each(|check| draft.register_check(check, source))
         })
         .await
     }
@@ -324,7 +366,12 @@ impl Registry {
         source: Source,
     ) -> Result<(), RegistryError> {
         let services = services.into_iter().map(Into::into).collect();
-        self.register_specs(services, checks.into_iter().map(Into::into).collect(), source).await
+        self.register_specs(
+            services,
+            checks.into_iter().map(Into::into).collect(),
+            source,
+        )
+        .await
     }
 
     /// Removes a service and its checks.
@@ -344,7 +391,8 @@ impl Registry {
         definition: impl Into<CheckSpec>,
         source: Source,
     ) -> Result<(), RegistryError> {
-        self.change(|draft| draft.register_check(definition.into(), source)).await
+        self.change(|draft| draft.register_check(definition.into(), source))
+            .await
     }
 
     /// Removes a check. It need not exist.
@@ -363,12 +411,21 @@ impl Registry {
     ///
     /// # Errors
     /// If the check does not exist or has no TTL, or a change of status cannot be written.
-    pub async fn report(&self, id: &str, health: Health, output: String) -> Result<(), RegistryError> {
+    pub async fn report(
+        &self,
+        id: &str,
+        health: Health,
+        output: String,
+    ) -> Result<(), RegistryError> {
         let output = shortened(output);
         let now = self.0.shared.now();
         // Reset the TTL first, so that the check does not expire while this change is queued.
         self.0.shared.state().schedule.reported(id, health, now);
-        self.0.shared.node.ensure_admitted().map_err(WriteError::from)?;
+        self.0
+            .shared
+            .node
+            .ensure_admitted()
+            .map_err(WriteError::from)?;
         let mut renewed = None;
         // A client that waited for a hung disk would miss its next heartbeat.
         self.0
@@ -406,7 +463,11 @@ impl Registry {
         &self,
         change: impl FnOnce(&mut Draft<'_>) -> Result<(), RegistryError>,
     ) -> Result<(), RegistryError> {
-        self.0.shared.node.ensure_admitted().map_err(WriteError::from)?;
+        self.0
+            .shared
+            .node
+            .ensure_admitted()
+            .map_err(WriteError::from)?;
         self.0.shared.change(Disk::Awaited, change).await
     }
 }
@@ -462,7 +523,9 @@ impl Shared {
         // A client that disconnects drops this future, but anything already written must still be applied.
         let shared = Arc::clone(self);
         let writing = tokio::spawn(async move { shared.write(changes, disk, order).await });
-        writing.await.unwrap_or(Err(WriteError::Refused(thane::CommandError::Stopped).into()))
+        writing
+            .await
+            .unwrap_or(Err(WriteError::Refused(thane::CommandError::Stopped).into()))
     }
 
     async fn write(
@@ -471,7 +534,11 @@ impl Shared {
         disk: Disk,
         order: OwnedMutexGuard<()>,
     ) -> Result<(), RegistryError> {
-        let Changes { entries, writes, unsaved: _ } = changes;
+        let Changes {
+            entries,
+            writes,
+            unsaved: _,
+        } = changes;
         let written: BTreeSet<_> = writes.iter().map(|write| write.id.clone()).collect();
         let mut writing = std::pin::pin!(self.announce(writes));
         // The records reach the node's memory immediately. Only the disk can be slow, and the next change need not wait for
@@ -509,10 +576,18 @@ impl Shared {
         let services = self.node.services();
         let mut outputs = Outputs::Full;
         loop {
-            let result =
-                services.write(writes.iter().map(|write| outputs.apply(write.clone())).collect()).await;
+            let result = services
+                .write(
+                    writes
+                        .iter()
+                        .map(|write| outputs.apply(write.clone()))
+                        .collect(),
+                )
+                .await;
             if let Err(WriteError::Refused(_)) = result {
-                let Some(shorter) = outputs.shorter() else { return result };
+                let Some(shorter) = outputs.shorter() else {
+                    return result;
+                };
                 outputs = shorter;
                 continue;
             }
@@ -550,7 +625,8 @@ impl Shared {
         let has_programs = changed.values().flatten().any(Entry::is_by_program);
         self.state().apply(changed, now);
         self.applied.send_modify(|count| *count += 1);
-        self.has_programs.send_if_modified(|had| has_programs && !std::mem::replace(had, true));
+        self.has_programs
+            .send_if_modified(|had| has_programs && !std::mem::replace(had, true));
     }
 }
 
@@ -565,7 +641,9 @@ impl State {
         // A check may move from one service to another, so remove all the old checks first.
         let mut former = BTreeSet::new();
         for id in changed.keys().filter(|id| id.node.is_empty()) {
-            let Some(entry) = self.entries.get(id) else { continue };
+            let Some(entry) = self.entries.get(id) else {
+                continue;
+            };
             self.aliases.remove(entry);
             for check in entry.checks() {
                 self.checks.remove(&check.id);
@@ -581,7 +659,9 @@ impl State {
             for check in entry.checks().iter().filter(|_| id.node.is_empty()) {
                 self.checks.insert(check.id.clone(), id.service.clone());
                 self.failures.record(&check.id, check.health);
-                let Some(defined) = entry.defined.get(&check.id) else { continue };
+                let Some(defined) = entry.defined.get(&check.id) else {
+                    continue;
+                };
                 former.remove(&check.id);
                 self.schedule.set(defined, check.health, now);
             }

@@ -19,7 +19,8 @@ struct Folder(PathBuf);
 
 impl Folder {
     fn new<'a>(name: &str, files: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Self {
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
+        let path =
+            Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
         _ = fs::remove_dir_all(&path);
         fs::create_dir_all(&path).unwrap();
         for (name, text) in files {
@@ -31,7 +32,9 @@ impl Folder {
     /// Returns the problems found in the directory, with paths reduced to file names.
     fn problems(&self) -> Vec<String> {
         let folder = format!("{}/", self.0.display());
-        let shown = validate(&self.0).into_iter().map(|problem| problem.to_string().replace(&folder, ""));
+        let shown = validate(&self.0)
+            .into_iter()
+            .map(|problem| problem.to_string().replace(&folder, ""));
         shown.collect()
     }
 }
@@ -54,7 +57,12 @@ fn answer(service: &Located<ServiceDefinition>) -> Value {
     let service = &service.definition.service;
     let addresses = service.tagged_addresses.iter();
     let addresses: BTreeMap<_, _> = addresses
-        .map(|(name, tagged)| (name, json!({"Address": tagged.address, "Port": tagged.port})))
+        .map(|(name, tagged)| {
+            (
+                name,
+                json!({"Address": tagged.address, "Port": tagged.port}),
+            )
+        })
         .collect();
     let mut answer = json!({
         "ID": service.id, "Service": service.name, "Tags": service.tags, "Meta": service.meta, "Port": service.port,
@@ -70,7 +78,9 @@ fn answer(service: &Located<ServiceDefinition>) -> Value {
 /// Returns the recorded files, with a fixed address in place of the recording machine's.
 fn recorded() -> Value {
     let text = include_str!("vectors/definitions.json");
-    let text = text.replace("$backend_ip", "127.0.0.1").replace("$backend", "127.0.0.1:1");
+    let text = text
+        .replace("$backend_ip", "127.0.0.1")
+        .replace("$backend", "127.0.0.1:1");
     serde_json::from_str(&text).unwrap()
 }
 
@@ -78,15 +88,24 @@ fn recorded() -> Value {
 fn every_definition_form_is_interpreted_as_in_consul() {
     let recorded = recorded();
     let files = recorded["files"].as_object().unwrap();
-    let all =
-        Definitions::merged(files.iter().map(|(name, text)| read(name, text.as_str().unwrap()).unwrap()));
-    let services: BTreeMap<_, _> =
-        all.services.iter().map(|located| (&*located.definition.service.id, answer(located))).collect();
+    let all = Definitions::merged(
+        files
+            .iter()
+            .map(|(name, text)| read(name, text.as_str().unwrap()).unwrap()),
+    );
+    let services: BTreeMap<_, _> = all
+        .services
+        .iter()
+        .map(|located| (&*located.definition.service.id, answer(located)))
+        .collect();
     assert_eq!(json!(services), recorded["services"]);
 
     let mut checks = BTreeMap::new();
     for located in &all.services {
-        let ServiceDefinition { service, checks: own } = &located.definition;
+        let ServiceDefinition {
+            service,
+            checks: own,
+        } = &located.definition;
         for (number, check) in own.iter().enumerate() {
             let id = match &check.id {
                 Some(id) => id.clone(),
@@ -96,14 +115,28 @@ fn every_definition_form_is_interpreted_as_in_consul() {
             checks.insert(id, (check.notes.clone(), service.id.clone()));
         }
     }
-    for Located { definition: check, .. } in &all.checks {
+    for Located {
+        definition: check, ..
+    } in &all.checks
+    {
         let id = check.id.clone().unwrap_or_else(|| check.name.clone());
-        checks.insert(id, (check.notes.clone(), check.service_id.clone().unwrap_or_default()));
+        checks.insert(
+            id,
+            (
+                check.notes.clone(),
+                check.service_id.clone().unwrap_or_default(),
+            ),
+        );
     }
     let recorded = recorded["checks"].as_object().unwrap().iter();
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let recorded: BTreeMap<_, _> = recorded
-        .map(|(id, check)| (id.clone(), (text(&check["Notes"]), text(&check["ServiceID"]))))
+        .map(|(id, check)| {
+            (
+                id.clone(),
+                (text(&check["Notes"]), text(&check["ServiceID"])),
+            )
+        })
         .collect();
     assert_eq!(checks, recorded);
 
@@ -115,13 +148,23 @@ fn every_definition_form_is_interpreted_as_in_consul() {
             "10-mesh.hcl:4:11: connect and proxy are ignored: Thane has no service mesh",
         ]
     );
-    let backup = all.services.iter().find(|located| located.definition.service.id == "backup").unwrap();
-    assert_eq!((backup.definition.checks[0].initial, &*backup.place), (Health::Passing, "11-ttl.json:1:13"));
+    let backup = all
+        .services
+        .iter()
+        .find(|located| located.definition.service.id == "backup")
+        .unwrap();
+    assert_eq!(
+        (backup.definition.checks[0].initial, &*backup.place),
+        (Health::Passing, "11-ttl.json:1:13")
+    );
 }
 
 /// Files that `consul validate` accepts, but that Consul's agent rejects at startup or that Thane reads as its own settings.
-const STRICTER: [&str; 3] =
-    ["", r#"{"service": {"port": 1}}"#, r#"{"service": {"name": "w", "check": {"http": "http://x/"}}}"#];
+const STRICTER: [&str; 3] = [
+    "",
+    r#"{"service": {"port": 1}}"#,
+    r#"{"service": {"name": "w", "check": {"http": "http://x/"}}}"#,
+];
 
 #[test]
 fn wrong_files_are_refused_with_their_place_as_by_consul() {
@@ -130,15 +173,23 @@ fn wrong_files_are_refused_with_their_place_as_by_consul() {
         let file = case["file"].as_str().unwrap();
         let text = case["text"].as_str().unwrap();
         let folder = Folder::new(&format!("refused{number}"), [(file, text.as_bytes())]);
-        let errors: Vec<_> = validate(&folder.0).into_iter().filter(|problem| problem.is_error).collect();
+        let errors: Vec<_> = validate(&folder.0)
+            .into_iter()
+            .filter(|problem| problem.is_error)
+            .collect();
         // Consul crashes if one file has several services.
-        let has_crashed = case["says"].as_str().is_some_and(|says| says.starts_with("panic"));
+        let has_crashed = case["says"]
+            .as_str()
+            .is_some_and(|says| says.starts_with("panic"));
         // Later versions of Consul support this key.
         let is_newer = text.contains("h2ping");
         let is_accepted = (case["ok"] == true || has_crashed || is_newer)
             && !(file == "a.json" && STRICTER.contains(&text));
         assert_eq!(errors.is_empty(), is_accepted, "{file}: {text}: {errors:?}");
-        assert!(errors.iter().all(|error| error.place.contains(file)), "{errors:?}");
+        assert!(
+            errors.iter().all(|error| error.place.contains(file)),
+            "{errors:?}"
+        );
     }
 }
 
@@ -185,7 +236,11 @@ fn a_problem_names_line_key_and_remedy() {
             "{\"name\": \"w\"}",
             "a.json:1:2: name: a service must be nested under its own key: write { \"service\": { \"name\": ... } }",
         ),
-        ("a.hcl", "service {\n  name = w\n}", "a.hcl:2:10: strings must be in double quotes: \"w\""),
+        (
+            "a.hcl",
+            "service {\n  name = w\n}",
+            "a.hcl:2:10: strings must be in double quotes: \"w\"",
+        ),
         (
             "a.json",
             r#"{"check": {"name": "c", "ttl": "1h"}, "service": {"name": "w", "check": {"id": "c", "ttl": "1h"}}}"#,
@@ -220,13 +275,22 @@ fn agent_settings_are_allowed_alongside_definitions() {
 fn saved(text: &str) -> [(&'static str, Vec<u8>); 6] {
     let windows = text.replace('\n', "\r\n");
     let marked = format!("\u{feff}{windows}");
-    let tabs: String = text.split_inclusive('\n').map(|line| line.replacen("  ", "\t", 4)).collect();
+    let tabs: String = text
+        .split_inclusive('\n')
+        .map(|line| line.replacen("  ", "\t", 4))
+        .collect();
     [
         ("CRLF", windows.clone().into_bytes()),
         ("tabs", tabs.into_bytes()),
         ("a mark", marked.clone().into_bytes()),
-        ("UTF-16", marked.encode_utf16().flat_map(u16::to_le_bytes).collect()),
-        ("UTF-16 without a byte order mark", windows.encode_utf16().flat_map(u16::to_be_bytes).collect()),
+        (
+            "UTF-16",
+            marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        ),
+        (
+            "UTF-16 without a byte order mark",
+            windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        ),
         ("no final newline", text.trim_end().into()),
     ]
 }
@@ -238,13 +302,25 @@ fn files_mean_the_same_however_they_are_saved() {
         "long.hcl",
         json!("service {\n  name = \"é\"\n  meta {\n    why = <<EOF\nfirst\nsecond\nEOF\n  }\n}\n"),
     );
-    let files = recorded["files"].as_object().unwrap().iter().map(|(name, text)| (&**name, text.clone()));
+    let files = recorded["files"]
+        .as_object()
+        .unwrap()
+        .iter()
+        .map(|(name, text)| (&**name, text.clone()));
     for (name, text) in files.chain([long]) {
         let text = text.as_str().unwrap();
         let definitions = |text: &str| {
-            let Definitions { services, checks, .. } = read(name, text).unwrap();
+            let Definitions {
+                services, checks, ..
+            } = read(name, text).unwrap();
             let services: Vec<_> = services.into_iter().map(|it| it.definition).collect();
-            (services, checks.into_iter().map(|it| it.definition).collect::<Vec<_>>())
+            (
+                services,
+                checks
+                    .into_iter()
+                    .map(|it| it.definition)
+                    .collect::<Vec<_>>(),
+            )
         };
         let expected = definitions(text);
         assert!(expected.0.len() + expected.1.len() > 0);
@@ -253,16 +329,25 @@ fn files_mean_the_same_however_they_are_saved() {
             assert_eq!(found, expected, "{name} with {way}");
         }
     }
-    let folder = Folder::new("latin1", [("a.hcl", &b"service {\n  name = \"K\xfcche\"\n}"[..])]);
+    let folder = Folder::new(
+        "latin1",
+        [("a.hcl", &b"service {\n  name = \"K\xfcche\"\n}"[..])],
+    );
     let problems = folder.problems();
-    assert!(problems[0].contains("line 2, column 12") && problems[0].contains("UTF-8"), "{problems:?}");
+    assert!(
+        problems[0].contains("line 2, column 12") && problems[0].contains("UTF-8"),
+        "{problems:?}"
+    );
 }
 
 /// Formats a value with this separator between keys and values. With `=`, the result is valid in both TOML and HCL.
 fn written(value: &Value, assign: &str) -> String {
     match value {
         Value::Array(elements) => {
-            let elements: Vec<_> = elements.iter().map(|element| written(element, assign)).collect();
+            let elements: Vec<_> = elements
+                .iter()
+                .map(|element| written(element, assign))
+                .collect();
             format!("[{}]", elements.join(", "))
         }
         Value::Object(entries) => {
@@ -277,15 +362,23 @@ fn written(value: &Value, assign: &str) -> String {
 
 /// Formats the entries of a map as HCL lines and blocks.
 fn blocks(value: &Value) -> String {
-    let lines = value.as_object().unwrap().iter().map(|(key, value)| match value {
-        Value::Object(_) => format!("{key} {{\n{}}}\n", blocks(value)),
-        Value::Array(elements) if !elements.is_empty() && elements.iter().all(Value::is_object) => {
-            let elements: Vec<_> =
-                elements.iter().map(|element| format!("{key} {{\n{}}}\n", blocks(element))).collect();
-            elements.concat()
-        }
-        other => format!("{key} = {}\n", written(other, "=")),
-    });
+    let lines = value
+        .as_object()
+        .unwrap()
+        .iter()
+        .map(|(key, value)| match value {
+            Value::Object(_) => format!("{key} {{\n{}}}\n", blocks(value)),
+            Value::Array(elements)
+                if !elements.is_empty() && elements.iter().all(Value::is_object) =>
+            {
+                let elements: Vec<_> = elements
+                    .iter()
+                    .map(|element| format!("{key} {{\n{}}}\n", blocks(element)))
+                    .collect();
+                elements.concat()
+            }
+            other => format!("{key} = {}\n", written(other, "=")),
+        });
     lines.collect()
 }
 

@@ -16,12 +16,18 @@ use thane_sim::{Crash, HostId, Quality, World};
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let number = |at: usize, default: u64| args.get(at).and_then(|text| text.parse().ok()).unwrap_or(default);
+    let number = |at: usize, default: u64| {
+        args.get(at)
+            .and_then(|text| text.parse().ok())
+            .unwrap_or(default)
+    };
     match args.first().map(String::as_str) {
         Some("bootstrap") => bootstrap(number(1, 1000) as usize, number(2, 10), number(3, 1)),
         Some("idle") => idle(number(1, 1000) as usize, number(2, 600), number(3, 1)),
         _ => {
-            eprintln!("usage: scale bootstrap NODES [CRASHES [SEED]] | scale idle NODES [SECONDS [SEED]]");
+            eprintln!(
+                "usage: scale bootstrap NODES [CRASHES [SEED]] | scale idle NODES [SECONDS [SEED]]"
+            );
             return ExitCode::from(2);
         }
     }
@@ -40,15 +46,27 @@ impl Stage {
     fn begin(name: &'static str, world: &World) -> Self {
         let virtual_begun = world.now().since_start();
         let inputs = world.tally().inputs;
-        Self { name, begun: Instant::now(), virtual_begun, inputs }
+        Self {
+            name,
+            begun: Instant::now(),
+            virtual_begun,
+            inputs,
+        }
     }
 
     fn end(self, world: &World) {
         let real = self.begun.elapsed().as_secs_f64();
-        let passed = world.now().since_start().saturating_sub(self.virtual_begun).as_secs_f64();
+        let passed = world
+            .now()
+            .since_start()
+            .saturating_sub(self.virtual_begun)
+            .as_secs_f64();
         let inputs = world.tally().inputs - self.inputs;
-        let pairs: usize =
-            world.hosts().filter_map(|host| world.node(host)).map(|node| node.stats().members).sum();
+        let pairs: usize = world
+            .hosts()
+            .filter_map(|host| world.node(host))
+            .map(|node| node.stats().members)
+            .sum();
         let bytes = resident();
         println!(
             "{:<10} {real:8.2} s real, {passed:8.2} s virtual ({:.0} times real time), {inputs} inputs \
@@ -66,7 +84,11 @@ impl Stage {
 /// Resident memory in bytes, as reported by Linux.
 fn resident() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    text.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0) * 4096
+    text.split(' ')
+        .nth(1)
+        .and_then(|pages| pages.parse::<u64>().ok())
+        .unwrap_or(0)
+        * 4096
 }
 
 fn add_hosts(world: &mut World, nodes: usize) -> Vec<HostId> {
@@ -110,7 +132,10 @@ fn bootstrap(nodes: usize, crashes: u64, seed: u64) {
         all.all(|node| node.stats().failed == crashes as usize)
     });
     stage.end(&world);
-    println!("every node detected the crashes: {known}; {:?}", world.tally());
+    println!(
+        "every node detected the crashes: {known}; {:?}",
+        world.tally()
+    );
     println!("trace {:016x}", world.trace_hash().value());
 }
 
@@ -125,8 +150,11 @@ fn idle(nodes: usize, seconds: u64, seed: u64) {
         world.run_for(Duration::from_secs(seconds) / 10);
         stage.end(&world);
     }
-    let queued: usize =
-        world.hosts().filter_map(|host| world.node(host)).map(|node| node.stats().membership_queue).sum();
+    let queued: usize = world
+        .hosts()
+        .filter_map(|host| world.node(host))
+        .map(|node| node.stats().membership_queue)
+        .sum();
     println!("{queued} membership messages queued; {:?}", world.tally());
     println!("trace {:016x}", world.trace_hash().value());
 }

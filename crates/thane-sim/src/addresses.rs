@@ -16,7 +16,11 @@ pub(crate) struct Addresses {
 impl Addresses {
     /// Adds the next host. Returns false if another host has the address.
     pub(crate) fn add(&mut self, addr: SocketAddr, host: HostId) -> bool {
-        debug_assert_eq!(host.index(), self.by_host.len(), "hosts must be added in index order");
+        debug_assert_eq!(
+            host.index(),
+            self.by_host.len(),
+            "hosts must be added in index order"
+        );
         self.by_host.push(addr);
         self.by_addr.insert(addr, host).is_none()
     }
@@ -59,21 +63,41 @@ mod tests {
     #[test]
     fn addresses_map_to_their_hosts_in_any_order() {
         let mut addresses = Addresses::default();
-        let all =
-            ["10.0.0.1:1", "10.0.0.2:1", "10.0.0.4:1", "10.0.0.3:1", "10.0.0.3:2", "[::1]:1", "9.0.0.1:1"];
+        let all = [
+            "10.0.0.1:1",
+            "10.0.0.2:1",
+            "10.0.0.4:1",
+            "10.0.0.3:1",
+            "10.0.0.3:2",
+            "[::1]:1",
+            "9.0.0.1:1",
+        ];
         let all = all.map(|addr| addr.parse().unwrap());
         for (place, addr) in all.into_iter().enumerate() {
             assert!(addresses.add(addr, HostId::numbered(place)));
         }
         for (place, addr) in all.into_iter().enumerate() {
-            assert_eq!(addresses.find(addr), Some(HostId::numbered(place)), "{addr}");
+            assert_eq!(
+                addresses.find(addr),
+                Some(HostId::numbered(place)),
+                "{addr}"
+            );
         }
         assert_eq!(addresses.find("10.0.0.2:2".parse().unwrap()), None);
         let old = all[1];
         let new = "10.0.0.9:1".parse().unwrap();
-        assert!(!addresses.change(HostId::numbered(1), all[2]), "the address is already in use");
+        assert!(
+            !addresses.change(HostId::numbered(1), all[2]),
+            "the address is already in use"
+        );
         assert!(addresses.change(HostId::numbered(1), new));
-        assert_eq!((addresses.find(old), addresses.find(new)), (None, Some(HostId::numbered(1))));
-        assert!(!addresses.add(all[2], HostId::numbered(7)), "the address is already in use");
+        assert_eq!(
+            (addresses.find(old), addresses.find(new)),
+            (None, Some(HostId::numbered(1)))
+        );
+        assert!(
+            !addresses.add(all[2], HostId::numbered(7)),
+            "the address is already in use"
+        );
     }
 }

@@ -64,7 +64,12 @@ pub struct Setup {
 impl Setup {
     /// A run with the agent's limits and no planted bug.
     pub fn new(seed: u64, members_per_day: u32) -> Self {
-        Self { seed, members_per_day, idle_keys_max: None, evicts_voters_key: false }
+        Self {
+            seed,
+            members_per_day,
+            idle_keys_max: None,
+            evicts_voters_key: false,
+        }
     }
 }
 
@@ -98,15 +103,22 @@ impl fmt::Display for Violation {
 /// Returns by how many percent a figure deviates at most from its mean, ignoring the [`WARM_UP_MONTHS`]. Returns `None` if
 /// the run was too short to tell.
 pub fn spread(monthly: &[u64]) -> Option<f64> {
-    let settled = monthly.get(WARM_UP_MONTHS..).filter(|settled| settled.len() > 1)?;
+    let settled = monthly
+        .get(WARM_UP_MONTHS..)
+        .filter(|settled| settled.len() > 1)?;
     let mean = settled.iter().sum::<u64>() as f64 / settled.len() as f64;
-    settled.iter().map(|figure| (*figure as f64 / mean - 1.0).abs() * 100.0).reduce(f64::max)
+    settled
+        .iter()
+        .map(|figure| (*figure as f64 / mean - 1.0).abs() * 100.0)
+        .reduce(f64::max)
 }
 
 /// Returns by how much a figure grows in a year, ignoring the [`WARM_UP_MONTHS`]. Returns `None` if the run was too short
 /// to tell.
 pub fn growth_per_year(monthly: &[u64]) -> Option<u64> {
-    let [first, later @ .., last] = monthly.get(WARM_UP_MONTHS..)? else { return None };
+    let [first, later @ .., last] = monthly.get(WARM_UP_MONTHS..)? else {
+        return None;
+    };
     let days = (later.len() as u64 + 1) * u64::from(MONTH_DAYS);
     Some(last.saturating_sub(*first) * 365 / days)
 }
@@ -153,8 +165,12 @@ impl Aging {
             aging.residents.push(host);
             aging.start_as(host, format!("resident-{number}"))?;
         }
-        aging.visitors = (0..VISITORS).map(|_| aging.add_host(Role::Visitor)).collect();
-        aging.spare = (0..AWAY_MONTHS + 2).map(|_| aging.add_host(Role::Replica)).collect();
+        aging.visitors = (0..VISITORS)
+            .map(|_| aging.add_host(Role::Visitor))
+            .collect();
+        aging.spare = (0..AWAY_MONTHS + 2)
+            .map(|_| aging.add_host(Role::Replica))
+            .collect();
         aging.create_topics()?;
         Ok(aging)
     }
@@ -172,7 +188,11 @@ impl Aging {
             self.return_guest()?;
         }
         for day in 0..MONTH_DAYS {
-            let guest = if day % GUEST_DAYS == 1 { self.spare.pop() } else { None };
+            let guest = if day % GUEST_DAYS == 1 {
+                self.spare.pop()
+            } else {
+                None
+            };
             if let Some(guest) = guest {
                 idle.push(self.measure_idle_traffic());
                 sums.join_bytes += self.admit_guest(guest)?;
@@ -237,7 +257,11 @@ impl Aging {
     fn admit_guest(&mut self, guest: HostId) -> Result<u64, Violation> {
         self.start_as(guest, format!("guest-{:04}", self.day))?;
         self.wait_until_complete(guest)?;
-        let counters = self.world.node(guest).map(thane_core::Node::counters).unwrap_or_default();
+        let counters = self
+            .world
+            .node(guest)
+            .map(thane_core::Node::counters)
+            .unwrap_or_default();
         self.work(guest)?;
         Ok(counters.stream_bytes_received + counters.packet_bytes_received)
     }
@@ -264,8 +288,11 @@ impl Aging {
     }
 
     fn return_guest(&mut self) -> Result<(), Violation> {
-        let Some(guest) = self.away.pop_front() else { return Ok(()) };
-        self.world.set_wall_clock(guest, CLOCK_ERRORS[self.rng.below(CLOCK_ERRORS.len())]);
+        let Some(guest) = self.away.pop_front() else {
+            return Ok(());
+        };
+        self.world
+            .set_wall_clock(guest, CLOCK_ERRORS[self.rng.below(CLOCK_ERRORS.len())]);
         self.ledger.expect_return(self.world.name(guest));
         self.restart(guest)?;
         self.dismiss_guest(guest)?;
@@ -288,9 +315,13 @@ impl Aging {
 
     fn measure_idle_traffic(&mut self) -> u64 {
         let sent = |aging: &Self| -> u64 {
-            let counters =
-                aging.residents.iter().filter_map(|host| Some(aging.world.node(*host)?.counters()));
-            counters.map(|counters| counters.packet_bytes_sent + counters.stream_bytes_sent).sum()
+            let counters = aging
+                .residents
+                .iter()
+                .filter_map(|host| Some(aging.world.node(*host)?.counters()));
+            counters
+                .map(|counters| counters.packet_bytes_sent + counters.stream_bytes_sent)
+                .sum()
         };
         self.world.run_for(IDLE / 5);
         let before = sent(self);
@@ -316,6 +347,9 @@ impl Aging {
     }
 
     fn violation(&self, what: String) -> Violation {
-        Violation { day: self.day + 1, what }
+        Violation {
+            day: self.day + 1,
+            what,
+        }
     }
 }

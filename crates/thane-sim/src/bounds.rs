@@ -37,15 +37,23 @@ const LN_FAILURE_ODDS: f64 = 20.8;
 pub fn convergence_bound(config: &Config, n: usize) -> Duration {
     let names = n.max(2) as f64;
     let streams = config.tcp_timeout * 3;
-    let ring = config.probe_interval.mul_f64(names * f64::from(config.awareness_max_multiplier));
-    let reconnection = config.reconnect_interval.mul_f64(2.0 * names * LN_FAILURE_ODDS);
+    let ring = config
+        .probe_interval
+        .mul_f64(names * f64::from(config.awareness_max_multiplier));
+    let reconnection = config
+        .reconnect_interval
+        .mul_f64(2.0 * names * LN_FAILURE_ODDS);
     streams
         + ring
         + suspicion_max(config, n) * 2
         + reconnection
         + anti_entropy(config, n)
         + gossip_time(config, n) * 2
-        + if config.detector.unsteady { config.probe_interval * UNSTEADY_INTERVALS } else { Duration::ZERO }
+        + if config.detector.unsteady {
+            config.probe_interval * UNSTEADY_INTERVALS
+        } else {
+            Duration::ZERO
+        }
 }
 
 /// The number of probe intervals until an unsteady member that responds again is considered steady everywhere: one
@@ -90,12 +98,14 @@ pub fn healing_bound(config: &Config, division: &Division) -> Duration {
     let there = (n - division.here) as f64;
     let met = |a: f64, b: f64, most: f64| a * ((b + dead) / a).min(most) * b / (b + dead);
     let rate = (met(here, there, 1.0) + met(there, here, 1.0)) * delivered.powi(4);
-    let mut meetings = config.reconnect_interval.mul_f64(2.0 * LN_FAILURE_ODDS / rate + 2.0);
+    let mut meetings = config
+        .reconnect_interval
+        .mul_f64(2.0 * LN_FAILURE_ODDS / rate + 2.0);
     let found = suspicion_max(config, n) * 2 + config.probe_interval * n as u32;
     if division.lasting + found >= config.reconnect_timeout {
         // A contact needs a ping, its ack and the following stream to succeed.
-        let rate =
-            (met(here, there, LOST_PER_ROUND_MAX) + met(there, here, LOST_PER_ROUND_MAX)) * delivered.powi(4);
+        let rate = (met(here, there, LOST_PER_ROUND_MAX) + met(there, here, LOST_PER_ROUND_MAX))
+            * delivered.powi(4);
         let interval = config.reconnect_interval.mul_f64(LOST_INTERVALS);
         meetings = meetings.max(interval.mul_f64(LN_FAILURE_ODDS / rate + 2.0));
     }
@@ -139,21 +149,27 @@ pub fn event_spread_bound(config: &Config, n: usize) -> Duration {
 /// Maximum duration of a suspicion in a cluster of `n`. (memberlist: `state.go`, suspectNode.)
 pub fn suspicion_max(config: &Config, n: usize) -> Duration {
     let stretch = (n.max(1) as f64).log10().max(1.0);
-    config
-        .probe_interval
-        .mul_f64(f64::from(config.suspicion_mult) * f64::from(config.suspicion_max_timeout_mult) * stretch)
+    config.probe_interval.mul_f64(
+        f64::from(config.suspicion_mult) * f64::from(config.suspicion_max_timeout_mult) * stretch,
+    )
 }
 
 /// Time between state exchanges in a cluster of `n`. (memberlist: `util.go`, pushPullScale.)
 pub fn push_pull_interval(config: &Config, n: usize) -> Duration {
-    let stretch = if n <= 32 { 1.0 } else { ((n as f64).log2() - 5.0).ceil() + 1.0 };
+    let stretch = if n <= 32 {
+        1.0
+    } else {
+        ((n as f64).log2() - 5.0).ceil() + 1.0
+    };
     config.push_pull_interval.mul_f64(stretch)
 }
 
 /// How long a message keeps being gossiped: one round per retransmission, for each of the `log2 n` generations of
 /// recipients.
 fn gossip_time(config: &Config, n: usize) -> Duration {
-    config.gossip_interval.mul_f64(transmits(config, n) * (n.max(2) as f64).log2().ceil())
+    config
+        .gossip_interval
+        .mul_f64(transmits(config, n) * (n.max(2) as f64).log2().ceil())
 }
 
 fn anti_entropy(config: &Config, n: usize) -> Duration {
@@ -173,10 +189,26 @@ mod tests {
     fn suspicion_and_push_pull_follow_the_published_tables() {
         // memberlist's numbers: 24 s up to 10 members, 48 s at 100, 72 s at 1000.
         for (n, seconds) in [(1, 24), (10, 24), (100, 48), (1000, 72)] {
-            assert_eq!(suspicion_max(&lan(), n), Duration::from_secs(seconds), "{n} members");
+            assert_eq!(
+                suspicion_max(&lan(), n),
+                Duration::from_secs(seconds),
+                "{n} members"
+            );
         }
-        for (n, stretch) in [(2, 1), (32, 1), (33, 2), (64, 2), (65, 3), (128, 3), (129, 4)] {
-            assert_eq!(push_pull_interval(&lan(), n), Duration::from_secs(30) * stretch, "{n} members");
+        for (n, stretch) in [
+            (2, 1),
+            (32, 1),
+            (33, 2),
+            (64, 2),
+            (65, 3),
+            (128, 3),
+            (129, 4),
+        ] {
+            assert_eq!(
+                push_pull_interval(&lan(), n),
+                Duration::from_secs(30) * stretch,
+                "{n} members"
+            );
         }
     }
 

@@ -24,7 +24,10 @@ pub struct Clock {
 
 impl Clock {
     /// A clock without offset or drift.
-    pub const RIGHT: Self = Self { offset: Duration::ZERO, drift_ppm: 0 };
+    pub const RIGHT: Self = Self {
+        offset: Duration::ZERO,
+        drift_ppm: 0,
+    };
 
     fn rate(self) -> i128 {
         MILLION + i128::from(self.drift_ppm.max(-900_000))
@@ -44,7 +47,9 @@ impl Clock {
         if self == Self::RIGHT || shown == Time::NEVER {
             return shown;
         }
-        let own = nanos(Time::from_start(shown.since_start().saturating_sub(self.offset)));
+        let own = nanos(Time::from_start(
+            shown.since_start().saturating_sub(self.offset),
+        ));
         // Round up, because `shows` rounds down.
         let rate = self.rate();
         moment((own * MILLION + rate - 1) / rate)
@@ -56,7 +61,9 @@ fn nanos(at: Time) -> i128 {
 }
 
 fn moment(nanos: i128) -> Time {
-    Time::from_start(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)))
+    Time::from_start(Duration::from_nanos(
+        u64::try_from(nanos).unwrap_or(u64::MAX),
+    ))
 }
 
 #[cfg(test)]
@@ -67,20 +74,29 @@ mod tests {
     fn a_deadline_is_reached_exactly_when_the_clock_shows_it() {
         for drift_ppm in [0, 1, -1, 333_333, -333_333, 100_000, -900_000] {
             for offset in [0, 7, 5_000_000_000] {
-                let clock = Clock { offset: Duration::from_nanos(offset), drift_ppm };
+                let clock = Clock {
+                    offset: Duration::from_nanos(offset),
+                    drift_ppm,
+                };
                 for nanos in [0, 1, 2, 1_000, 999_999_999, 86_400_000_000_000] {
                     let shown = Time::from_start(Duration::from_nanos(offset + nanos));
                     let when = clock.when(shown);
                     assert!(clock.shows(when) >= shown, "{clock:?} {nanos}");
                     let before = when.since_start().saturating_sub(Duration::from_nanos(1));
                     if when > Time::ZERO {
-                        assert!(clock.shows(Time::from_start(before)) < shown, "{clock:?} {nanos}: too late");
+                        assert!(
+                            clock.shows(Time::from_start(before)) < shown,
+                            "{clock:?} {nanos}: too late"
+                        );
                     }
                 }
                 assert_eq!(clock.when(Time::NEVER), Time::NEVER);
             }
         }
-        let slow = Clock { offset: Duration::from_secs(3), drift_ppm: -100_000 };
+        let slow = Clock {
+            offset: Duration::from_secs(3),
+            drift_ppm: -100_000,
+        };
         assert_eq!(
             slow.shows(Time::from_start(Duration::from_secs(10))),
             Time::from_start(Duration::from_secs(12))

@@ -115,10 +115,15 @@ impl Disk {
 
     /// Appends the buffered lines, or replaces the whole file. Returns false on failure.
     fn flush(&mut self, now: Time) -> bool {
-        let Some(mut writer) = self.writer.take() else { return true };
+        let Some(mut writer) = self.writer.take() else {
+            return true;
+        };
         writer.last_flush = Some(now);
-        let done =
-            if writer.log.must_compact() { self.compact(&mut writer) } else { self.append(&mut writer, now) };
+        let done = if writer.log.must_compact() {
+            self.compact(&mut writer)
+        } else {
+            self.append(&mut writer, now)
+        };
         if done.is_ok() {
             writer.trouble = None;
             if writer.log.wants_compaction() {
@@ -126,7 +131,9 @@ impl Disk {
                 _ = self.compact(&mut writer);
             }
         } else {
-            let pause = writer.trouble.map_or(FLUSH_INTERVAL, |pause| (pause * 2).min(RETRY_MAX));
+            let pause = writer
+                .trouble
+                .map_or(FLUSH_INTERVAL, |pause| (pause * 2).min(RETRY_MAX));
             writer.trouble = Some(pause);
             writer.retry_at = now + pause;
         }
@@ -261,7 +268,9 @@ impl<O: Observer> World<O> {
 
     /// Injects a disk fault for `span`. A later call replaces an earlier call. Has no effect on a host without a disk.
     pub fn break_disk(&mut self, host: HostId, fault: DiskFault, span: Duration) {
-        let Some(disk) = &mut self.hosts[host.index()].disk else { return };
+        let Some(disk) = &mut self.hosts[host.index()].disk else {
+            return;
+        };
         disk.faults += 1;
         disk.fault = Some(fault);
         disk.room = disk.rng.below(LAST_ROOM_BYTES);
@@ -272,11 +281,18 @@ impl<O: Observer> World<O> {
 
     /// The current contents of the snapshot file on a host's disk.
     pub fn snapshot(&self, host: HostId) -> Option<&[u8]> {
-        self.hosts[host.index()].disk.as_ref().map(|disk| disk.snapshot.as_slice())
+        self.hosts[host.index()]
+            .disk
+            .as_ref()
+            .map(|disk| disk.snapshot.as_slice())
     }
 
     pub(crate) fn disk_repaired(&mut self, host: HostId, number: u64) {
-        if let Some(disk) = self.hosts[host.index()].disk.as_mut().filter(|disk| disk.faults == number) {
+        if let Some(disk) = self.hosts[host.index()]
+            .disk
+            .as_mut()
+            .filter(|disk| disk.faults == number)
+        {
             disk.fault = None;
         }
     }
@@ -290,7 +306,10 @@ impl<O: Observer> World<O> {
 
     /// The keys in the host's keyring file, if it has one.
     pub(crate) fn keys_on_disk(&self, host: HostId) -> Option<Keyring> {
-        self.hosts[host.index()].disk.as_ref().and_then(|disk| disk.keyring())
+        self.hosts[host.index()]
+            .disk
+            .as_ref()
+            .and_then(|disk| disk.keyring())
     }
 
     /// Loads the snapshot into a new node, before its first input.
@@ -304,7 +323,9 @@ impl<O: Observer> World<O> {
 
     /// Records the parts of an output that must be persisted.
     pub(crate) fn note_on_disk(&mut self, process: ProcessId, output: &Output) {
-        let Some(disk) = &mut self.hosts[process.host.index()].disk else { return };
+        let Some(disk) = &mut self.hosts[process.host.index()].disk else {
+            return;
+        };
         match output {
             Output::Event(event) => {
                 if let (Some(writer), Some(record)) = (&mut disk.writer, Record::of(event)) {
@@ -314,9 +335,18 @@ impl<O: Observer> World<O> {
             Output::PersistKeyring { token, keyring } => {
                 let result = disk.write_keyring(keyring);
                 self.tally.disk_errors += u64::from(result.is_err());
-                let took = self.rng.span(Duration::from_micros(100), Duration::from_millis(20));
+                let took = self
+                    .rng
+                    .span(Duration::from_micros(100), Duration::from_millis(20));
                 let token = *token;
-                self.schedule(self.now + took, Happening::KeyringWritten { process, token, result });
+                self.schedule(
+                    self.now + took,
+                    Happening::KeyringWritten {
+                        process,
+                        token,
+                        result,
+                    },
+                );
             }
             _ => {}
         }
@@ -324,8 +354,12 @@ impl<O: Observer> World<O> {
 
     /// Records the node's progress marks after an input.
     pub(crate) fn catch_up_on_disk(&mut self, process: ProcessId, node: &Node) {
-        let Some(disk) = &mut self.hosts[process.host.index()].disk else { return };
-        let Some(writer) = &mut disk.writer else { return };
+        let Some(disk) = &mut self.hosts[process.host.index()].disk else {
+            return;
+        };
+        let Some(writer) = &mut disk.writer else {
+            return;
+        };
         let marks = node.marks();
         if marks != writer.marks {
             writer.log.record(Record::Marks(marks));
@@ -337,12 +371,21 @@ impl<O: Observer> World<O> {
     fn schedule_flush(&mut self, process: ProcessId) {
         let now = self.now;
         let disk = self.hosts[process.host.index()].disk.as_mut();
-        let Some(writer) = disk.and_then(|disk| disk.writer.as_mut()) else { return };
+        let Some(writer) = disk.and_then(|disk| disk.writer.as_mut()) else {
+            return;
+        };
         if writer.due.is_some() || !writer.log.is_dirty() {
             return;
         }
-        let due = writer.last_flush.map_or(now, |last| last + FLUSH_INTERVAL).max(now);
-        let due = if writer.trouble.is_some() { due.max(writer.retry_at) } else { due };
+        let due = writer
+            .last_flush
+            .map_or(now, |last| last + FLUSH_INTERVAL)
+            .max(now);
+        let due = if writer.trouble.is_some() {
+            due.max(writer.retry_at)
+        } else {
+            due
+        };
         writer.due = Some(due);
         self.schedule(due, Happening::Flush { process, due });
     }
@@ -355,10 +398,22 @@ impl<O: Observer> World<O> {
         let it = &mut self.hosts[process.host.index()];
         let paused_until = it.paused_until;
         let Some(disk) = &mut it.disk else { return };
-        let Some(writer) = disk.writer.as_mut().filter(|writer| writer.due == Some(due)) else { return };
+        let Some(writer) = disk
+            .writer
+            .as_mut()
+            .filter(|writer| writer.due == Some(due))
+        else {
+            return;
+        };
         if let Some(until) = paused_until {
             writer.due = Some(until);
-            self.schedule(until, Happening::Flush { process, due: until });
+            self.schedule(
+                until,
+                Happening::Flush {
+                    process,
+                    due: until,
+                },
+            );
             return;
         }
         writer.due = None;
@@ -372,7 +427,9 @@ impl<O: Observer> World<O> {
     /// Records the start of a leave, and syncs it to disk immediately.
     pub(crate) fn leave_on_disk(&mut self, host: HostId) {
         let now = self.now;
-        let Some(disk) = &mut self.hosts[host.index()].disk else { return };
+        let Some(disk) = &mut self.hosts[host.index()].disk else {
+            return;
+        };
         if let Some(writer) = &mut disk.writer {
             writer.log.record(Record::Leave);
             if disk.flush(now) {
@@ -384,7 +441,9 @@ impl<O: Observer> World<O> {
     /// Determines what remains on the disk after the process exits.
     pub(crate) fn close_disk(&mut self, host: HostId, ending: Ending) {
         let now = self.now;
-        let Some(disk) = &mut self.hosts[host.index()].disk else { return };
+        let Some(disk) = &mut self.hosts[host.index()].disk else {
+            return;
+        };
         match ending {
             Ending::Left | Ending::Stopped => {
                 if disk.flush(now) {

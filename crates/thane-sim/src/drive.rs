@@ -24,21 +24,52 @@ const REORDER_WATCH_HOSTS_MAX: usize = 256;
 /// An input from the world to a process.
 #[derive(Debug)]
 pub(crate) enum Input {
-    Packet { from: SocketAddr, bytes: Bytes },
-    Accept { conn: ConnId, from: SocketAddr },
-    Connected { stream: StreamId },
-    Data { stream: Option<StreamId>, conn: ConnId, bytes: Bytes },
-    Ended { stream: Option<StreamId>, conn: ConnId },
-    Failed { stream: Option<StreamId>, conn: ConnId, failure: StreamFailure },
-    KeyringWritten { token: u64, result: Result<(), WriteError> },
-    RowsPersisted { layer: u8, record: u64, result: Result<(), WriteError> },
+    Packet {
+        from: SocketAddr,
+        bytes: Bytes,
+    },
+    Accept {
+        conn: ConnId,
+        from: SocketAddr,
+    },
+    Connected {
+        stream: StreamId,
+    },
+    Data {
+        stream: Option<StreamId>,
+        conn: ConnId,
+        bytes: Bytes,
+    },
+    Ended {
+        stream: Option<StreamId>,
+        conn: ConnId,
+    },
+    Failed {
+        stream: Option<StreamId>,
+        conn: ConnId,
+        failure: StreamFailure,
+    },
+    KeyringWritten {
+        token: u64,
+        result: Result<(), WriteError>,
+    },
+    RowsPersisted {
+        layer: u8,
+        record: u64,
+        result: Result<(), WriteError>,
+    },
 }
 
 impl<O: Observer> World<O> {
     pub(crate) fn happen(&mut self, what: Happening) {
         match what {
             Happening::Wake { process, deadline } => self.wake(process, deadline),
-            Happening::Packet { to, from, bytes, number } => self.packet_arrives(to, from, bytes, number),
+            Happening::Packet {
+                to,
+                from,
+                bytes,
+                number,
+            } => self.packet_arrives(to, from, bytes, number),
             Happening::Resume { process, until } => self.resume(process, until),
             Happening::Syn { conn, attempt } => self.syn_arrives(conn, attempt),
             Happening::DialDeadline { conn } => self.dial_deadline(conn),
@@ -50,19 +81,37 @@ impl<O: Observer> World<O> {
             Happening::Pipe { conn, from } => self.pipe_moves(conn, from),
             Happening::Unblock { process, until } => self.unblock(process, until),
             Happening::CatchUp { process } => self.catch_up(process),
-            Happening::Persisted { process, record, contents } => {
+            Happening::Persisted {
+                process,
+                record,
+                contents,
+            } => {
                 self.record_persisted(process, record, contents);
             }
             Happening::Lie { peer } => self.lie(peer),
-            Happening::LieOnStream { peer, stream, bytes, closes } => {
+            Happening::LieOnStream {
+                peer,
+                stream,
+                bytes,
+                closes,
+            } => {
                 self.lie_on_stream(peer, stream, bytes, closes);
             }
             Happening::Flush { process, due } => self.flush(process, due),
             Happening::TopicNews { process } => self.topic_news(process),
-            Happening::RowsPersisted { process, layer, record, bytes } => {
+            Happening::RowsPersisted {
+                process,
+                layer,
+                record,
+                bytes,
+            } => {
                 self.rows_persisted(process, layer, record, &bytes);
             }
-            Happening::KeyringWritten { process, token, result } => {
+            Happening::KeyringWritten {
+                process,
+                token,
+                result,
+            } => {
                 if self.is_current(process) {
                     self.give(process.host, Input::KeyringWritten { token, result });
                 }
@@ -135,7 +184,13 @@ impl<O: Observer> World<O> {
             *greatest = number.max(*greatest);
         }
         self.tally.packets_delivered += 1;
-        self.give(to, Input::Packet { from: from_addr, bytes });
+        self.give(
+            to,
+            Input::Packet {
+                from: from_addr,
+                bytes,
+            },
+        );
     }
 
     fn resume(&mut self, process: ProcessId, until: Time) {
@@ -213,7 +268,10 @@ impl<O: Observer> World<O> {
         self.tally.inputs += 1;
         match input {
             Input::Packet { from, mut bytes } => {
-                let process = ProcessId { host, life: it.life };
+                let process = ProcessId {
+                    host,
+                    life: it.life,
+                };
                 let heard = it
                     .saboteur
                     .as_mut()
@@ -235,7 +293,11 @@ impl<O: Observer> World<O> {
             }
             // A stream accepted during a pause gets its ID only when the pause ends. Until then, the connection ID
             // identifies it.
-            Input::Data { stream, conn, bytes } => {
+            Input::Data {
+                stream,
+                conn,
+                bytes,
+            } => {
                 if let Some(stream) = open_stream(&it.streams, stream, conn) {
                     node.handle_stream_data(now, stream, &bytes);
                 }
@@ -248,10 +310,18 @@ impl<O: Observer> World<O> {
             Input::KeyringWritten { token, result } => {
                 node.handle_keyring_persisted(now, token, result.map_err(String::from));
             }
-            Input::RowsPersisted { layer, record, result } => {
+            Input::RowsPersisted {
+                layer,
+                record,
+                result,
+            } => {
                 node.handle_kept(now, layer, record, result.map_err(String::from));
             }
-            Input::Failed { stream, conn, failure } => {
+            Input::Failed {
+                stream,
+                conn,
+                failure,
+            } => {
                 if let Some(stream) = open_stream(&it.streams, stream, conn) {
                     it.streams.remove(&stream);
                     node.handle_stream_failed(now, stream, failure);
@@ -263,8 +333,13 @@ impl<O: Observer> World<O> {
 
     /// Drains and executes all outputs of a node, then schedules its next wake-up.
     pub(crate) fn drain(&mut self, host: HostId) {
-        let Some(mut node) = self.hosts[host.index()].node.take() else { return };
-        let process = ProcessId { host, life: self.hosts[host.index()].life };
+        let Some(mut node) = self.hosts[host.index()].node.take() else {
+            return;
+        };
+        let process = ProcessId {
+            host,
+            life: self.hosts[host.index()].life,
+        };
         let mut saboteur = self.hosts[host.index()].saboteur.take();
         if let Some(saboteur) = saboteur.as_mut() {
             if !node.keyring().is_empty() {
@@ -308,9 +383,14 @@ impl<O: Observer> World<O> {
         self.trace.output(self.now, host.0, &output);
         self.observer.output(self.now, process, &output);
         self.note_on_disk(process, &output);
-        let Some(output) = self.secure_output(host, output) else { return };
+        let Some(output) = self.secure_output(host, output) else {
+            return;
+        };
         match output {
-            Output::Send { .. } | Output::Dial { .. } | Output::Write { .. } | Output::Close { .. } => {
+            Output::Send { .. }
+            | Output::Dial { .. }
+            | Output::Write { .. }
+            | Output::Close { .. } => {
                 if let Some(output) = self.hosts[host.index()].hold(self.now, output) {
                     self.put_on_the_wire(process, output);
                 }
@@ -326,12 +406,17 @@ impl<O: Observer> World<O> {
             } => {
                 self.keep_rows(process, layer, record, bytes);
             }
-            Output::Keep { layer: operator::NUMBER, record, bytes }
-                if self.hosts[host.index()].disk.is_some() =>
-            {
+            Output::Keep {
+                layer: operator::NUMBER,
+                record,
+                bytes,
+            } if self.hosts[host.index()].disk.is_some() => {
                 self.keep_rows(process, operator::NUMBER, record, bytes);
             }
-            Output::Told { layer: topics::NUMBER, .. } if self.hosts[host.index()].reader.is_some() => {
+            Output::Told {
+                layer: topics::NUMBER,
+                ..
+            } if self.hosts[host.index()].reader.is_some() => {
                 self.schedule(self.now, Happening::TopicNews { process });
             }
             Output::Told { .. } | Output::Keep { .. } => self.serve_layer(process, output),
@@ -345,7 +430,11 @@ impl<O: Observer> World<O> {
         let host = process.host;
         match output {
             Output::Send { to, packet } => self.send(host, to, packet),
-            Output::Dial { stream, to, timeout } => self.dial(process, stream, to, timeout),
+            Output::Dial {
+                stream,
+                to,
+                timeout,
+            } => self.dial(process, stream, to, timeout),
             Output::Write { stream, bytes } => self.write(host, stream, bytes),
             Output::Close { stream } => self.close(host, stream),
             // Other outputs do not involve the network.
@@ -358,9 +447,13 @@ impl<O: Observer> World<O> {
             self.tally.packets_unheard += 1;
             return;
         };
-        self.observer.carries(host, target, Carried::Packet(packet.len()));
+        self.observer
+            .carries(host, target, Carried::Packet(packet.len()));
         self.overhear(&packet);
-        match self.network.packet_fate(&mut self.rng, self.now, host, target, packet.len()) {
+        match self
+            .network
+            .packet_fate(&mut self.rng, self.now, host, target, packet.len())
+        {
             Fate::Cut => self.tally.packets_cut += 1,
             Fate::Lost { burst } => {
                 self.tally.packets_lost += 1;
@@ -376,10 +469,23 @@ impl<O: Observer> World<O> {
                     let bytes = bytes.clone();
                     self.schedule(
                         self.now + again,
-                        Happening::Packet { to: target, from: host, bytes, number },
+                        Happening::Packet {
+                            to: target,
+                            from: host,
+                            bytes,
+                            number,
+                        },
                     );
                 }
-                self.schedule(self.now + after, Happening::Packet { to: target, from: host, bytes, number });
+                self.schedule(
+                    self.now + after,
+                    Happening::Packet {
+                        to: target,
+                        from: host,
+                        bytes,
+                        number,
+                    },
+                );
             }
         }
     }
@@ -408,8 +514,14 @@ impl<O: Observer> World<O> {
             return;
         }
         it.wake = Some(deadline);
-        let process = ProcessId { host, life: it.life };
+        let process = ProcessId {
+            host,
+            life: it.life,
+        };
         let slack = self.rng.span(Duration::ZERO, TIMER_SLACK);
-        self.schedule(deadline.max(now) + slack, Happening::Wake { process, deadline });
+        self.schedule(
+            deadline.max(now) + slack,
+            Happening::Wake { process, deadline },
+        );
     }
 }

@@ -16,9 +16,15 @@ impl Estimate {
     pub fn of(values: &[f64]) -> Self {
         let count: f64 = values.len().max(1) as f64;
         let mean: f64 = values.iter().sum::<f64>() / count;
-        let squares: f64 = values.iter().map(|value: &f64| (value - mean) * (value - mean)).sum();
+        let squares: f64 = values
+            .iter()
+            .map(|value: &f64| (value - mean) * (value - mean))
+            .sum();
         let variance: f64 = squares / (count - 1.0).max(1.0);
-        Self { mean, error: (variance / count).sqrt() }
+        Self {
+            mean,
+            error: (variance / count).sqrt(),
+        }
     }
 
     /// Whether a published figure is within three standard errors of the mean, allowing for the figure's rounding.
@@ -42,6 +48,9 @@ mod tests {
                 && !estimate.agrees_with(7.9, 0.0)
                 && estimate.agrees_with(7.9, 0.05)
         );
-        assert_eq!((Estimate::of(&[]).error, Estimate::of(&[2.0]).error), (0.0, 0.0));
+        assert_eq!(
+            (Estimate::of(&[]).error, Estimate::of(&[2.0]).error),
+            (0.0, 0.0)
+        );
     }
 }

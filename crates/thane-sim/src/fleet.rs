@@ -84,7 +84,10 @@ impl Fleet {
             world.observer.add_host(cell);
         }
         let first_members = world.hosts().step_by(shape.members.max(1));
-        let seeds = first_members.take(SEEDS).map(|host| world.addr(host)).collect();
+        let seeds = first_members
+            .take(SEEDS)
+            .map(|host| world.addr(host))
+            .collect();
         Self {
             world,
             is_aged: false,
@@ -103,7 +106,8 @@ impl Fleet {
             let hosts = self.hosts_of(cell);
             self.world.start_as_cluster(&hosts);
             for host in hosts {
-                self.world.command(host, |node, _| node.assume_other_cell_met());
+                self.world
+                    .command(host, |node, _| node.assume_other_cell_met());
             }
             progress(cell + 1);
         }
@@ -130,7 +134,10 @@ impl Fleet {
             }
         };
         let mut scratch = World::new(self.world.seed, Quality::good());
-        let host = scratch.add_host(Config { kv: true, ..Config::lan("directory", scratch.next_addr()) });
+        let host = scratch.add_host(Config {
+            kv: true,
+            ..Config::lan("directory", scratch.next_addr())
+        });
         scratch.start(host);
         scratch.write_store(host, (0..self.shape.cells).map(edit).collect());
         scratch.store_memory(host)
@@ -143,7 +150,14 @@ impl Fleet {
         let mut starts = Vec::new();
         for host in self.world.hosts() {
             let is_seed = seeds.contains(&self.world.addr(host));
-            starts.push((if is_seed { now } else { now + self.rng.span(Duration::ZERO, span) }, host));
+            starts.push((
+                if is_seed {
+                    now
+                } else {
+                    now + self.rng.span(Duration::ZERO, span)
+                },
+                host,
+            ));
         }
         starts.sort_unstable();
         for (at, host) in starts {
@@ -155,7 +169,8 @@ impl Fleet {
     /// Starts one member with the seeds, and with the files on its disk if it has one.
     pub fn start(&mut self, host: HostId) {
         self.world.start_process(host);
-        self.world.command(host, |node, now| node.seeds_changed(now, SEEDS));
+        self.world
+            .command(host, |node, now| node.seeds_changed(now, SEEDS));
     }
 
     /// The hosts that currently belong to a cell.
@@ -164,7 +179,9 @@ impl Fleet {
     }
 
     fn living(&self) -> impl Iterator<Item = (HostId, &Node)> {
-        self.world.hosts().filter_map(|host| Some((host, self.world.node(host)?)))
+        self.world
+            .hosts()
+            .filter_map(|host| Some((host, self.world.node(host)?)))
     }
 
     /// A random live member that has a cell.
@@ -172,9 +189,14 @@ impl Fleet {
     /// # Panics
     /// If there is none.
     pub fn any_member(&mut self) -> HostId {
-        let with_cell = self.living().filter(|(_, node)| node.config().cell.is_some());
+        let with_cell = self
+            .living()
+            .filter(|(_, node)| node.config().cell.is_some());
         let hosts: Vec<_> = with_cell.map(|(host, _)| host).collect();
-        *self.rng.pick(&hosts).expect("invariant: a fault spares some member")
+        *self
+            .rng
+            .pick(&hosts)
+            .expect("invariant: a fault spares some member")
     }
 
     /// Crashes this fraction of each cell's members, but always leaves at least one.
@@ -190,7 +212,12 @@ impl Fleet {
 
     /// The directory of cells, as the host's last process saw it.
     pub fn directory(&self, host: HostId) -> Directory {
-        Directory::new(self.world.hosts[host.index()].shared.clone().unwrap_or_default())
+        Directory::new(
+            self.world.hosts[host.index()]
+                .shared
+                .clone()
+                .unwrap_or_default(),
+        )
     }
 
     /// Runs for `span`, or until a guarantee is violated.
@@ -224,7 +251,9 @@ impl Fleet {
             let at = self.world.now();
             match flaw(self) {
                 None => return Ok(at.since(begun)),
-                Some(what) if at.since(begun) >= within => return Err(Violation { promise, at, what }),
+                Some(what) if at.since(begun) >= within => {
+                    return Err(Violation { promise, at, what });
+                }
                 Some(_) => self.run_for(CHECK_PERIOD),
             }
         }
@@ -237,48 +266,80 @@ impl Fleet {
     /// If that takes longer than `within`, or another guarantee is violated first.
     pub fn become_whole(&mut self, within: Duration) -> Result<Duration, Violation> {
         self.demand(Promise::FindsOthers, within, |fleet| {
-            fleet.flaw_of_lists().or_else(|| fleet.flaw_of_directories())
+            fleet
+                .flaw_of_lists()
+                .or_else(|| fleet.flaw_of_directories())
         })
     }
 
     fn flaw_of_lists(&self) -> Option<String> {
         (0..self.shape.cells).find_map(|cell| {
-            let nodes: Vec<_> =
-                self.hosts_of(cell).into_iter().filter_map(|host| self.world.node(host)).collect();
+            let nodes: Vec<_> = self
+                .hosts_of(cell)
+                .into_iter()
+                .filter_map(|host| self.world.node(host))
+                .collect();
             nodes.iter().find_map(|node| {
-                let is_listed =
-                    |it: &&Node| node.member(&it.config().name).is_some_and(|it| it.status == Status::Alive);
+                let is_listed = |it: &&Node| {
+                    node.member(&it.config().name)
+                        .is_some_and(|it| it.status == Status::Alive)
+                };
                 let name = &node.config().name;
                 let live = node.stats().live;
                 let is_right = live == nodes.len() && nodes.iter().all(is_listed);
-                (!is_right)
-                    .then(|| format!("{name} lists {live} live members, but its cell has {}", nodes.len()))
+                (!is_right).then(|| {
+                    format!(
+                        "{name} lists {live} live members, but its cell has {}",
+                        nodes.len()
+                    )
+                })
             })
         })
     }
 
     fn flaw_of_directories(&self) -> Option<String> {
         let runs = |host: &HostId| self.world.node(*host).is_some();
-        let cells: Vec<_> =
-            (0..self.shape.cells).filter(|cell| self.hosts_of(*cell).iter().any(runs)).collect();
-        self.living().filter(|(_, node)| node.config().cell.is_some()).find_map(|(host, node)| {
-            let directory = self.directory(host);
-            let is_known = |cell: usize| {
-                let listing = directory.get(&cell_name(cell), node.now()).filter(|it| !it.is_silent());
-                let contacts = listing.into_iter().flat_map(|it| it.summary.contacts);
-                let mut hosts = contacts.filter_map(|contact| self.world.addrs.find(contact.addr));
-                hosts.any(|host| runs(&host) && self.world.observer.cell_of(host) == cell)
-            };
-            let lost = cells.iter().find(|cell| !is_known(**cell))?;
-            Some(format!("{} has no live contact in {}", node.config().name, cell_name(*lost)))
-        })
+        let cells: Vec<_> = (0..self.shape.cells)
+            .filter(|cell| self.hosts_of(*cell).iter().any(runs))
+            .collect();
+        self.living()
+            .filter(|(_, node)| node.config().cell.is_some())
+            .find_map(|(host, node)| {
+                let directory = self.directory(host);
+                let is_known = |cell: usize| {
+                    let listing = directory
+                        .get(&cell_name(cell), node.now())
+                        .filter(|it| !it.is_silent());
+                    let contacts = listing.into_iter().flat_map(|it| it.summary.contacts);
+                    let mut hosts =
+                        contacts.filter_map(|contact| self.world.addrs.find(contact.addr));
+                    hosts.any(|host| runs(&host) && self.world.observer.cell_of(host) == cell)
+                };
+                let lost = cells.iter().find(|cell| !is_known(**cell))?;
+                Some(format!(
+                    "{} has no live contact in {}",
+                    node.config().name,
+                    cell_name(*lost)
+                ))
+            })
     }
 
     /// Edits a shared key on one member.
     pub fn edit_shared(&mut self, host: HostId, key: &str, action: Action) {
-        let edits = vec![Edit { key: key.to_owned(), action, expects: None, lasts: None }];
-        let write = KvCommand::Write { now: self.world.wall_clock(host), edits }.encode();
-        self.world.command(host, |node, now| node.command_layer(now, SHARED_NUMBER, &write));
+        let edits = vec![Edit {
+            key: key.to_owned(),
+            action,
+            expects: None,
+            lasts: None,
+        }];
+        let write = KvCommand::Write {
+            now: self.world.wall_clock(host),
+            edits,
+        }
+        .encode();
+        self.world.command(host, |node, now| {
+            node.command_layer(now, SHARED_NUMBER, &write)
+        });
     }
 
     /// Runs until all members have this value for a shared key. `None` means that the key is absent.

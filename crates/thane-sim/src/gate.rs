@@ -59,8 +59,10 @@ impl Gate {
     /// Drops the held writes to a stream that the node is closing, except for writes made at this instant. Returns
     /// whether any writes to the stream remain.
     fn give_up(&mut self, now: Time, closed: StreamId) -> bool {
-        let is_of = |output: &Output| matches!(output, Output::Write { stream, .. } if *stream == closed);
-        self.out.retain(|(since, output)| *since == now || !is_of(output));
+        let is_of =
+            |output: &Output| matches!(output, Output::Write { stream, .. } if *stream == closed);
+        self.out
+            .retain(|(since, output)| *since == now || !is_of(output));
         self.out.iter().any(|(_, output)| is_of(output))
     }
 }
@@ -77,12 +79,16 @@ fn buffered(packet: &Bytes) -> usize {
 impl Host {
     /// Whether the socket buffer is full, so that an arriving packet is dropped.
     pub(crate) fn gate_overflows(&self) -> bool {
-        self.gate.as_ref().is_some_and(|gate| gate.buffered >= SOCKET_BUFFER_BYTES)
+        self.gate
+            .as_ref()
+            .is_some_and(|gate| gate.buffered >= SOCKET_BUFFER_BYTES)
     }
 
     /// Holds the input at the gate, or returns it if it can be handled now.
     pub(crate) fn admit(&mut self, input: Input) -> Option<Input> {
-        let Some(gate) = &mut self.gate else { return Some(input) };
+        let Some(gate) = &mut self.gate else {
+            return Some(input);
+        };
         let waits = match &input {
             Input::Packet { bytes, .. } => {
                 gate.buffered += buffered(bytes);
@@ -92,7 +98,9 @@ impl Host {
             Input::Accept { .. } | Input::Data { .. } => gate.closed_until.is_some(),
             Input::Ended { conn, .. } | Input::Failed { conn, .. } => gate.keeps_of(*conn),
             // These come from the process's own kernel or disk, and not from the network.
-            Input::Connected { .. } | Input::KeyringWritten { .. } | Input::RowsPersisted { .. } => false,
+            Input::Connected { .. }
+            | Input::KeyringWritten { .. }
+            | Input::RowsPersisted { .. } => false,
         };
         if waits {
             gate.streams.push_back(input);
@@ -108,7 +116,11 @@ impl Host {
 
     /// Holds the output at the gate, or returns it if it can be sent now.
     pub(crate) fn hold(&mut self, now: Time, output: Output) -> Option<Output> {
-        let Some(gate) = self.gate.as_mut().filter(|gate| gate.closed_until.is_some()) else {
+        let Some(gate) = self
+            .gate
+            .as_mut()
+            .filter(|gate| gate.closed_until.is_some())
+        else {
             return Some(output);
         };
         let waits = match &output {
@@ -138,7 +150,10 @@ impl<O: Observer> World<O> {
             return;
         }
         gate.closed_until = Some(until);
-        let process = ProcessId { host, life: it.life };
+        let process = ProcessId {
+            host,
+            life: it.life,
+        };
         self.tally.blocks += 1;
         self.schedule(until, Happening::Unblock { process, until });
     }
@@ -150,7 +165,10 @@ impl<O: Observer> World<O> {
 
     /// Whether the process on a host is blocked.
     pub fn is_blocked(&self, host: HostId) -> bool {
-        self.hosts[host.index()].gate.as_ref().is_some_and(|gate| gate.closed_until.is_some())
+        self.hosts[host.index()]
+            .gate
+            .as_ref()
+            .is_some_and(|gate| gate.closed_until.is_some())
     }
 
     pub(crate) fn unblock(&mut self, process: ProcessId, until: Time) {
@@ -159,7 +177,13 @@ impl<O: Observer> World<O> {
         }
         let it = &mut self.hosts[process.host.index()];
         let paused_until = it.paused_until;
-        let Some(gate) = it.gate.as_mut().filter(|gate| gate.closed_until == Some(until)) else { return };
+        let Some(gate) = it
+            .gate
+            .as_mut()
+            .filter(|gate| gate.closed_until == Some(until))
+        else {
+            return;
+        };
         if let Some(until) = paused_until {
             // A paused process does not notice the end of a block until it resumes.
             gate.closed_until = Some(until);

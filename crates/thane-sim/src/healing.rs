@@ -94,12 +94,28 @@ impl Division {
         let hosts = (logarithmic(&mut rng, 2.0, LARGEST as f64 + 1.0) as usize).clamp(2, LARGEST);
         let lasting = Duration::from_secs_f64(logarithmic(&mut rng, 1.0, LONGEST.as_secs_f64()));
         let here = rng.between(1, hosts - 1);
-        let loss = if rng.chance(0.5) { rng.unit() * 0.3 } else { 0.0 };
-        let dead_seeds = if rng.chance(0.5) { 0 } else { rng.between(1, 3).min(here - 1) };
+        let loss = if rng.chance(0.5) {
+            rng.unit() * 0.3
+        } else {
+            0.0
+        };
+        let dead_seeds = if rng.chance(0.5) {
+            0
+        } else {
+            rng.between(1, 3).min(here - 1)
+        };
         // At LAN speed, a node handles about ten inputs per second.
         let cost = hosts as f64 * lasting.as_secs_f64() * 10.0;
         let pace = (cost / inputs.max(1) as f64).ceil().clamp(1.0, 1000.0) as u32;
-        Self { seed, hosts, here, lasting, loss, dead_seeds, pace }
+        Self {
+            seed,
+            hosts,
+            here,
+            lasting,
+            loss,
+            dead_seeds,
+            pace,
+        }
     }
 
     /// Runs the experiment.
@@ -110,16 +126,29 @@ impl Division {
     /// # Panics
     /// If there are fewer than 2 hosts, or a side has no hosts.
     pub fn run(&self) -> Result<Healed, Box<Unhealed>> {
-        assert!(self.here >= 1 && self.here < self.hosts, "each side of the partition needs a host: {self}");
-        let unhealed = |what: String| Box::new(Unhealed { division: self.clone(), what });
-        let quality = Quality { loss: Loss::Uniform(self.loss), ..Quality::good() };
+        assert!(
+            self.here >= 1 && self.here < self.hosts,
+            "each side of the partition needs a host: {self}"
+        );
+        let unhealed = |what: String| {
+            Box::new(Unhealed {
+                division: self.clone(),
+                what,
+            })
+        };
+        let quality = Quality {
+            loss: Loss::Uniform(self.loss),
+            ..Quality::good()
+        };
         let mut world = World::new(self.seed, quality);
         let config = self.config(0, world.next_addr());
         let hosts = world.add_hosts(self.hosts, |number, addr| self.config(number, addr));
         Self::form(&mut world, &hosts);
         let within = convergence_bound(&config, self.hosts);
         if !until(&mut world, within, |world| self.is_one(world, &hosts)) {
-            return Err(unhealed(format!("the cluster did not form within {within:?}")));
+            return Err(unhealed(format!(
+                "the cluster did not form within {within:?}"
+            )));
         }
         world.partition(&hosts[..self.here]);
         for host in &hosts[..self.dead_seeds] {
@@ -131,9 +160,15 @@ impl Division {
         let bound = healing_bound(&config, self);
         let Some(one) = self.one_since(&mut world, &hosts, healed + bound) else {
             let wrong = self.wrong(&world, &hosts);
-            return Err(unhealed(format!("the cluster did not heal within {bound:?}: {wrong}")));
+            return Err(unhealed(format!(
+                "the cluster did not heal within {bound:?}: {wrong}"
+            )));
         };
-        Ok(Healed { took: one.since(healed), bound, inputs: world.tally().inputs })
+        Ok(Healed {
+            took: one.since(healed),
+            bound,
+            inputs: world.tally().inputs,
+        })
     }
 
     /// Runs until membership has been complete for [`STEADY`], scaled by the pace. Returns the time at which membership
@@ -165,8 +200,14 @@ impl Division {
     fn is_one(&self, world: &World, hosts: &[HostId]) -> bool {
         let running: Vec<&Node> = hosts.iter().filter_map(|host| world.node(*host)).collect();
         // Check the counts first, because that is cheap.
-        running.iter().all(|node| node.stats().live == running.len())
-            && running.iter().all(|node| running.iter().all(|other| self.holds_for_alive(node, other)))
+        running
+            .iter()
+            .all(|node| node.stats().live == running.len())
+            && running.iter().all(|node| {
+                running
+                    .iter()
+                    .all(|other| self.holds_for_alive(node, other))
+            })
     }
 
     /// Under packet loss, occasional suspicions are normal and do not count as failures.
@@ -180,17 +221,23 @@ impl Division {
     /// A few pairs of members that do not list each other as alive.
     fn wrong(&self, world: &World, hosts: &[HostId]) -> String {
         let running: Vec<&Node> = hosts.iter().filter_map(|host| world.node(*host)).collect();
-        let pairs = running.iter().flat_map(|a| running.iter().map(move |b| (*a, *b)));
+        let pairs = running
+            .iter()
+            .flat_map(|a| running.iter().map(move |b| (*a, *b)));
         let apart: Vec<String> = pairs
             .filter(|(a, b)| !self.holds_for_alive(a, b))
             .map(|(a, b)| {
                 let held = a.member(&b.config().name);
-                let held =
-                    held.map_or("unknown".into(), |member| format!("{} / {}", member.status, member.state));
+                let held = held.map_or("unknown".into(), |member| {
+                    format!("{} / {}", member.status, member.state)
+                });
                 format!("{} lists {} as {held}", a.config().name, b.config().name)
             })
             .collect();
-        let too_many = running.iter().filter(|node| node.stats().live > running.len()).count();
+        let too_many = running
+            .iter()
+            .filter(|node| node.stats().live > running.len())
+            .count();
         format!(
             "{} pairs of members are disconnected, including {}; {too_many} members list a member that is \
              not running",
@@ -224,7 +271,11 @@ impl Division {
         // Retry joins that failed because of packet loss, as `retry-join` does.
         for _ in 0..20 {
             world.run_for(Duration::from_secs(15));
-            let alone = |host: &&HostId| world.node(**host).is_some_and(|node| node.stats().members < 2);
+            let alone = |host: &&HostId| {
+                world
+                    .node(**host)
+                    .is_some_and(|node| node.stats().members < 2)
+            };
             let alone: Vec<HostId> = hosts.iter().filter(alone).copied().collect();
             for host in alone.iter().filter(|host| **host != hosts[0]) {
                 world.command(*host, |node, now| node.join(now, &[seed], Replay::Ignore));

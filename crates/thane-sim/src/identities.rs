@@ -103,14 +103,18 @@ fn tag(header: DatagramHeader, plaintext: &[u8]) -> [u8; TAG_BYTES] {
 fn take_hello(received: &mut BytesMut, skipped: usize) -> Option<Bytes> {
     let length = usize::from(u16::from_be_bytes(*received.get(skipped..)?.first_chunk()?));
     let start = skipped + 2;
-    (received.len() >= start + length).then(|| received.split_to(start + length).freeze().slice(start..))
+    (received.len() >= start + length)
+        .then(|| received.split_to(start + length).freeze().slice(start..))
 }
 
 impl SecureDriver {
     fn seal(&mut self, keys: StreamId, plaintext: &[u8]) -> Option<Vec<u8>> {
         let keys = self.keys.get_mut(&keys)?;
         keys.sent += 1;
-        let header = DatagramHeader { key_id: key_id(keys.conn, keys.side), counter: keys.sent };
+        let header = DatagramHeader {
+            key_id: key_id(keys.conn, keys.side),
+            counter: keys.sent,
+        };
         Some([&header.encode()[..], plaintext, &tag(header, plaintext)].concat())
     }
 
@@ -123,8 +127,10 @@ impl SecureDriver {
         if received != tag(header, plaintext) {
             return Err(PacketFault::Forged);
         }
-        let is_too_old = keys.seen.len() == REPLAY_WINDOW && keys.seen.first() > Some(&header.counter);
-        if (is_too_old || !keys.seen.insert(header.counter)) && self.bug != Some(TransportBug::NoReplayWindow)
+        let is_too_old =
+            keys.seen.len() == REPLAY_WINDOW && keys.seen.first() > Some(&header.counter);
+        if (is_too_old || !keys.seen.insert(header.counter))
+            && self.bug != Some(TransportBug::NoReplayWindow)
         {
             return Err(PacketFault::Replayed);
         }
@@ -160,8 +166,12 @@ impl<O: Observer> World<O> {
     /// If the host has no identity.
     pub fn set_identity_mode(&mut self, host: HostId, mode: Mode) {
         let identity = self.hosts[host.index()].identity.as_mut();
-        identity.unwrap_or_else(|| panic!("{host:?} has no identity")).mode = mode;
-        self.command(host, |node, now| node.handle_identity(now, IdentityInput::SetMode(mode)));
+        identity
+            .unwrap_or_else(|| panic!("{host:?} has no identity"))
+            .mode = mode;
+        self.command(host, |node, now| {
+            node.handle_identity(now, IdentityInput::SetMode(mode))
+        });
     }
 
     /// Sends a packet that the host's node did not write, as an intruder on that machine could. It uses the newest
@@ -171,7 +181,11 @@ impl<O: Observer> World<O> {
             let (keys, _) = driver.keys.iter().rfind(|(_, keys)| keys.peer == to)?;
             driver.seal(*keys, packet)
         });
-        self.send(host, self.addr(to), sealed.unwrap_or_else(|| packet.to_vec()));
+        self.send(
+            host,
+            self.addr(to),
+            sealed.unwrap_or_else(|| packet.to_vec()),
+        );
     }
 
     /// Sends the initial commands to a new process that has an identity.
@@ -181,14 +195,27 @@ impl<O: Observer> World<O> {
     pub(crate) fn begin_identity(&mut self, host: HostId, node: &mut Node, now: Time) {
         let it = &mut self.hosts[host.index()];
         it.secure = None;
-        let Some(HostIdentity { identity, mode, operator_keys, bug }) = it.identity.as_deref().cloned()
+        let Some(HostIdentity {
+            identity,
+            mode,
+            operator_keys,
+            bug,
+        }) = it.identity.as_deref().cloned()
         else {
             return;
         };
-        let mut commands = vec![OperatorCommand::Trust { keys: operator_keys }];
-        if let Some(disk) = it.disk.as_ref().filter(|_| bug != Some(TransportBug::ForgetsRecords)) {
+        let mut commands = vec![OperatorCommand::Trust {
+            keys: operator_keys,
+        }];
+        if let Some(disk) = it
+            .disk
+            .as_ref()
+            .filter(|_| bug != Some(TransportBug::ForgetsRecords))
+        {
             commands.extend([
-                OperatorCommand::Restore { rows: disk.rows.all(operator::NUMBER) },
+                OperatorCommand::Restore {
+                    rows: disk.rows.all(operator::NUMBER),
+                },
                 OperatorCommand::Keep,
             ]);
         }
@@ -214,26 +241,55 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If the node breaks its contract by naming keys that the driver does not have.
     pub(crate) fn secure_output(&mut self, host: HostId, output: Output) -> Option<Output> {
-        let Some(driver) = &mut self.hosts[host.index()].secure else { return Some(output) };
+        let Some(driver) = &mut self.hosts[host.index()].secure else {
+            return Some(output);
+        };
         match output {
-            Output::DialSecure { stream, to, timeout, hello } => {
+            Output::DialSecure {
+                stream,
+                to,
+                timeout,
+                hello,
+            } => {
                 driver.hellos.insert(stream, hello);
-                Some(Output::Dial { stream, to, timeout })
+                Some(Output::Dial {
+                    stream,
+                    to,
+                    timeout,
+                })
             }
             Output::SendSecure { to, keys, packet } => {
-                let packet =
-                    driver.seal(keys, &packet).unwrap_or_else(|| panic!("{host:?} has no keys {keys:?}"));
+                let packet = driver
+                    .seal(keys, &packet)
+                    .unwrap_or_else(|| panic!("{host:?} has no keys {keys:?}"));
                 Some(Output::Send { to, packet })
             }
             Output::KeepKeys { stream } => {
-                let (conn, side) =
-                    driver.exported.take().unwrap_or_else(|| panic!("{host:?} made no handshake"));
-                let peer = self.conns.get(&conn).map_or(host, |it| it.host(side.other()));
-                driver.keys.insert(stream, DatagramKeys { conn, side, peer, sent: 0, seen: BTreeSet::new() });
+                let (conn, side) = driver
+                    .exported
+                    .take()
+                    .unwrap_or_else(|| panic!("{host:?} made no handshake"));
+                let peer = self
+                    .conns
+                    .get(&conn)
+                    .map_or(host, |it| it.host(side.other()));
+                driver.keys.insert(
+                    stream,
+                    DatagramKeys {
+                        conn,
+                        side,
+                        peer,
+                        sent: 0,
+                        seen: BTreeSet::new(),
+                    },
+                );
                 None
             }
             Output::DropKeys { keys } => {
-                assert!(driver.keys.remove(&keys).is_some(), "{host:?} has no keys {keys:?}");
+                assert!(
+                    driver.keys.remove(&keys).is_some(),
+                    "{host:?} has no keys {keys:?}"
+                );
                 None
             }
             Output::Close { stream } => {
@@ -248,33 +304,55 @@ impl<O: Observer> World<O> {
     /// Handles the inputs that belong to a handshake. Returns any other input, which is for the node.
     pub(crate) fn secure_input(&mut self, host: HostId, input: Input) -> Option<Input> {
         let it = &mut self.hosts[host.index()];
-        let Some(driver) = it.secure.as_mut().filter(|_| it.node.is_some()) else { return Some(input) };
+        let Some(driver) = it.secure.as_mut().filter(|_| it.node.is_some()) else {
+            return Some(input);
+        };
         match input {
             Input::Accept { conn, from } => {
                 driver.handshakes.insert(
                     (conn, None),
-                    Handshake { stage: Stage::Peeking { from }, received: BytesMut::new() },
+                    Handshake {
+                        stage: Stage::Peeking { from },
+                        received: BytesMut::new(),
+                    },
                 );
             }
             Input::Connected { stream } if driver.hellos.contains_key(&stream) => {
                 let hello = driver.hellos.remove(&stream)?;
                 let (conn, _) = *it.streams.get(&stream)?;
                 let stage = Stage::Dialing { stream, hello };
-                driver
-                    .handshakes
-                    .insert((conn, Some(stream)), Handshake { stage, received: BytesMut::new() });
+                driver.handshakes.insert(
+                    (conn, Some(stream)),
+                    Handshake {
+                        stage,
+                        received: BytesMut::new(),
+                    },
+                );
                 self.write_to(conn, Side::Dialer, vec![TLS_FIRST_BYTE].into());
             }
-            Input::Data { stream, conn, bytes } => {
+            Input::Data {
+                stream,
+                conn,
+                bytes,
+            } => {
                 let Some(mut handshake) = driver.handshakes.remove(&(conn, stream)) else {
-                    return Some(Input::Data { stream, conn, bytes });
+                    return Some(Input::Data {
+                        stream,
+                        conn,
+                        bytes,
+                    });
                 };
                 handshake.received.extend_from_slice(&bytes);
                 let bytes = self.continue_handshake(host, (conn, stream), handshake)?;
-                return (!bytes.is_empty()).then_some(Input::Data { stream, conn, bytes });
+                return (!bytes.is_empty()).then_some(Input::Data {
+                    stream,
+                    conn,
+                    bytes,
+                });
             }
             Input::Ended { stream, conn } | Input::Failed { stream, conn, .. } => {
-                let Some(Handshake { stage, received }) = driver.handshakes.remove(&(conn, stream)) else {
+                let Some(Handshake { stage, received }) = driver.handshakes.remove(&(conn, stream))
+                else {
                     driver.hellos.retain(|id, _| Some(*id) != stream);
                     return Some(input);
                 };
@@ -285,9 +363,15 @@ impl<O: Observer> World<O> {
                     Stage::Dialing { .. } | Stage::Greeting { .. } => {
                         self.hang_up(conn, Side::Dialer);
                         let failure = StreamFailure::Other("the handshake broke off".to_owned());
-                        return Some(Input::Failed { stream, conn, failure });
+                        return Some(Input::Failed {
+                            stream,
+                            conn,
+                            failure,
+                        });
                     }
-                    Stage::Peeking { .. } | Stage::Accepting { .. } => self.hang_up(conn, Side::Acceptor),
+                    Stage::Peeking { .. } | Stage::Accepting { .. } => {
+                        self.hang_up(conn, Side::Acceptor)
+                    }
                 }
             }
             _ => return Some(input),
@@ -300,14 +384,21 @@ impl<O: Observer> World<O> {
         &mut self,
         host: HostId,
         (conn, stream): (ConnId, Option<StreamId>),
-        Handshake { stage, mut received }: Handshake,
+        Handshake {
+            stage,
+            mut received,
+        }: Handshake,
     ) -> Option<Bytes> {
         const KEY_BYTES: usize = size_of::<PublicKey>();
         let own_key = self.hosts[host.index()].secure.as_ref()?.key;
         let stage = match stage {
             Stage::Peeking { from } if received.first() == Some(&TLS_FIRST_BYTE) => {
                 received.advance(1);
-                self.write_to(conn, Side::Acceptor, [&[TLS_FIRST_BYTE][..], &own_key].concat().into());
+                self.write_to(
+                    conn,
+                    Side::Acceptor,
+                    [&[TLS_FIRST_BYTE][..], &own_key].concat().into(),
+                );
                 Stage::Accepting { from }
             }
             Stage::Peeking { from } => {
@@ -360,7 +451,9 @@ impl<O: Observer> World<O> {
 
     fn report_hello(&mut self, host: HostId, (conn, side): (ConnId, Side), input: IdentityInput) {
         let it = &mut self.hosts[host.index()];
-        let (Some(driver), Some(node)) = (&mut it.secure, &mut it.node) else { return };
+        let (Some(driver), Some(node)) = (&mut it.secure, &mut it.node) else {
+            return;
+        };
         driver.exported = Some((conn, side));
         if let Answer::Stream(stream) = node.handle_identity(it.clock.shows(self.now), input) {
             self.accepted(host, conn, stream);
@@ -370,6 +463,8 @@ impl<O: Observer> World<O> {
 
     fn peer_has_no_tls(&mut self, host: HostId, stream: StreamId) {
         self.close(host, stream);
-        self.command(host, |node, now| node.handle_identity(now, IdentityInput::NotTls { stream }));
+        self.command(host, |node, now| {
+            node.handle_identity(now, IdentityInput::NotTls { stream })
+        });
     }
 }

@@ -45,7 +45,13 @@ impl<O: Observer> World<O> {
     /// Freezes a whole machine for `span`, like a suspended VM. Neither its process nor its kernel responds.
     pub fn freeze(&mut self, host: HostId, span: Duration) {
         let cut = LinkFault::between(Hosts::Only(vec![host]), Hosts::All, Effect::Cut);
-        self.fault_for(LinkFault { both_ways: true, ..cut }, span);
+        self.fault_for(
+            LinkFault {
+                both_ways: true,
+                ..cut
+            },
+            span,
+        );
         self.pause(host, span);
     }
 

@@ -24,8 +24,15 @@ impl<O: Observer> World<O> {
     }
 
     /// Writes to the store on this host. Returns `None` if no process is running there.
-    pub fn write_store(&mut self, host: HostId, edits: Vec<Edit>) -> Option<Result<KvAnswer, String>> {
-        let write = KvCommand::Write { now: self.wall_clock(host), edits };
+    pub fn write_store(
+        &mut self,
+        host: HostId,
+        edits: Vec<Edit>,
+    ) -> Option<Result<KvAnswer, String>> {
+        let write = KvCommand::Write {
+            now: self.wall_clock(host),
+            edits,
+        };
         let answer = self.command(host, |node, now| node.command_kv(now, write))?;
         Some(answer.map_err(|refused| refused.to_string()))
     }
@@ -38,7 +45,8 @@ impl<O: Observer> World<O> {
 
     /// The host's wall-clock time, in milliseconds since 1970.
     pub(crate) fn wall_clock(&self, host: HostId) -> u64 {
-        (WORLD_BEGAN + milliseconds(self.now)).saturating_add_signed(self.hosts[host.index()].wall_ahead)
+        (WORLD_BEGAN + milliseconds(self.now))
+            .saturating_add_signed(self.hosts[host.index()].wall_ahead)
     }
 
     /// Plants a bug: every process on this host uses the same writer ID.
@@ -47,7 +55,12 @@ impl<O: Observer> World<O> {
     }
 
     /// Creates the store for a new process, unless `layers` already contains one.
-    pub(crate) fn make_store(&mut self, host: HostId, config: &Config, layers: &mut Vec<Box<dyn Layer>>) {
+    pub(crate) fn make_store(
+        &mut self,
+        host: HostId,
+        config: &Config,
+        layers: &mut Vec<Box<dyn Layer>>,
+    ) {
         if config.cell.is_some() {
             let mut store = Kv::shared();
             if let Some(memory) = &self.shared_at_start {
@@ -101,7 +114,9 @@ impl<O: Observer> World<O> {
 
     fn shared_store(&self, host: HostId) -> MutexGuard<'_, Kv> {
         let store = self.hosts[host.index()].kv.as_ref();
-        store.unwrap_or_else(|| panic!("{host:?} has no store")).lock()
+        store
+            .unwrap_or_else(|| panic!("{host:?} has no store"))
+            .lock()
     }
 
     /// Sends the initial commands to a new process's store.
@@ -118,11 +133,18 @@ impl<O: Observer> World<O> {
     }
 
     fn begin_replica(&mut self, process: ProcessId, node: &mut Node, shown: Time, layer: u8) {
-        let epoch: u64 = self.wall_clock(process.host).saturating_sub(milliseconds(shown));
+        let epoch: u64 = self
+            .wall_clock(process.host)
+            .saturating_sub(milliseconds(shown));
         let it = &mut self.hosts[process.host.index()];
         let mut commands: Vec<KvCommand> = vec![KvCommand::Begin { epoch }];
         if let Some(disk) = &it.disk {
-            commands.extend([KvCommand::Restore { rows: disk.rows.all(layer) }, KvCommand::Keep]);
+            commands.extend([
+                KvCommand::Restore {
+                    rows: disk.rows.all(layer),
+                },
+                KvCommand::Keep,
+            ]);
         }
         for command in commands {
             if let Err(refused) = node.command_layer(shown, layer, &command.encode()) {

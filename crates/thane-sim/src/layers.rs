@@ -47,29 +47,50 @@ impl<O: Observer> World<O> {
         host: HostId,
         make: impl Fn(&[Kept]) -> Vec<Box<dyn Layer>> + Send + Sync + 'static,
     ) {
-        let layers = HostLayers { make: Box::new(make), persisted: Vec::new(), notifications: Vec::new() };
+        let layers = HostLayers {
+            make: Box::new(make),
+            persisted: Vec::new(),
+            notifications: Vec::new(),
+        };
         self.hosts[host.index()].layers = Some(Box::new(layers));
     }
 
     /// The messages that this host's layers have delivered to the application since the last call.
     pub fn take_told(&mut self, host: HostId) -> Vec<Bytes> {
         let layers = self.hosts[host.index()].layers.as_mut();
-        layers.map(|layers| std::mem::take(&mut layers.notifications)).unwrap_or_default()
+        layers
+            .map(|layers| std::mem::take(&mut layers.notifications))
+            .unwrap_or_default()
     }
 
     pub(crate) fn make_layers(&self, host: HostId) -> Vec<Box<dyn Layer>> {
         let layers = self.hosts[host.index()].layers.as_ref();
-        layers.map(|layers| (layers.make)(&layers.persisted)).unwrap_or_default()
+        layers
+            .map(|layers| (layers.make)(&layers.persisted))
+            .unwrap_or_default()
     }
 
     /// Handles a layer's request to its application.
     pub(crate) fn serve_layer(&mut self, process: ProcessId, output: Output) {
-        let Some(layers) = self.hosts[process.host.index()].layers.as_mut() else { return };
+        let Some(layers) = self.hosts[process.host.index()].layers.as_mut() else {
+            return;
+        };
         match output {
             Output::Told { what, .. } => layers.notifications.push(what),
-            Output::Keep { layer, record, bytes } => {
+            Output::Keep {
+                layer,
+                record,
+                bytes,
+            } => {
                 let contents = Kept { layer, bytes };
-                self.schedule(self.now + WRITING, Happening::Persisted { process, record, contents });
+                self.schedule(
+                    self.now + WRITING,
+                    Happening::Persisted {
+                        process,
+                        record,
+                        contents,
+                    },
+                );
             }
             _ => {}
         }

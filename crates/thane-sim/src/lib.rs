@@ -95,14 +95,15 @@ pub use identities::{HostIdentity, TransportBug};
 pub use kernel::Kernel;
 pub use layers::Kept;
 pub use network::{
-    Bandwidth, Bursts, Effect, FaultId, Flapping, Hosts, LATENCY_MAX, Latency, LinkFault, Loss, Matrix,
-    Network, Quality, Topology, Zone, ZoneLink, Zones,
+    Bandwidth, Bursts, Effect, FaultId, Flapping, Hosts, LATENCY_MAX, Latency, LinkFault, Loss,
+    Matrix, Network, Quality, Topology, Zone, ZoneLink, Zones,
 };
 pub use rng::SimRng;
 pub use rows::Rows;
 pub use sabotage::Saboteur;
 pub use scenario::{
-    Action, Failure, FailureCause, Parameters, PlanError, Planned, Prepare, Profile, Report, Rules, Scenario,
+    Action, Failure, FailureCause, Parameters, PlanError, Planned, Prepare, Profile, Report, Rules,
+    Scenario,
 };
 pub use tally::Tally;
 pub use trace::TraceHash;

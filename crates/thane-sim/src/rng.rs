@@ -94,7 +94,11 @@ impl SimRng {
 
 /// Derives a node's seed from its host and its process number.
 pub(crate) fn node_seed(seed: u64, host: u32, life: u32) -> Seed {
-    Seed(derive(seed, "node", u64::from(host) << 32 | u64::from(life)))
+    Seed(derive(
+        seed,
+        "node",
+        u64::from(host) << 32 | u64::from(life),
+    ))
 }
 
 /// Concatenates the seed, index and purpose. The generator does the mixing.
@@ -103,7 +107,10 @@ fn derive(seed: u64, purpose: &'static str, index: u64) -> [u8; 32] {
     bytes[..8].copy_from_slice(&seed.to_le_bytes());
     bytes[8..16].copy_from_slice(&index.to_le_bytes());
     let name = purpose.as_bytes();
-    assert!(name.len() <= 16, "the purpose {purpose:?} is longer than 16 bytes");
+    assert!(
+        name.len() <= 16,
+        "the purpose {purpose:?} is longer than 16 bytes"
+    );
     bytes[16..16 + name.len()].copy_from_slice(name);
     bytes
 }

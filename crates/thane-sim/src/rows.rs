@@ -30,12 +30,17 @@ impl Rows {
 
     /// The total size of all keys and values.
     pub fn bytes(&self) -> u64 {
-        self.0.values().flatten().map(|(key, value)| (key.len() + value.len()) as u64).sum()
+        self.0
+            .values()
+            .flatten()
+            .map(|(key, value)| (key.len() + value.len()) as u64)
+            .sum()
     }
 
     pub(crate) fn all(&self, layer: u8) -> Vec<(Bytes, Bytes)> {
         let rows = self.0.get(&layer).into_iter().flatten();
-        rows.map(|(key, value)| (key.clone(), value.clone())).collect()
+        rows.map(|(key, value)| (key.clone(), value.clone()))
+            .collect()
     }
 
     fn apply(&mut self, layer: u8, record: &Bytes) {
@@ -60,7 +65,10 @@ impl Rows {
                     rows.insert(Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value));
                 }
                 Change::Remove { from, until } => {
-                    let removed = rows.range(from..).map(|(key, _)| key).take_while(|key| **key < until);
+                    let removed = rows
+                        .range(from..)
+                        .map(|(key, _)| key)
+                        .take_while(|key| **key < until);
                     for key in removed.cloned().collect::<Vec<_>>() {
                         rows.remove(&key);
                     }
@@ -83,20 +91,43 @@ impl<O: Observer> World<O> {
     /// Starts writing a layer's record.
     pub(crate) fn keep_rows(&mut self, process: ProcessId, layer: u8, record: u64, bytes: Bytes) {
         let took: Duration = self.rng.span(WRITING.0, WRITING.1);
-        self.schedule(self.now + took, Happening::RowsPersisted { process, layer, record, bytes });
+        self.schedule(
+            self.now + took,
+            Happening::RowsPersisted {
+                process,
+                layer,
+                record,
+                bytes,
+            },
+        );
     }
 
     /// Completes the write of a record, which may fail. Nothing is written if the process has exited.
-    pub(crate) fn rows_persisted(&mut self, process: ProcessId, layer: u8, record: u64, bytes: &Bytes) {
+    pub(crate) fn rows_persisted(
+        &mut self,
+        process: ProcessId,
+        layer: u8,
+        record: u64,
+        bytes: &Bytes,
+    ) {
         if !self.is_current(process) {
             return;
         }
-        let Some(disk) = &mut self.hosts[process.host.index()].disk else { return };
+        let Some(disk) = &mut self.hosts[process.host.index()].disk else {
+            return;
+        };
         let result = disk.takes_whole(bytes.len());
         if result.is_ok() {
             disk.rows.apply(layer, bytes);
         }
         self.tally.disk_errors += u64::from(result.is_err());
-        self.give(process.host, Input::RowsPersisted { layer, record, result });
+        self.give(
+            process.host,
+            Input::RowsPersisted {
+                layer,
+                record,
+                result,
+            },
+        );
     }
 }

@@ -70,7 +70,10 @@ pub struct Round {
 impl Run {
     /// The last round in which gossip reached a new member; 0 if it reached none.
     pub fn last_round(&self) -> usize {
-        self.rounds.iter().rposition(|round: &Round| round.reached > 0).map_or(0, |at: usize| at + 1)
+        self.rounds
+            .iter()
+            .rposition(|round: &Round| round.reached > 0)
+            .map_or(0, |at: usize| at + 1)
     }
 
     /// Sums a per-round value over all rounds.
@@ -121,7 +124,9 @@ struct Rumour {
 impl Rumour {
     /// Runs a member's turn. Returns false if the member stops.
     fn tells(&mut self, rule: &dyn Rule, member: usize, round: &mut Round) -> bool {
-        let Some(progress) = self.known[member] else { return false };
+        let Some(progress) = self.known[member] else {
+            return false;
+        };
         let (count, is_offer): (u32, bool) =
             match rule.turn(progress, self.cluster.members, self.chance.unit()) {
                 Turn::Send(count) => (count, false),
@@ -162,7 +167,10 @@ impl Rumour {
         if let Some(progress) = &mut self.known[to] {
             progress.heard_again += 1;
         } else {
-            self.known[to] = Some(Progress { hops, ..Progress::default() });
+            self.known[to] = Some(Progress {
+                hops,
+                ..Progress::default()
+            });
             self.news.push(to);
             round.reached += 1;
         }
@@ -186,7 +194,10 @@ impl Rumour {
     }
 
     fn lacking(&self) -> usize {
-        self.known.iter().filter(|progress: &&Option<Progress>| progress.is_none()).count()
+        self.known
+            .iter()
+            .filter(|progress: &&Option<Progress>| progress.is_none())
+            .count()
     }
 
     /// Runs anti-entropy until every member has the message. Returns the number of periods and of copies sent.

@@ -15,7 +15,13 @@ use crate::world::ProcessId;
 /// run deterministic. See [`crate::World::sabotage`].
 pub trait Saboteur: fmt::Debug + Send {
     /// Intercepts a packet before the node receives it, and may modify it. Returning false drops the packet.
-    fn hears(&mut self, at: Time, process: ProcessId, from: SocketAddr, packet: &mut Bytes) -> bool {
+    fn hears(
+        &mut self,
+        at: Time,
+        process: ProcessId,
+        from: SocketAddr,
+        packet: &mut Bytes,
+    ) -> bool {
         let _ = (at, process, from, packet);
         true
     }

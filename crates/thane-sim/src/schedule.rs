@@ -89,7 +89,10 @@ impl<T> Schedule<T> {
         self.take_apart(self.filled.trailing_zeros() as usize, at);
         self.free.push(first.place);
         let thing = self.things[first.place as usize].take()?;
-        Some((Time::from_start(Duration::from_nanos((first.key >> 64) as u64)), thing))
+        Some((
+            Time::from_start(Duration::from_nanos((first.key >> 64) as u64)),
+            thing,
+        ))
     }
 
     /// Removes the entry that was just taken from a bucket, and redistributes the rest relative to its key.
@@ -130,7 +133,12 @@ mod tests {
         for number in 0..20_000 {
             // Mix events that are due now, soon and in an hour, with many ties.
             let span = [0, 0, 3, 1000, 1_000_000_000, 3_600_000_000_000][rng.between(0, 5)];
-            let when = now + if span > 3 { rng.between(0, span) as u64 } else { span as u64 };
+            let when = now
+                + if span > 3 {
+                    rng.between(0, span) as u64
+                } else {
+                    span as u64
+                };
             schedule.add(at(when), number);
             expected.insert((when, number), number);
             let until = now + rng.between(0, 400_000) as u64;
@@ -139,10 +147,17 @@ mod tests {
                 assert_eq!((time, thing), (at(first), other));
                 taken += 1;
             }
-            assert!(expected.first_key_value().is_none_or(|((first, _), _)| *first > until));
+            assert!(
+                expected
+                    .first_key_value()
+                    .is_none_or(|((first, _), _)| *first > until)
+            );
             now = until;
         }
-        assert!(taken > 10_000, "only {taken} events were taken while scheduling");
+        assert!(
+            taken > 10_000,
+            "only {taken} events were taken while scheduling"
+        );
         while let Some((_, thing)) = schedule.take(Time::NEVER) {
             assert_eq!(Some(thing), expected.pop_first().map(|(_, other)| other));
         }

@@ -18,7 +18,9 @@ impl<O: Observer> World<O> {
     /// If the host has no service catalog.
     pub fn services(&self, host: HostId) -> MutexGuard<'_, Services> {
         let services = self.hosts[host.index()].services.as_ref();
-        services.unwrap_or_else(|| panic!("{host:?} has no services")).lock()
+        services
+            .unwrap_or_else(|| panic!("{host:?} has no services"))
+            .lock()
     }
 
     /// Changes this host's service records. Returns `None` if no process is running there.
@@ -38,7 +40,12 @@ impl<O: Observer> World<O> {
     }
 
     /// Creates the service catalog for a new process, unless `layers` already contains one.
-    pub(crate) fn make_services(&mut self, host: HostId, config: &Config, layers: &mut Vec<Box<dyn Layer>>) {
+    pub(crate) fn make_services(
+        &mut self,
+        host: HostId,
+        config: &Config,
+        layers: &mut Vec<Box<dyn Layer>>,
+    ) {
         if config.services && layers.iter().all(|layer| layer.number() != NUMBER) {
             let services = SharedLayer::new(Services::default());
             self.hosts[host.index()].services = Some(services.clone());
@@ -54,12 +61,18 @@ impl<O: Observer> World<O> {
         if !self.hosts[process.host.index()].config.services {
             return;
         }
-        let epoch = self.wall_clock(process.host).saturating_sub(milliseconds(shown));
+        let epoch = self
+            .wall_clock(process.host)
+            .saturating_sub(milliseconds(shown));
         let it = &mut self.hosts[process.host.index()];
         let mut commands = vec![ServicesCommand::Begin { epoch }];
         if let Some(disk) = &it.disk {
-            commands
-                .extend([ServicesCommand::Restore { rows: disk.rows.all(NUMBER) }, ServicesCommand::Keep]);
+            commands.extend([
+                ServicesCommand::Restore {
+                    rows: disk.rows.all(NUMBER),
+                },
+                ServicesCommand::Keep,
+            ]);
         }
         for command in commands {
             if let Err(refused) = node.command_services(shown, command) {

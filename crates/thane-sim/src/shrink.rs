@@ -61,7 +61,13 @@ impl fmt::Display for Shrunk {
 /// Shrinks a failure. `prepare` must be the function that the failing run used ([`Scenario::run_with`]).
 pub fn shrink(failure: Box<Failure>, prepare: &Prepare<'_>) -> Shrunk {
     let inputs_max = INPUTS_MAX.max(4 * failure.tally.inputs);
-    let mut shrinking = Shrinking { best: failure.clone(), prepare, runs: 0, inputs: 0, inputs_max };
+    let mut shrinking = Shrinking {
+        best: failure.clone(),
+        prepare,
+        runs: 0,
+        inputs: 0,
+        inputs_max,
+    };
     loop {
         let before = shrinking.size();
         shrinking.cut_the_end();
@@ -74,7 +80,11 @@ pub fn shrink(failure: Box<Failure>, prepare: &Prepare<'_>) -> Shrunk {
         }
     }
     let Shrinking { best, runs, .. } = shrinking;
-    Shrunk { original: failure, smallest: best, runs }
+    Shrunk {
+        original: failure,
+        smallest: best,
+        runs,
+    }
 }
 
 struct Shrinking<'a> {
@@ -92,7 +102,11 @@ impl Shrinking<'_> {
 
     fn size(&self) -> (usize, usize, Time) {
         let scenario = &self.best.scenario;
-        (scenario.parameters.hosts, scenario.plan.len(), scenario.parameters.faults_until)
+        (
+            scenario.parameters.hosts,
+            scenario.plan.len(),
+            scenario.parameters.faults_until,
+        )
     }
 
     /// Runs a candidate, and keeps it if it fails in the same way.
@@ -191,17 +205,23 @@ impl Shrinking<'_> {
     /// Tries ending the faults at the last step, rounding times to whole seconds, and halving all times.
     fn shorter(&mut self) {
         let stop_with_the_last = |scenario: &mut Scenario| {
-            let last = scenario.plan.last().map_or(Time::ZERO, |planned| planned.at);
-            scenario.parameters.faults_until =
-                scenario.parameters.faults_until.min(last.max(scenario.parameters.faults_from));
+            let last = scenario
+                .plan
+                .last()
+                .map_or(Time::ZERO, |planned| planned.at);
+            scenario.parameters.faults_until = scenario
+                .parameters
+                .faults_until
+                .min(last.max(scenario.parameters.faults_from));
         };
         let whole_seconds = |scenario: &mut Scenario| {
             map_times(scenario, |at| {
                 Time::from_start(std::time::Duration::from_secs(at.since_start().as_secs()))
             });
         };
-        let halve =
-            |scenario: &mut Scenario| map_times(scenario, |at| Time::from_start(at.since_start() / 2));
+        let halve = |scenario: &mut Scenario| {
+            map_times(scenario, |at| Time::from_start(at.since_start() / 2))
+        };
         self.try_changed(stop_with_the_last);
         for _ in 0..4 {
             if !self.try_changed(halve) {
@@ -233,7 +253,12 @@ fn without_host(scenario: &Scenario, gone: HostId) -> Scenario {
     let plan = scenario
         .plan
         .iter()
-        .filter_map(|planned| Some(Planned { at: planned.at, action: planned.action.with_hosts(moved)? }))
+        .filter_map(|planned| {
+            Some(Planned {
+                at: planned.at,
+                action: planned.action.with_hosts(moved)?,
+            })
+        })
         .collect();
     Scenario { parameters, plan }
 }
@@ -242,9 +267,10 @@ fn without_host(scenario: &Scenario, gone: HostId) -> Scenario {
 fn is_same(one: &FailureCause, other: &FailureCause) -> bool {
     match (one, other) {
         (FailureCause::Violation(one), FailureCause::Violation(other)) => one.rule == other.rule,
-        (FailureCause::Disagreement { about: one, .. }, FailureCause::Disagreement { about: other, .. }) => {
-            one == other
-        }
+        (
+            FailureCause::Disagreement { about: one, .. },
+            FailureCause::Disagreement { about: other, .. },
+        ) => one == other,
         (FailureCause::Panic(one), FailureCause::Panic(other)) => words(one) == words(other),
         _ => false,
     }
@@ -252,5 +278,11 @@ fn is_same(one: &FailureCause, other: &FailureCause) -> bool {
 
 /// A panic's first line without its numbers.
 fn words(message: &str) -> String {
-    message.lines().next().unwrap_or_default().chars().filter(|it| !it.is_ascii_digit()).collect()
+    message
+        .lines()
+        .next()
+        .unwrap_or_default()
+        .chars()
+        .filter(|it| !it.is_ascii_digit())
+        .collect()
 }

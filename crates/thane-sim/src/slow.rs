@@ -24,10 +24,16 @@ impl<O: Observer> World<O> {
     /// Starts processing the next input or the due timers, unless the process is busy.
     pub(crate) fn begin_work(&mut self, host: HostId) {
         let it = &mut self.hosts[host.index()];
-        if it.node.is_none() || it.paused_until.is_some() || std::mem::replace(&mut it.working, true) {
+        if it.node.is_none()
+            || it.paused_until.is_some()
+            || std::mem::replace(&mut it.working, true)
+        {
             return;
         }
-        let process = ProcessId { host, life: it.life };
+        let process = ProcessId {
+            host,
+            life: it.life,
+        };
         let done = self.now + it.each_takes;
         self.schedule(done, Happening::Work { process });
     }

@@ -30,7 +30,9 @@ const DAY: (&str, u64) = ("d", 86_400_000_000_000);
 /// ```
 pub fn parse(text: &str) -> Result<Duration, String> {
     let wrong = || {
-        format!("invalid duration {text:?}; use a number and a unit, such as 200us, 20ms, 1.5s, 2m or 1h30m")
+        format!(
+            "invalid duration {text:?}; use a number and a unit, such as 200us, 20ms, 1.5s, 2m or 1h30m"
+        )
     };
     let mut rest = text.trim();
     if rest == "0" {
@@ -46,12 +48,24 @@ pub fn parse(text: &str) -> Result<Duration, String> {
     }
     let mut nanos = 0.0_f64;
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(wrong)?;
+        let digits = rest
+            .find(|c: char| !c.is_ascii_digit() && c != '.')
+            .ok_or_else(wrong)?;
         let number: f64 = rest[..digits].parse().map_err(|_not_a_number| wrong())?;
         rest = &rest[digits..];
-        let letters = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
-        let unit = if &rest[..letters] == "µs" { "us" } else { &rest[..letters] };
-        let (_, scale) = UNITS.iter().chain([&DAY]).find(|(name, _)| *name == unit).ok_or_else(wrong)?;
+        let letters = rest
+            .find(|c: char| c.is_ascii_digit() || c == '.')
+            .unwrap_or(rest.len());
+        let unit = if &rest[..letters] == "µs" {
+            "us"
+        } else {
+            &rest[..letters]
+        };
+        let (_, scale) = UNITS
+            .iter()
+            .chain([&DAY])
+            .find(|(name, _)| *name == unit)
+            .ok_or_else(wrong)?;
         nanos += number * *scale as f64;
         rest = &rest[letters..];
     }
@@ -65,8 +79,11 @@ pub fn parse(text: &str) -> Result<Duration, String> {
 /// Formats a duration so that [`parse`] reads it back exactly.
 pub fn text(span: Duration) -> String {
     let nanos = u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
-    let (unit, scale) =
-        UNITS.iter().find(|(_, scale)| nanos.is_multiple_of(*scale)).copied().unwrap_or(("ns", 1));
+    let (unit, scale) = UNITS
+        .iter()
+        .find(|(_, scale)| nanos.is_multiple_of(*scale))
+        .copied()
+        .unwrap_or(("ns", 1));
     format!("{}{unit}", nanos / scale)
 }
 
@@ -107,7 +124,9 @@ pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duratio
             if (0.0..=3.2e8).contains(&seconds) {
                 Ok(Duration::from_secs_f64(seconds))
             } else {
-                Err(E::custom(format!("invalid duration {seconds} s; it must be 0 to ten years")))
+                Err(E::custom(format!(
+                    "invalid duration {seconds} s; it must be 0 to ten years"
+                )))
             }
         }
     }
@@ -132,7 +151,16 @@ mod tests {
         ] {
             assert_eq!(parse(text), Ok(Duration::from_nanos(nanos)), "{text}");
         }
-        for nanos in [0, 1, 999, 1_000, 1_500, 20_000_000, 61_000_000_000, 7_200_000_000_000] {
+        for nanos in [
+            0,
+            1,
+            999,
+            1_000,
+            1_500,
+            20_000_000,
+            61_000_000_000,
+            7_200_000_000_000,
+        ] {
             let span = Duration::from_nanos(nanos);
             assert_eq!(parse(&text(span)), Ok(span));
         }

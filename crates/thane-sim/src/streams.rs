@@ -105,21 +105,36 @@ pub(crate) fn open_stream(
 ) -> Option<StreamId> {
     match stream {
         Some(stream) => streams.contains_key(&stream).then_some(stream),
-        None => streams.iter().find(|(_, (known, _))| *known == conn).map(|(stream, _)| *stream),
+        None => streams
+            .iter()
+            .find(|(_, (known, _))| *known == conn)
+            .map(|(stream, _)| *stream),
     }
 }
 
 impl<O: Observer> World<O> {
     // ---- requests from nodes ----
 
-    pub(crate) fn dial(&mut self, process: ProcessId, stream: StreamId, to: SocketAddr, timeout: Duration) {
+    pub(crate) fn dial(
+        &mut self,
+        process: ProcessId,
+        stream: StreamId,
+        to: SocketAddr,
+        timeout: Duration,
+    ) {
         let conn = ConnId(self.next_conn);
         self.next_conn += 1;
         let deadline = self.now + timeout;
-        self.hosts[process.host.index()].streams.insert(stream, (conn, Side::Dialer));
+        self.hosts[process.host.index()]
+            .streams
+            .insert(stream, (conn, Side::Dialer));
         // If there is no machine at this address, the connection times out.
         let target = self.addrs.find(to);
-        let end = End { process, stream: Some(stream), open: true };
+        let end = End {
+            process,
+            stream: Some(stream),
+            open: true,
+        };
         self.conns.insert(
             conn,
             Connection {
@@ -145,7 +160,11 @@ impl<O: Observer> World<O> {
 
     pub(crate) fn write_to(&mut self, conn: ConnId, side: Side, bytes: Bytes) {
         if let Some(it) = self.conns.get(&conn) {
-            self.observer.carries(it.host(side), it.host(side.other()), Carried::Piece(bytes.len()));
+            self.observer.carries(
+                it.host(side),
+                it.host(side.other()),
+                Carried::Piece(bytes.len()),
+            );
         }
         self.push(conn, side, Segment::Bytes(bytes));
     }
@@ -167,10 +186,14 @@ impl<O: Observer> World<O> {
     /// Handles a node's response to an incoming connection: a stream ID, or `None` if it has too many streams.
     pub(crate) fn accepted(&mut self, host: HostId, conn: ConnId, stream: Option<StreamId>) {
         if let Some(stream) = stream {
-            self.hosts[host.index()].streams.insert(stream, (conn, Side::Acceptor));
+            self.hosts[host.index()]
+                .streams
+                .insert(stream, (conn, Side::Acceptor));
         }
         // Without an end, the connection broke before the process accepted it. The failure is already in the process's queue.
-        let Some(end) = self.end_of(conn, Side::Acceptor) else { return };
+        let Some(end) = self.end_of(conn, Side::Acceptor) else {
+            return;
+        };
         end.stream = stream;
         if stream.is_none() {
             end.open = false;
@@ -185,18 +208,33 @@ impl<O: Observer> World<O> {
     // ---- network events ----
 
     pub(crate) fn syn_arrives(&mut self, conn: ConnId, attempt: u32) {
-        let Some(it) = self.conns.get(&conn) else { return };
+        let Some(it) = self.conns.get(&conn) else {
+            return;
+        };
         let [dialer, target] = it.hosts;
         let deadline = it.dial_deadline;
-        let lost = self.network.loses(&mut self.rng, self.now, dialer, target).is_some();
+        let lost = self
+            .network
+            .loses(&mut self.rng, self.now, dialer, target)
+            .is_some();
         let is_cut = !self.network.connects(dialer, target);
-        if is_cut && [dialer, target].iter().any(|host| self.hosts[host.index()].kernel.rejects) {
+        if is_cut
+            && [dialer, target]
+                .iter()
+                .any(|host| self.hosts[host.index()].kernel.rejects)
+        {
             return self.refuse(conn);
         }
         if lost || is_cut {
             let next = self.now + SYN_RETRY * 2_u32.pow(attempt.min(10));
             if next < deadline {
-                self.schedule(next, Happening::Syn { conn, attempt: attempt + 1 });
+                self.schedule(
+                    next,
+                    Happening::Syn {
+                        conn,
+                        attempt: attempt + 1,
+                    },
+                );
             }
             return;
         }
@@ -211,7 +249,10 @@ impl<O: Observer> World<O> {
             }
             return;
         };
-        let waiting = host.deferred.iter().filter(|input| matches!(input, Input::Accept { .. }));
+        let waiting = host
+            .deferred
+            .iter()
+            .filter(|input| matches!(input, Input::Accept { .. }));
         if host.deferred.len() >= BACKLOG && waiting.count() >= BACKLOG {
             return;
         }
@@ -220,7 +261,11 @@ impl<O: Observer> World<O> {
         let mut from = self.addr(dialer);
         from.set_port(32_768 + (conn.0 % 28_000) as u16);
         if let Some(it) = self.conns.get_mut(&conn) {
-            it.ends[Side::Acceptor.index()] = Some(End { process, stream: None, open: true });
+            it.ends[Side::Acceptor.index()] = Some(End {
+                process,
+                stream: None,
+                open: true,
+            });
         }
         self.push(conn, Side::Acceptor, Segment::Accepted);
         self.give(target, Input::Accept { conn, from });
@@ -228,7 +273,11 @@ impl<O: Observer> World<O> {
 
     fn refuse(&mut self, conn: ConnId) {
         self.tally.streams_refused += 1;
-        self.fail(conn, Side::Dialer, StreamFailure::Refused("connect: connection refused".into()));
+        self.fail(
+            conn,
+            Side::Dialer,
+            StreamFailure::Refused("connect: connection refused".into()),
+        );
         self.conns.remove(&conn);
     }
 
@@ -239,23 +288,35 @@ impl<O: Observer> World<O> {
     }
 
     pub(crate) fn reset(&mut self, conn: ConnId) {
-        self.fail(conn, Side::Dialer, StreamFailure::Other("connection reset by peer".into()));
+        self.fail(
+            conn,
+            Side::Dialer,
+            StreamFailure::Other("connection reset by peer".into()),
+        );
         self.conns.remove(&conn);
     }
 
     pub(crate) fn dial_deadline(&mut self, conn: ConnId) {
-        let Some(it) = self.conns.get(&conn) else { return };
+        let Some(it) = self.conns.get(&conn) else {
+            return;
+        };
         if it.ends[Side::Acceptor.index()].is_some() {
             return;
         }
         self.tally.streams_timed_out += 1;
-        self.fail(conn, Side::Dialer, StreamFailure::TimedOut("i/o timeout".into()));
+        self.fail(
+            conn,
+            Side::Dialer,
+            StreamFailure::TimedOut("i/o timeout".into()),
+        );
         self.conns.remove(&conn);
     }
 
     /// Delivers all or part of the first segment in one direction, or schedules a retry.
     pub(crate) fn pipe_moves(&mut self, conn: ConnId, from: Side) {
-        let Some(it) = self.conns.get_mut(&conn) else { return };
+        let Some(it) = self.conns.get_mut(&conn) else {
+            return;
+        };
         let [dialer, acceptor] = it.hosts;
         let orphan = it.ends.iter().flatten().all(|end| !end.open);
         let pipe = &mut it.pipes[from.index()];
@@ -273,7 +334,9 @@ impl<O: Observer> World<O> {
             return;
         }
         pipe.tries = 0;
-        let Some(segment) = pipe.waiting.pop_front() else { return };
+        let Some(segment) = pipe.waiting.pop_front() else {
+            return;
+        };
         if let Segment::Bytes(bytes) = &segment
             && self.rng.chance(self.network.quality.stream_breaks)
         {
@@ -287,10 +350,14 @@ impl<O: Observer> World<O> {
 
     fn deliver(&mut self, conn: ConnId, from: Side, segment: Segment) {
         let to = from.other();
-        let Some(it) = self.conns.get_mut(&conn) else { return };
+        let Some(it) = self.conns.get_mut(&conn) else {
+            return;
+        };
         let host = it.hosts[to.index()];
         let is_expired = it.is_expired;
-        let Some(end) = it.ends[to.index()].as_ref() else { return };
+        let Some(end) = it.ends[to.index()].as_ref() else {
+            return;
+        };
         let process = end.process;
         let stream = end.stream;
         let open = end.open;
@@ -316,15 +383,28 @@ impl<O: Observer> World<O> {
                     self.tally.streams_split += 1;
                     let rest = std::mem::replace(&mut bytes, first);
                     if let Some(it) = self.conns.get_mut(&conn) {
-                        it.pipes[from.index()].waiting.push_front(Segment::Rest(rest));
+                        it.pipes[from.index()]
+                            .waiting
+                            .push_front(Segment::Rest(rest));
                     }
                 }
-                self.give(host, Input::Data { stream, conn, bytes });
+                self.give(
+                    host,
+                    Input::Data {
+                        stream,
+                        conn,
+                        bytes,
+                    },
+                );
             }
             Segment::End => self.give(host, Input::Ended { stream, conn }),
             Segment::Reset => {
                 self.tally.streams_broken += 1;
-                self.fail(conn, to, StreamFailure::Other("connection reset by peer".into()));
+                self.fail(
+                    conn,
+                    to,
+                    StreamFailure::Other("connection reset by peer".into()),
+                );
                 self.conns.remove(&conn);
             }
         }
@@ -342,21 +422,34 @@ impl<O: Observer> World<O> {
         }
         self.tally.streams_broken += 1;
         for side in [Side::Dialer, Side::Acceptor] {
-            self.fail(conn, side, StreamFailure::Other("connection reset by peer".into()));
+            self.fail(
+                conn,
+                side,
+                StreamFailure::Other("connection reset by peer".into()),
+            );
         }
         self.conns.remove(&conn);
     }
 
     /// Reports to one end that the connection failed or broke.
     fn fail(&mut self, conn: ConnId, side: Side, failure: StreamFailure) {
-        let Some(end) = self.end_of(conn, side) else { return };
+        let Some(end) = self.end_of(conn, side) else {
+            return;
+        };
         if !std::mem::replace(&mut end.open, false) {
             return;
         }
         let process = end.process;
         let stream = end.stream;
         if self.process(process.host) == Some(process) {
-            self.give(process.host, Input::Failed { stream, conn, failure });
+            self.give(
+                process.host,
+                Input::Failed {
+                    stream,
+                    conn,
+                    failure,
+                },
+            );
         }
     }
 
@@ -379,10 +472,18 @@ impl<O: Observer> World<O> {
             .map(|(conn, side, _)| (conn, side))
             .collect();
         for (conn, side) in mine {
-            let Some(it) = self.conns.get_mut(&conn) else { continue };
-            let Some(end) = it.ends[side.index()].as_mut() else { continue };
+            let Some(it) = self.conns.get_mut(&conn) else {
+                continue;
+            };
+            let Some(end) = it.ends[side.index()].as_mut() else {
+                continue;
+            };
             end.open = false;
-            let last = if end.stream.is_some() { Segment::End } else { Segment::Reset };
+            let last = if end.stream.is_some() {
+                Segment::End
+            } else {
+                Segment::Reset
+            };
             if machine_down {
                 it.pipes[side.index()].waiting.clear();
             } else {
@@ -399,7 +500,9 @@ impl<O: Observer> World<O> {
     }
 
     fn push_after(&mut self, conn: ConnId, from: Side, segment: Segment, wait: Duration) {
-        let Some(it) = self.conns.get_mut(&conn) else { return };
+        let Some(it) = self.conns.get_mut(&conn) else {
+            return;
+        };
         let bytes = match &segment {
             Segment::Bytes(bytes) | Segment::Rest(bytes) => bytes.len(),
             Segment::Accepted | Segment::End | Segment::Reset => 0,
@@ -410,13 +513,17 @@ impl<O: Observer> World<O> {
             let here = it.hosts[from.index()];
             let there = it.hosts[from.other().index()];
             let bytes = bytes + HEADER_BYTES;
-            let delay = self.network.stream_delay(&mut self.rng, self.now, here, there, bytes);
+            let delay = self
+                .network
+                .stream_delay(&mut self.rng, self.now, here, there, bytes);
             self.keep_moving(conn, from, wait + delay);
         }
     }
 
     fn keep_moving(&mut self, conn: ConnId, from: Side, delay: Duration) {
-        let Some(it) = self.conns.get_mut(&conn) else { return };
+        let Some(it) = self.conns.get_mut(&conn) else {
+            return;
+        };
         let pipe = &mut it.pipes[from.index()];
         if !pipe.moving && !pipe.waiting.is_empty() {
             pipe.moving = true;
@@ -426,10 +533,12 @@ impl<O: Observer> World<O> {
 
     /// Forgets a connection that neither end uses and on which nothing is in flight.
     fn forget_if_over(&mut self, conn: ConnId) {
-        let Some(it) = self.conns.get(&conn) else { return };
+        let Some(it) = self.conns.get(&conn) else {
+            return;
+        };
         let is_closed = it.ends.iter().flatten().all(|end| !end.open);
-        let nothing =
-            it.ends[Side::Acceptor.index()].is_none() || it.pipes.iter().all(|pipe| pipe.waiting.is_empty());
+        let nothing = it.ends[Side::Acceptor.index()].is_none()
+            || it.pipes.iter().all(|pipe| pipe.waiting.is_empty());
         if is_closed && nothing {
             self.conns.remove(&conn);
         }

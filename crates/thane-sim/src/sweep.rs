@@ -87,8 +87,15 @@ impl fmt::Display for Summary {
             self.passed,
             self.failures.len()
         )?;
-        let by_rules = self.by_rules.iter().map(|(rules, count)| format!("{} {count}", rules.name()));
-        writeln!(f, "runs per failure detector: {}", by_rules.collect::<Vec<_>>().join(", "))?;
+        let by_rules = self
+            .by_rules
+            .iter()
+            .map(|(rules, count)| format!("{} {count}", rules.name()));
+        writeln!(
+            f,
+            "runs per failure detector: {}",
+            by_rules.collect::<Vec<_>>().join(", ")
+        )?;
         writeln!(
             f,
             "healing after the last fault: median {:.1?}, 90 % {:.1?}, slowest {:.1?}; {} within the typical time",
@@ -174,6 +181,8 @@ pub fn sweep_with(
     });
     let mut summary = summary.into_inner().unwrap_or_else(PoisonError::into_inner);
     summary.not_run = seeds.len() - summary.passed - summary.failures.len();
-    summary.failures.sort_by_key(|failure| failure.original.scenario.parameters.seed);
+    summary
+        .failures
+        .sort_by_key(|failure| failure.original.scenario.parameters.seed);
     summary
 }

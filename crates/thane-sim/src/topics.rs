@@ -19,22 +19,37 @@ impl<O: Observer> World<O> {
     /// Makes the application on this host read a topic from now on, and report the deliveries to the observer. Each
     /// process starts from the oldest message.
     pub fn read_topic(&mut self, host: HostId, topic: &str) {
-        self.hosts[host.index()].reader = Some(Reader { topic: topic.to_owned(), from: StartAt::Oldest });
+        self.hosts[host.index()].reader = Some(Reader {
+            topic: topic.to_owned(),
+            from: StartAt::Oldest,
+        });
     }
 
     /// Reads any new messages after a notification.
     pub(crate) fn topic_news(&mut self, process: ProcessId) {
         let it = &mut self.hosts[process.host.index()];
-        let (Some(reader), Some(node)) = (&it.reader, &mut it.node) else { return };
+        let (Some(reader), Some(node)) = (&it.reader, &mut it.node) else {
+            return;
+        };
         if it.life != process.life || it.paused_until.is_some() {
             return;
         }
         let topic: String = reader.topic.clone();
         let from: StartAt = reader.from;
-        let read = TopicCommand::Read { topic, from, count: u32::MAX, bytes: u32::MAX };
+        let read = TopicCommand::Read {
+            topic,
+            from,
+            count: u32::MAX,
+            bytes: u32::MAX,
+        };
         // The notification may have been for another topic.
-        if let Ok(TopicAnswer::Read { items, next }) = node.command_topics(it.clock.shows(self.now), read) {
-            it.reader = Some(Reader { from: StartAt::Cursor(next), topic: reader.topic.clone() });
+        if let Ok(TopicAnswer::Read { items, next }) =
+            node.command_topics(it.clock.shows(self.now), read)
+        {
+            it.reader = Some(Reader {
+                from: StartAt::Cursor(next),
+                topic: reader.topic.clone(),
+            });
             self.observer.read(self.now, process, &items);
         }
         self.drain(process.host);
@@ -53,15 +68,28 @@ impl<O: Observer> World<O> {
             reader.from = StartAt::Oldest;
         }
         let now: u64 = milliseconds(self.now);
-        let mut commands: Vec<TopicCommand> =
-            vec![TopicCommand::Begin { epoch: now.saturating_sub(milliseconds(shown)) }];
+        let mut commands: Vec<TopicCommand> = vec![TopicCommand::Begin {
+            epoch: now.saturating_sub(milliseconds(shown)),
+        }];
         if let Some(disk) = &it.disk {
-            commands.extend([TopicCommand::Restore { rows: disk.rows.all(NUMBER) }, TopicCommand::Keep]);
+            commands.extend([
+                TopicCommand::Restore {
+                    rows: disk.rows.all(NUMBER),
+                },
+                TopicCommand::Keep,
+            ]);
         }
-        let mut chance: SimRng =
-            SimRng::new(self.seed, "member key", u64::from(process.host.0) << 32 | u64::from(process.life));
+        let mut chance: SimRng = SimRng::new(
+            self.seed,
+            "member key",
+            u64::from(process.host.0) << 32 | u64::from(process.life),
+        );
         let seed: [u8; 32] = std::array::from_fn(|_| chance.below(256) as u8);
-        commands.push(TopicCommand::Key { seed, made: now, renews: false });
+        commands.push(TopicCommand::Key {
+            seed,
+            made: now,
+            renews: false,
+        });
         for command in commands {
             if let Err(refused) = node.command_topics(shown, command) {
                 panic!("{}: {refused}", it.config.name);

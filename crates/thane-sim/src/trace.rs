@@ -38,7 +38,9 @@ impl Tracer {
         let hash = &mut self.hash.0;
         hash.word(at.since_start().as_nanos() as u64);
         hash.word(u64::from(host));
-        let Output::Write { stream, bytes } = output else { return hash.output(output) };
+        let Output::Write { stream, bytes } = output else {
+            return hash.output(output);
+        };
         hash.word(3);
         hash.word(stream.0);
         // The remembered bytes are kept alive, so no other buffer can have their address.
@@ -63,7 +65,14 @@ mod tests {
     fn hash_of(at: Time, host: u32, packet: &[u8]) -> u64 {
         let mut tracer = Tracer::default();
         let to = "10.0.0.1:7946".parse().unwrap();
-        tracer.output(at, host, &Output::Send { to, packet: packet.to_vec() });
+        tracer.output(
+            at,
+            host,
+            &Output::Send {
+                to,
+                packet: packet.to_vec(),
+            },
+        );
         tracer.hash().value()
     }
 
@@ -73,11 +82,19 @@ mod tests {
             let mut tracer = Tracer::default();
             for bytes in pieces {
                 let bytes = Bytes::clone(bytes);
-                tracer.output(Time::ZERO, 0, &Output::Write { stream: StreamId(1), bytes });
+                tracer.output(
+                    Time::ZERO,
+                    0,
+                    &Output::Write {
+                        stream: StreamId(1),
+                        bytes,
+                    },
+                );
             }
             tracer.hash().value()
         };
-        let [one, same, other] = [b"one", b"one", b"two"].map(|bytes| Bytes::copy_from_slice(bytes));
+        let [one, same, other] =
+            [b"one", b"one", b"two"].map(|bytes| Bytes::copy_from_slice(bytes));
         assert_eq!(hash_of(&[&one, &one]), hash_of(&[&one, &same]));
         assert_ne!(hash_of(&[&one, &one]), hash_of(&[&one, &other]));
         assert_ne!(hash_of(&[&one, &other]), hash_of(&[&other, &one]));

@@ -33,13 +33,20 @@ impl<O: Observer> World<O> {
     /// If a node rejects the exchange (see [`World::start_as_cluster`]).
     pub fn introduce(&mut self, hosts: &[HostId]) {
         let announced = |node: &Node| (node.local(), node.config().abilities);
-        let members: Vec<(Member, Capabilities)> =
-            hosts.iter().filter_map(|host| self.node(*host)).map(announced).collect();
+        let members: Vec<(Member, Capabilities)> = hosts
+            .iter()
+            .filter_map(|host| self.node(*host))
+            .map(announced)
+            .collect();
         let state = Bytes::from(state_of(&members));
         for host in hosts {
             self.tell_state(*host, &state);
             let known = self.node(*host).map_or(0, |node| node.stats().live);
-            assert!(known >= members.len(), "{host:?} learned only {known} of {} members", members.len());
+            assert!(
+                known >= members.len(),
+                "{host:?} learned only {known} of {} members",
+                members.len()
+            );
         }
     }
 
@@ -50,7 +57,10 @@ impl<O: Observer> World<O> {
         // An address reserved for documentation, which no host uses.
         let from = ([192, 0, 2, 1], 7946).into();
         let it = &mut self.hosts[host.index()];
-        let process = ProcessId { host, life: it.life };
+        let process = ProcessId {
+            host,
+            life: it.life,
+        };
         let Some(node) = it.node.as_mut() else { return };
         let sealed = sealed_for(node, state);
         if let Some(stream) = node.handle_stream_accepted(now, from) {
@@ -67,7 +77,12 @@ impl<O: Observer> World<O> {
 
     /// Drains the outputs of the exchange. They are traced, observed and persisted as usual, but not sent.
     fn drain_silently(&mut self, now: Time, process: ProcessId) {
-        let next = |world: &mut Self| world.hosts[process.host.index()].node.as_mut()?.poll_output();
+        let next = |world: &mut Self| {
+            world.hosts[process.host.index()]
+                .node
+                .as_mut()?
+                .poll_output()
+        };
         while let Some(output) = next(self) {
             self.trace.output(now, process.host.0, &output);
             self.note_on_disk(process, &output);
@@ -92,7 +107,8 @@ fn sealed_for(node: &Node, message: &Bytes) -> Option<Bytes> {
         verify_outgoing: true,
         ..CodecConfig::default()
     };
-    let codec = Codec::new(sealed_so).expect("invariant: the node has already validated this label");
+    let codec =
+        Codec::new(sealed_so).expect("invariant: the node has already validated this label");
     // A fixed nonce is acceptable: it is used only for this message, and only with simulated nodes.
     Some(codec.seal_stream(Role::Dialer, message, [0; 12]).into())
 }
@@ -116,7 +132,10 @@ fn state_of(members: &[(Member, Capabilities)]) -> Vec<u8> {
     let mut user_state = Vec::new();
     SerfMessage::PushPull(PushPullState {
         ltime: 1,
-        status_ltimes: members.iter().map(|(member, _)| (&*member.name, member.status_ltime)).collect(),
+        status_ltimes: members
+            .iter()
+            .map(|(member, _)| (&*member.name, member.status_ltime))
+            .collect(),
         left_members: Some(Vec::new()),
         event_ltime: 1,
         events: Some(Vec::new()),

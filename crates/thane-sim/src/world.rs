@@ -11,7 +11,8 @@ use thane_core::kv::{Kv, Memory, View};
 use thane_core::services::Services;
 use thane_core::topics::Delivery;
 use thane_core::{
-    Capabilities, CommandError, Config, Interner, Keyring, Node, OpId, Output, StreamId, Time, operator,
+    Capabilities, CommandError, Config, Interner, Keyring, Node, OpId, Output, StreamId, Time,
+    operator,
 };
 
 use crate::addresses::Addresses;
@@ -147,10 +148,7 @@ impl Observer for Unobserved {}
 #[derive(Debug)]
 pub(crate) enum Happening {
     /// A node's deadline is reached. `deadline` distinguishes a current wake-up from an outdated one.
-    Wake {
-        process: ProcessId,
-        deadline: Time,
-    },
+    Wake { process: ProcessId, deadline: Time },
     /// A packet arrives.
     Packet {
         to: HostId,
@@ -159,54 +157,27 @@ pub(crate) enum Happening {
         number: u64,
     },
     /// A pause is over.
-    Resume {
-        process: ProcessId,
-        until: Time,
-    },
+    Resume { process: ProcessId, until: Time },
     /// A connection request arrives.
-    Syn {
-        conn: ConnId,
-        attempt: u32,
-    },
+    Syn { conn: ConnId, attempt: u32 },
     /// A dial times out.
-    DialDeadline {
-        conn: ConnId,
-    },
+    DialDeadline { conn: ConnId },
     /// A connection is reset at the dialer's end.
-    Reset {
-        conn: ConnId,
-    },
+    Reset { conn: ConnId },
     /// The address of a removed container disappears.
-    AddressGone {
-        host: HostId,
-    },
+    AddressGone { host: HostId },
     /// The next chunk of a stream arrives.
-    Pipe {
-        conn: ConnId,
-        from: Side,
-    },
+    Pipe { conn: ConnId, from: Side },
     /// A process's network I/O is unblocked.
-    Unblock {
-        process: ProcessId,
-        until: Time,
-    },
+    Unblock { process: ProcessId, until: Time },
     /// A process that was blocked handles the next input in its backlog.
-    CatchUp {
-        process: ProcessId,
-    },
+    CatchUp { process: ProcessId },
     /// A flapping fault turns on or off.
-    Flap {
-        fault: FaultId,
-    },
+    Flap { fault: FaultId },
     /// A slow process has spent the processing time for its next input.
-    Work {
-        process: ProcessId,
-    },
+    Work { process: ProcessId },
     /// A process writes to its disk.
-    Flush {
-        process: ProcessId,
-        due: Time,
-    },
+    Flush { process: ProcessId, due: Time },
     /// A keyring write completes or fails.
     KeyringWritten {
         process: ProcessId,
@@ -220,9 +191,7 @@ pub(crate) enum Happening {
         bytes: Bytes,
     },
     /// A topic has new messages.
-    TopicNews {
-        process: ProcessId,
-    },
+    TopicNews { process: ProcessId },
     /// A record of a layer is written.
     Persisted {
         process: ProcessId,
@@ -230,9 +199,7 @@ pub(crate) enum Happening {
         contents: Kept,
     },
     /// A byzantine peer sends something.
-    Lie {
-        peer: usize,
-    },
+    Lie { peer: usize },
     /// A byzantine peer writes to a stream.
     LieOnStream {
         peer: usize,
@@ -241,19 +208,11 @@ pub(crate) enum Happening {
         closes: bool,
     },
     /// A disk fault ends.
-    DiskRepaired {
-        host: HostId,
-        number: u64,
-    },
+    DiskRepaired { host: HostId, number: u64 },
     /// A slow machine returns to normal speed.
-    SlowEnds {
-        host: HostId,
-        number: u64,
-    },
+    SlowEnds { host: HostId, number: u64 },
     /// A timed link fault ends.
-    FaultEnds {
-        fault: FaultId,
-    },
+    FaultEnds { fault: FaultId },
 }
 
 /// A host and the process on it.
@@ -438,7 +397,9 @@ impl<O: Observer> World<O> {
         count: usize,
         config: impl Fn(usize, SocketAddr) -> Config,
     ) -> Vec<HostId> {
-        (0..count).map(|number| self.add_host(config(number, self.next_addr()))).collect()
+        (0..count)
+            .map(|number| self.add_host(config(number, self.next_addr())))
+            .collect()
     }
 
     /// Disables state sharing for nodes that start from now on. Each node then encodes and decodes every state exchange
@@ -470,9 +431,15 @@ impl<O: Observer> World<O> {
     pub(crate) fn start_process(&mut self, host: HostId) -> ProcessId {
         let now = self.now;
         let keys = self.keys_on_disk(host);
-        let interner = self.interner.clone().filter(|_| self.hosts.len() >= SHARING_HOSTS_MIN);
+        let interner = self
+            .interner
+            .clone()
+            .filter(|_| self.hosts.len() >= SHARING_HOSTS_MIN);
         let it = &mut self.hosts[host.index()];
-        assert!(it.node.is_none(), "a process is already running on {host:?}");
+        assert!(
+            it.node.is_none(),
+            "a process is already running on {host:?}"
+        );
         it.life += 1;
         it.machine_down = false;
         it.heard.clear();
@@ -495,9 +462,15 @@ impl<O: Observer> World<O> {
         let it = &mut self.hosts[host.index()];
         let mut node = match Node::with_layers(config, seed, shown, layers) {
             Ok(node) => node,
-            Err(wrong) => panic!("the configuration of {} is invalid: {wrong:?}", it.config.name),
+            Err(wrong) => panic!(
+                "the configuration of {} is invalid: {wrong:?}",
+                it.config.name
+            ),
         };
-        let process = ProcessId { host, life: it.life };
+        let process = ProcessId {
+            host,
+            life: it.life,
+        };
         self.tally.starts += 1;
         self.tally.skewed_starts += u64::from(it.clock != Clock::RIGHT);
         self.observer.started(now, process, &node);
@@ -530,7 +503,10 @@ impl<O: Observer> World<O> {
             return;
         }
         it.paused_until = Some(until);
-        let process = ProcessId { host, life: it.life };
+        let process = ProcessId {
+            host,
+            life: it.life,
+        };
         self.tally.pauses += 1;
         self.schedule(until, Happening::Resume { process, until });
     }
@@ -552,7 +528,10 @@ impl<O: Observer> World<O> {
     /// If a process is running on the host, because a clock must not change while it is in use.
     pub fn set_clock(&mut self, host: HostId, clock: Clock) {
         let it = &mut self.hosts[host.index()];
-        assert!(it.node.is_none(), "cannot change the clock of {host:?} while a process is running");
+        assert!(
+            it.node.is_none(),
+            "cannot change the clock of {host:?} while a process is running"
+        );
         it.clock = clock;
     }
 
@@ -562,7 +541,10 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If a process is running on the host.
     pub fn move_host(&mut self, host: HostId) -> SocketAddr {
-        assert!(self.hosts[host.index()].node.is_none(), "cannot move {host:?} while a process is running");
+        assert!(
+            self.hosts[host.index()].node.is_none(),
+            "cannot move {host:?} while a process is running"
+        );
         self.change_address(host)
     }
 
@@ -588,7 +570,10 @@ impl<O: Observer> World<O> {
     }
 
     fn assign_address(&mut self, host: HostId, addr: SocketAddr) {
-        assert!(self.hosts[host.index()].paused_until.is_none(), "cannot move {host:?} while it is paused");
+        assert!(
+            self.hosts[host.index()].paused_until.is_none(),
+            "cannot move {host:?} while it is paused"
+        );
         self.tally.moves += 1;
         let free = self.addrs.change(host, addr);
         assert!(free, "{addr} is already in use");
@@ -600,7 +585,11 @@ impl<O: Observer> World<O> {
 
     /// Runs a command on the node, as its application would, and processes the outputs. Returns `None` if no process is
     /// running or the process is paused.
-    pub fn command<R>(&mut self, host: HostId, command: impl FnOnce(&mut Node, Time) -> R) -> Option<R> {
+    pub fn command<R>(
+        &mut self,
+        host: HostId,
+        command: impl FnOnce(&mut Node, Time) -> R,
+    ) -> Option<R> {
         let now = self.now;
         let it = &mut self.hosts[host.index()];
         if it.paused_until.is_some() {
@@ -673,10 +662,15 @@ impl<O: Observer> World<O> {
     }
 
     pub(crate) fn flap(&mut self, fault: FaultId) {
-        let Some((on, span)) = self.network.flap(fault) else { return };
+        let Some((on, span)) = self.network.flap(fault) else {
+            return;
+        };
         self.tally.flaps += u64::from(on);
         // A phase of zero length would keep time from advancing.
-        self.schedule(self.now + span.max(Duration::from_millis(1)), Happening::Flap { fault });
+        self.schedule(
+            self.now + span.max(Duration::from_millis(1)),
+            Happening::Flap { fault },
+        );
     }
 
     /// The network.
@@ -701,7 +695,9 @@ impl<O: Observer> World<O> {
 
     /// Runs the next event, unless it is later than `until`.
     pub(crate) fn step_until(&mut self, until: Time) -> bool {
-        let Some((at, what)) = self.schedule.take(until) else { return false };
+        let Some((at, what)) = self.schedule.take(until) else {
+            return false;
+        };
         debug_assert!(at >= self.now, "time went back from {} to {at}", self.now);
         self.now = at;
         self.happen(what);
@@ -732,7 +728,11 @@ impl<O: Observer> World<O> {
 
     /// Runs until the condition holds or `at_most` has elapsed, and returns whether it holds. The condition is checked
     /// every 50 ms of virtual time.
-    pub fn run_until(&mut self, at_most: Duration, mut condition: impl FnMut(&Self) -> bool) -> bool {
+    pub fn run_until(
+        &mut self,
+        at_most: Duration,
+        mut condition: impl FnMut(&Self) -> bool,
+    ) -> bool {
         let deadline = self.now + at_most;
         loop {
             if condition(self) {
@@ -770,7 +770,10 @@ impl<O: Observer> World<O> {
     /// The process running on a host.
     pub fn process(&self, host: HostId) -> Option<ProcessId> {
         let it = &self.hosts[host.index()];
-        it.node.is_some().then_some(ProcessId { host, life: it.life })
+        it.node.is_some().then_some(ProcessId {
+            host,
+            life: it.life,
+        })
     }
 
     /// Whether the process on a host is paused.
@@ -830,7 +833,10 @@ impl<O: Observer> World<O> {
         if it.node.take().is_none() {
             return;
         }
-        let process = ProcessId { host, life: it.life };
+        let process = ProcessId {
+            host,
+            life: it.life,
+        };
         it.paused_until = None;
         it.working = false;
         it.was_stopped = ending == Ending::Stopped;

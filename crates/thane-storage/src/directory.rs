@@ -66,11 +66,15 @@ impl DiskDirectory {
     pub(crate) fn of(database: &Path) -> Self {
         // Follow symbolic links, so that a new file does not replace the link.
         let database = fs::canonicalize(database).unwrap_or_else(|_new| {
-            let parent =
-                parent_of(database).canonicalize().unwrap_or_else(|_error| parent_of(database).into());
+            let parent = parent_of(database)
+                .canonicalize()
+                .unwrap_or_else(|_error| parent_of(database).into());
             parent.join(database.file_name().unwrap_or_default())
         });
-        Self { journal: database.with_extension("journal"), database }
+        Self {
+            journal: database.with_extension("journal"),
+            database,
+        }
     }
 
     fn path(&self, which: Which) -> &Path {
@@ -88,7 +92,9 @@ impl DiskDirectory {
 }
 
 fn parent_of(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    path.parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
 }
 
 /// Makes the names in a directory durable.
@@ -98,7 +104,12 @@ pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     }
     match File::open(path)?.sync_all() {
         // Some network file systems cannot sync directories, and need not.
-        Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported) => {
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported
+            ) =>
+        {
             Ok(())
         }
         synced => synced,
@@ -124,7 +135,9 @@ impl Directory for DiskDirectory {
 
     fn create_replacement(&self, which: Which) -> io::Result<Opened> {
         self.remove_replacement(which);
-        let file = options().create_new(true).open(self.replacement_path(which))?;
+        let file = options()
+            .create_new(true)
+            .open(self.replacement_path(which))?;
         if let Ok(old) = fs::metadata(self.path(which)) {
             take_after(&file, &old)?;
         }
@@ -146,7 +159,9 @@ impl Directory for DiskDirectory {
     }
 
     fn id(&self, which: Which) -> Option<FileId> {
-        fs::metadata(self.path(which)).ok().map(|metadata| id_of(&metadata))
+        fs::metadata(self.path(which))
+            .ok()
+            .map(|metadata| id_of(&metadata))
     }
 
     #[cfg(unix)]
@@ -172,7 +187,11 @@ fn options() -> OpenOptions {
 
 fn opened(file: File, is_read_only: bool) -> io::Result<Opened> {
     let id = id_of(&file.metadata()?);
-    Ok(Opened { file: Box::new(FileBackend::new(file)), id, is_read_only })
+    Ok(Opened {
+        file: Box::new(FileBackend::new(file)),
+        id,
+        is_read_only,
+    })
 }
 
 #[cfg(unix)]

@@ -73,7 +73,9 @@ struct Detached {
 
 impl fmt::Debug for Memory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Memory").field("has_lost", &self.has_lost).finish_non_exhaustive()
+        f.debug_struct("Memory")
+            .field("has_lost", &self.has_lost)
+            .finish_non_exhaustive()
     }
 }
 
@@ -85,8 +87,19 @@ pub(crate) fn io_error(error: BackendError) -> io::Error {
 }
 
 impl Open {
-    fn new(Opened { file, id, is_read_only }: Opened) -> Arc<Self> {
-        Arc::new(Self { file, id, is_read_only, locks: Mutex::default() })
+    fn new(
+        Opened {
+            file,
+            id,
+            is_read_only,
+        }: Opened,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            file,
+            id,
+            is_read_only,
+            locks: Mutex::default(),
+        })
     }
 }
 
@@ -118,21 +131,32 @@ impl Memory {
 
 impl DurableFile {
     pub(crate) fn new(opened: Opened) -> Self {
-        Self { open: Open::new(opened), memory: Arc::default() }
+        Self {
+            open: Open::new(opened),
+            memory: Arc::default(),
+        }
     }
 
     /// Returns a frozen copy of the file. Later writes to it stay in memory.
     pub(crate) fn detached(&self) -> io::Result<Self> {
         let length = self.len().map_err(io_error)?;
         let mut memory = lock(&self.memory).clone();
-        memory.detached = Some(Detached { length, counts: length });
-        Ok(Self { open: Arc::clone(&self.open), memory: Arc::new(Mutex::new(memory)) })
+        memory.detached = Some(Detached {
+            length,
+            counts: length,
+        });
+        Ok(Self {
+            open: Arc::clone(&self.open),
+            memory: Arc::new(Mutex::new(memory)),
+        })
     }
 
     /// Whether the name still refers to this file.
     fn is_at(&self, directory: &dyn Directory, which: Which) -> bool {
         let heir = lock(&self.memory).heir.as_ref().map(|it| it.id);
-        directory.id(which).is_some_and(|id| id == self.open.id || Some(id) == heir)
+        directory
+            .id(which)
+            .is_some_and(|id| id == self.open.id || Some(id) == heir)
     }
 
     /// Whether some data may not be on disk.
@@ -159,8 +183,9 @@ impl DurableFile {
         let needed = length + SPARE;
         if directory.free() < needed {
             let room = needed.div_ceil(1 << 20);
-            let problem =
-                format!("a sync failed, and there is not enough space to rewrite the file; free {room} MiB");
+            let problem = format!(
+                "a sync failed, and there is not enough space to rewrite the file; free {room} MiB"
+            );
             return Err(io::Error::new(io::ErrorKind::StorageFull, problem));
         }
         let new = Self::new(directory.create_replacement(which)?);
@@ -220,7 +245,10 @@ impl StorageBackend for DurableFile {
         let mut memory = lock(&self.memory);
         memory.cut(length);
         if let Some(it) = &mut memory.detached {
-            *it = Detached { length, counts: it.counts.min(length) };
+            *it = Detached {
+                length,
+                counts: it.counts.min(length),
+            };
             return Ok(());
         }
         self.writable()?.set_len(length)
@@ -243,7 +271,10 @@ impl StorageBackend for DurableFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        self.write_in_parts(offset, data.chunks(UNSYNCED_BYTES_MAX).map(Bytes::copy_from_slice))
+        self.write_in_parts(
+            offset,
+            data.chunks(UNSYNCED_BYTES_MAX).map(Bytes::copy_from_slice),
+        )
     }
 
     /// Does nothing, so that this process keeps the locks.
@@ -267,18 +298,30 @@ impl StorageBackend for DurableFile {
     fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
         let mut locks = lock(&self.open.locks);
         locks.retain(|range| *range != (start, end));
-        if self.open.is_read_only { Ok(()) } else { self.open.file.unlock_range(start, end) }
+        if self.open.is_read_only {
+            Ok(())
+        } else {
+            self.open.file.unlock_range(start, end)
+        }
     }
 }
 
 impl DurableFile {
     /// Like [`StorageBackend::write`], but keeps `data` itself until the next sync, instead of a copy.
     pub(crate) fn write_owned(&self, offset: u64, data: &Bytes) -> Result<(), BackendError> {
-        self.write_in_parts(offset, data.chunks(UNSYNCED_BYTES_MAX).map(|part| data.slice_ref(part)))
+        self.write_in_parts(
+            offset,
+            data.chunks(UNSYNCED_BYTES_MAX)
+                .map(|part| data.slice_ref(part)),
+        )
     }
 
     /// Writes consecutive parts, with a sync between them.
-    fn write_in_parts(&self, offset: u64, parts: impl Iterator<Item = Bytes>) -> Result<(), BackendError> {
+    fn write_in_parts(
+        &self,
+        offset: u64,
+        parts: impl Iterator<Item = Bytes>,
+    ) -> Result<(), BackendError> {
         for (at, part) in (offset..).step_by(UNSYNCED_BYTES_MAX).zip(parts) {
             if at > offset {
                 self.sync_data()?;
@@ -297,7 +340,11 @@ impl DurableFile {
             let begin = (at % BLOCK as u64) as usize;
             let part = rest.split_to((BLOCK - begin).min(rest.len()));
             at += part.len() as u64;
-            let block = if part.len() == BLOCK { part } else { self.patched(&memory, number, begin, &part)? };
+            let block = if part.len() == BLOCK {
+                part
+            } else {
+                self.patched(&memory, number, begin, &part)?
+            };
             memory.blocks.insert(number, block);
         }
         if let Some(it) = &mut memory.detached {
@@ -320,7 +367,8 @@ impl DurableFile {
             if offset + out.len() as u64 > length {
                 return Err(BackendError::Io(io::ErrorKind::UnexpectedEof.into()));
             }
-            let (there, rest) = out.split_at_mut((counts.saturating_sub(offset) as usize).min(out.len()));
+            let (there, rest) =
+                out.split_at_mut((counts.saturating_sub(offset) as usize).min(out.len()));
             self.open.file.read(offset, there)?;
             rest.fill(0);
         } else {
@@ -374,14 +422,24 @@ impl Files {
             && database.is_at(&*directory, Which::Database)
             && journal.is_at(&*directory, Which::Journal)
         {
-            let mut files = Self { directory, are_new: false, database, journal };
+            let mut files = Self {
+                directory,
+                are_new: false,
+                database,
+                journal,
+            };
             files.settle()?;
             return Ok(files);
         }
         let are_new = directory.id(Which::Database).is_none();
         let database = DurableFile::new(directory.open(Which::Database)?);
         let journal = DurableFile::new(directory.open(Which::Journal)?);
-        Ok(Self { directory, are_new, database, journal })
+        Ok(Self {
+            directory,
+            are_new,
+            database,
+            journal,
+        })
     }
 
     fn settle(&mut self) -> io::Result<()> {
@@ -443,7 +501,10 @@ mod tests {
         let names = fs::read_dir(&parent).unwrap().count();
         assert_eq!(names, 2, "only the database and its journal are left");
         let other = DurableFile::new(directory.open(Which::Database).unwrap());
-        assert!(!other.try_lock_range(whole.0, whole.1).unwrap(), "the new file is unlocked");
+        assert!(
+            !other.try_lock_range(whole.0, whole.1).unwrap(),
+            "the new file is unlocked"
+        );
         drop(files);
         assert!(other.try_lock_range(whole.0, whole.1).unwrap());
         fs::remove_dir_all(&parent).unwrap();

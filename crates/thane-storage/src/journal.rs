@@ -55,7 +55,8 @@ const COMPACTED_SHARE: u64 = 8;
 const UNFINISHED_MAX: u64 = 64 << 20;
 
 /// Applies records to the database, in order.
-pub type Checkpoint = Arc<dyn Fn(&WriteTransaction, &[&[u8]]) -> Result<(), redb::Error> + Send + Sync>;
+pub type Checkpoint =
+    Arc<dyn Fn(&WriteTransaction, &[&[u8]]) -> Result<(), redb::Error> + Send + Sync>;
 
 /// The former name of `Checkpoint`.
 #[deprecated(note = "renamed to Checkpoint")]
@@ -111,7 +112,9 @@ struct Shared {
 
 impl fmt::Debug for Shared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shared").field("database", &self.database).finish_non_exhaustive()
+        f.debug_struct("Shared")
+            .field("database", &self.database)
+            .finish_non_exhaustive()
     }
 }
 
@@ -142,7 +145,9 @@ impl From<redb::Error> for JournalError {
         match error {
             redb::Error::DatabaseAlreadyOpen | redb::Error::LockProtocolMismatch => Self::InUse,
             redb::Error::Io(error) => match error.kind() {
-                io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => Self::Damaged(error.to_string()),
+                io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
+                    Self::Damaged(error.to_string())
+                }
                 _ => Self::Io(error),
             },
             redb::Error::PreviousIo
@@ -168,8 +173,11 @@ fn again(error: &io::Error) -> io::Error {
 }
 
 /// Catches panics in the database, which does not validate all of its pages.
-pub(crate) fn contain<R, E: From<redb::Error>>(work: impl FnOnce() -> Result<R, E>) -> Result<R, E> {
-    let corrupted = |_panic| Err(redb::Error::Corrupted("its pages are inconsistent".to_owned()).into());
+pub(crate) fn contain<R, E: From<redb::Error>>(
+    work: impl FnOnce() -> Result<R, E>,
+) -> Result<R, E> {
+    let corrupted =
+        |_panic| Err(redb::Error::Corrupted("its pages are inconsistent".to_owned()).into());
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(corrupted)
 }
 
@@ -196,14 +204,24 @@ impl Shared {
             )
         };
         let mut head = [0; HEAD];
-        self.file.read(part.start as u64, &mut head).map_err(failed)?;
+        self.file
+            .read(part.start as u64, &mut head)
+            .map_err(failed)?;
         let is_expected =
             |head: &Head| head.number == number && head.length <= part.len().saturating_sub(HEAD);
-        let head = Head::read(&head, self.id).filter(is_expected).ok_or_else(differs)?;
+        let head = Head::read(&head, self.id)
+            .filter(is_expected)
+            .ok_or_else(differs)?;
         let mut record = vec![0; head.length];
-        self.file.read((part.start + HEAD) as u64, &mut record).map_err(failed)?;
+        self.file
+            .read((part.start + HEAD) as u64, &mut record)
+            .map_err(failed)?;
         part.start += (HEAD + head.length).next_multiple_of(BLOCK);
-        if crc32fast::hash(&record) == head.checksum { Ok(record) } else { Err(differs()) }
+        if crc32fast::hash(&record) == head.checksum {
+            Ok(record)
+        } else {
+            Err(differs())
+        }
     }
 
     /// Applies the records in a part of the journal. They are read one at a time, because the allocator would keep a
@@ -217,7 +235,11 @@ impl Shared {
             size += record.len();
             piece.push(record);
             let is_urgent = self.is_urgent.load(Ordering::Relaxed);
-            let limit = if is_urgent { URGENT_CHECKPOINT_BYTES } else { CHECKPOINT_BYTES };
+            let limit = if is_urgent {
+                URGENT_CHECKPOINT_BYTES
+            } else {
+                CHECKPOINT_BYTES
+            };
             if size > limit || number == last {
                 let begun = Instant::now();
                 self.transact(&piece.iter().map(Vec::as_slice).collect::<Vec<_>>(), number)?;
@@ -247,7 +269,12 @@ impl Journal {
         half: usize,
         checkpoint: &Checkpoint,
     ) -> Result<Self, JournalError> {
-        Self::with(Files::open(Arc::new(DiskDirectory::of(path)))?, cache, half, checkpoint)
+        Self::with(
+            Files::open(Arc::new(DiskDirectory::of(path)))?,
+            cache,
+            half,
+            checkpoint,
+        )
     }
 
     /// Like [`Journal::open`], but works with any directory implementation.
@@ -259,10 +286,21 @@ impl Journal {
     ) -> Result<Self, JournalError> {
         let is_empty = files.database.len().map_err(failed)? == 0;
         if is_empty && !files.are_new && files.journal.len().map_err(failed)? > 0 {
-            return Err(JournalError::Damaged("it is empty, though its journal is not".to_owned()));
+            return Err(JournalError::Damaged(
+                "it is empty, though its journal is not".to_owned(),
+            ));
         }
         let start = |database, journal| {
-            contain(|| Shared::start(database, journal, cache, half, Arc::clone(checkpoint), is_empty))
+            contain(|| {
+                Shared::start(
+                    database,
+                    journal,
+                    cache,
+                    half,
+                    Arc::clone(checkpoint),
+                    is_empty,
+                )
+            })
         };
         let open = || {
             // An earlier process may have created or replaced a file, and crashed before the directory was
@@ -278,12 +316,16 @@ impl Journal {
         let (shared, last, read_only) = match opened {
             // The disk accepts no writes, so replay the journal in memory.
             Err(JournalError::Io(error)) if !is_empty => {
-                let in_memory =
-                    files.database.detached().and_then(|database| Ok((database, files.journal.detached()?)));
+                let in_memory = files
+                    .database
+                    .detached()
+                    .and_then(|database| Ok((database, files.journal.detached()?)));
                 let read = in_memory
                     .map_err(JournalError::Io)
                     .and_then(|(database, journal)| start(database, journal));
-                let Ok((shared, last)) = read else { return Err(JournalError::Io(error)) };
+                let Ok((shared, last)) = read else {
+                    return Err(JournalError::Io(error));
+                };
                 (shared, last, Some(error))
             }
             opened => {
@@ -335,9 +377,15 @@ impl Journal {
         done: impl FnOnce(Result<(), redb::Error>) + Send + 'static,
     ) {
         // Switching halves leaves the most room for later commits, but must not wait for the other half.
-        let turns = self.checkpointing.as_ref().is_none_or(JoinHandle::is_finished);
+        let turns = self
+            .checkpointing
+            .as_ref()
+            .is_none_or(JoinHandle::is_finished);
         let prepare = |journal: &mut Self| if turns { journal.wait() } else { Ok(()) };
-        if let Err(error) = self.ensure_writable().and_then(|()| self.unless_failed(prepare)) {
+        if let Err(error) = self
+            .ensure_writable()
+            .and_then(|()| self.unless_failed(prepare))
+        {
             return done(Err(error));
         }
         let finish = move |shared: &Shared, checkpointed: Result<(), redb::Error>| {
@@ -346,21 +394,31 @@ impl Journal {
                 change(&transaction)?;
                 Ok(transaction.commit()?)
             });
-            let outcome = if result.is_ok() { Ok(()) } else { Err(redb::Error::PreviousIo) };
+            let outcome = if result.is_ok() {
+                Ok(())
+            } else {
+                Err(redb::Error::PreviousIo)
+            };
             done(result);
             outcome
         };
         // The new checkpoint runs after the current one.
         self.hurry();
         // If the thread cannot start, `done` is dropped, and all later commits fail.
-        _ = self.unless_failed(
-            |journal| if turns { journal.turn(finish) } else { journal.spawn_checkpoint(finish) },
-        );
+        _ = self.unless_failed(|journal| {
+            if turns {
+                journal.turn(finish)
+            } else {
+                journal.spawn_checkpoint(finish)
+            }
+        });
         self.hurry();
     }
 
     fn ensure_writable(&self) -> Result<(), redb::Error> {
-        self.read_only.as_ref().map_or(Ok(()), |error| Err(redb::Error::Io(again(error))))
+        self.read_only
+            .as_ref()
+            .map_or(Ok(()), |error| Err(redb::Error::Io(again(error))))
     }
 
     fn unless_failed(
@@ -387,7 +445,11 @@ impl Journal {
         }
         let length = block.len() - HEAD;
         let checksum = crc32fast::hash(&block[HEAD..]);
-        let head = Head { number: self.last + 1, length, checksum };
+        let head = Head {
+            number: self.last + 1,
+            length,
+            checksum,
+        };
         block[..HEAD].copy_from_slice(&head.bytes(self.shared.id));
         let size = block.len().next_multiple_of(BLOCK);
         block.reserve_exact(size - block.len());
@@ -398,7 +460,10 @@ impl Journal {
         } else if room < self.shared.size / 2 {
             self.hurry();
         }
-        self.shared.file.write_owned(self.fresh.end as u64, &block.into()).map_err(failed)?;
+        self.shared
+            .file
+            .write_owned(self.fresh.end as u64, &block.into())
+            .map_err(failed)?;
         self.shared.file.sync_data().map_err(failed)?;
         self.fresh.end += size;
         self.last += 1;
@@ -435,8 +500,10 @@ impl Journal {
             let earlier = earlier.recv().map_or(Ok(()), join);
             finish(&shared, earlier.and_then(|()| shared.take(part, last)))
         };
-        let thread =
-            thread::Builder::new().name("thane-journal".to_owned()).spawn(run).map_err(redb::Error::Io)?;
+        let thread = thread::Builder::new()
+            .name("thane-journal".to_owned())
+            .spawn(run)
+            .map_err(redb::Error::Io)?;
         if let Some(earlier) = self.checkpointing.replace(thread) {
             _ = hand_over.send(earlier);
         }
@@ -453,7 +520,9 @@ impl Journal {
     /// Makes checkpoints skip their delay and their pauses, until the next switch of halves.
     fn hurry(&self) {
         self.shared.is_urgent.store(true, Ordering::Relaxed);
-        self.checkpointing.iter().for_each(|checkpoint| checkpoint.thread().unpark());
+        self.checkpointing
+            .iter()
+            .for_each(|checkpoint| checkpoint.thread().unpark());
     }
 
     /// Applies all committed records to the database.
@@ -478,12 +547,20 @@ impl Journal {
 }
 
 /// Runs on a checkpoint's thread after the checkpoint, and receives its result.
-trait Finish: FnOnce(&Shared, Result<(), redb::Error>) -> Result<(), redb::Error> + Send + 'static {}
+trait Finish:
+    FnOnce(&Shared, Result<(), redb::Error>) -> Result<(), redb::Error> + Send + 'static
+{
+}
 
-impl<F: FnOnce(&Shared, Result<(), redb::Error>) -> Result<(), redb::Error> + Send + 'static> Finish for F {}
+impl<F: FnOnce(&Shared, Result<(), redb::Error>) -> Result<(), redb::Error> + Send + 'static> Finish
+    for F
+{
+}
 
 fn join(checkpoint: JoinHandle<Result<(), redb::Error>>) -> Result<(), redb::Error> {
-    checkpoint.join().unwrap_or_else(|_panic| Err(redb::Error::PreviousIo))
+    checkpoint
+        .join()
+        .unwrap_or_else(|_panic| Err(redb::Error::PreviousIo))
 }
 
 impl Drop for Journal {
@@ -517,7 +594,10 @@ fn is_unfinished(files: &Files) -> Result<bool, JournalError> {
     files.database.read(0, &mut content).map_err(failed)?;
     let mark = content.len().min(MARK.len());
     let rest = content.len().min(BLOCK);
-    Ok(content[..mark].iter().chain(&content[rest..]).all(|byte| *byte == 0))
+    Ok(content[..mark]
+        .iter()
+        .chain(&content[rest..])
+        .all(|byte| *byte == 0))
 }
 
 impl Shared {
@@ -532,11 +612,20 @@ impl Shared {
     ) -> Result<(Self, u64), JournalError> {
         // Without this check, reading a damaged page would abort the process.
         let mut builder = Builder::new();
-        builder.set_cache_size(cache).set_check_integrity_on_open(true);
+        builder
+            .set_cache_size(cache)
+            .set_check_integrity_on_open(true);
         let length = database.len().map_err(failed)?;
         let database = builder.create_with_backend(database)?;
         let size = half.next_multiple_of(BLOCK);
-        let mut shared = Self { database, file, checkpoint, id: 0, size, is_urgent: AtomicBool::new(false) };
+        let mut shared = Self {
+            database,
+            file,
+            checkpoint,
+            id: 0,
+            size,
+            is_urgent: AtomicBool::new(false),
+        };
         let mut last = 0;
         if let Some((id, taken)) = known(&shared.database)? {
             shared.id = id;
@@ -545,7 +634,8 @@ impl Shared {
         } else if !is_new && shared.has_records()? {
             // A damaged database may fall back to its initial, empty state.
             return Err(JournalError::Damaged(
-                "it has no reference to its journal, although the journal contains records".to_owned(),
+                "it has no reference to its journal, although the journal contains records"
+                    .to_owned(),
             ));
         } else {
             shared.begin()?;
@@ -577,13 +667,16 @@ impl Shared {
             .next()
             .filter(|block| block.starts_with(&MARK))
             .and_then(|block| block.get(12..20)?.try_into().ok());
-        Ok(id.is_some_and(|id| blocks.any(|block| Head::read(block, u64::from_le_bytes(id)).is_some())))
+        Ok(id.is_some_and(|id| {
+            blocks.any(|block| Head::read(block, u64::from_le_bytes(id)).is_some())
+        }))
     }
 
     /// Preallocates a new journal.
     fn begin(&mut self) -> Result<(), redb::Error> {
         let mut id = [0; 8];
-        getrandom::fill(&mut id).map_err(|error| redb::Error::Io(io::Error::other(error.to_string())))?;
+        getrandom::fill(&mut id)
+            .map_err(|error| redb::Error::Io(io::Error::other(error.to_string())))?;
         self.id = u64::from_le_bytes(id);
         let mut first = [0; BLOCK];
         first[..8].copy_from_slice(&MARK);
@@ -595,7 +688,9 @@ impl Shared {
         self.file.write(0, &first).map_err(failed)?;
         let zeros = vec![0; CHECKPOINT_BYTES];
         for at in (BLOCK..end).step_by(CHECKPOINT_BYTES) {
-            self.file.write(at as u64, &zeros[..CHECKPOINT_BYTES.min(end - at)]).map_err(failed)?;
+            self.file
+                .write(at as u64, &zeros[..CHECKPOINT_BYTES.min(end - at)])
+                .map_err(failed)?;
             if (at - BLOCK + CHECKPOINT_BYTES).is_multiple_of(UNSYNCED_BYTES_MAX) {
                 self.file.sync_data().map_err(failed)?;
             }
@@ -625,7 +720,8 @@ impl Shared {
             return damaged("its journal was written by a later version");
         }
         let size = u64::from_le_bytes(first[20..28].try_into().unwrap_or_default());
-        if !size.is_multiple_of(BLOCK as u64) || size > length || BLOCK as u64 + 2 * size != length {
+        if !size.is_multiple_of(BLOCK as u64) || size > length || BLOCK as u64 + 2 * size != length
+        {
             return damaged("its journal has the wrong length");
         }
         self.size = size as usize;
@@ -658,8 +754,11 @@ fn new_records(halves: &[u8], id: u64, last: u64) -> Result<Vec<&[u8]>, JournalE
     // After a power loss, the last record may be incomplete, but no record can follow it.
     let next = last + found.len() as u64 + 1;
     let is_later = |block: &[u8]| Head::read(block, id).is_some_and(|head| head.number > next);
-    if halves.chunks(BLOCK).any(is_later) || found.last().is_some_and(|(number, _)| *number >= next) {
-        return Err(JournalError::Damaged(format!("its journal is damaged: record {next} is missing")));
+    if halves.chunks(BLOCK).any(is_later) || found.last().is_some_and(|(number, _)| *number >= next)
+    {
+        return Err(JournalError::Damaged(format!(
+            "its journal is damaged: record {next} is missing"
+        )));
     }
     Ok(found.into_iter().map(|(_, record)| record).collect())
 }
@@ -669,7 +768,9 @@ fn records(half: &[u8], id: u64) -> Vec<(u64, &[u8])> {
     let mut at = 0;
     let mut records = Vec::new();
     while let Some(head) = half.get(at..).and_then(|rest: &[u8]| Head::read(rest, id))
-        && records.last().is_none_or(|(number, _)| number + 1 == head.number)
+        && records
+            .last()
+            .is_none_or(|(number, _)| number + 1 == head.number)
         && let Some(record) = half.get(at + HEAD..(at + HEAD).saturating_add(head.length))
         && crc32fast::hash(record) == head.checksum
     {

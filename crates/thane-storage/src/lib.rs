@@ -106,12 +106,20 @@ impl DataDir {
     pub fn open(directory: impl AsRef<Path>) -> Result<Self, OpenError> {
         let directory = directory.as_ref();
         let path = directory.join(FILE);
-        make_directory(directory).map_err(|error| OpenError::Folder { path: directory.to_owned(), error })?;
+        make_directory(directory).map_err(|error| OpenError::Folder {
+            path: directory.to_owned(),
+            error,
+        })?;
         Self::at(Arc::new(DiskDirectory::of(&path)), path)
     }
 
     fn at(directory: Arc<dyn Directory>, path: PathBuf) -> Result<Self, OpenError> {
-        let mut data = Self { path, directory, database: None, id: None };
+        let mut data = Self {
+            path,
+            directory,
+            database: None,
+            id: None,
+        };
         data.journal()?;
         Ok(data)
     }
@@ -143,24 +151,38 @@ impl DataDir {
         let directory = || self.path.parent().unwrap_or(&self.path).to_owned();
         match error {
             JournalError::InUse => OpenError::InUse { path: directory() },
-            JournalError::Io(error) => OpenError::Folder { path: directory(), error },
-            JournalError::Damaged(problem) => OpenError::Damaged { path: self.path.clone(), problem },
+            JournalError::Io(error) => OpenError::Folder {
+                path: directory(),
+                error,
+            },
+            JournalError::Damaged(problem) => OpenError::Damaged {
+                path: self.path.clone(),
+                problem,
+            },
         }
     }
 
     /// Reads up to about `bytes` bytes of rows, starting at the key `from`.
-    fn read(journal: &mut Journal, layer: u8, from: &[u8], bytes: usize) -> Result<Vec<Row>, redb::Error> {
+    fn read(
+        journal: &mut Journal,
+        layer: u8,
+        from: &[u8],
+        bytes: usize,
+    ) -> Result<Vec<Row>, redb::Error> {
         let transaction = journal.database()?.begin_read()?;
-        let table = match transaction.open_table(TableDefinition::<&[u8], &[u8]>::new(&table_name(layer))) {
+        let table = match transaction
+            .open_table(TableDefinition::<&[u8], &[u8]>::new(&table_name(layer)))
+        {
             Ok(table) => table,
             Err(TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
             Err(error) => return Err(error.into()),
         };
         let mut error = None;
         let rows = table.range(from..)?.map_while(|row| match row {
-            Ok((key, value)) => {
-                Some((Bytes::copy_from_slice(key.value()), Bytes::copy_from_slice(value.value())))
-            }
+            Ok((key, value)) => Some((
+                Bytes::copy_from_slice(key.value()),
+                Bytes::copy_from_slice(value.value()),
+            )),
             Err(failed) => {
                 error = Some(failed);
                 None
@@ -173,7 +195,12 @@ impl DataDir {
 
 fn open_database(directory: &Arc<dyn Directory>) -> Result<Journal, JournalError> {
     let checkpoint: Checkpoint = Arc::new(checkpoint);
-    Journal::with(Files::open(Arc::clone(directory))?, CACHE_BYTES, JOURNAL_BYTES, &checkpoint)
+    Journal::with(
+        Files::open(Arc::clone(directory))?,
+        CACHE_BYTES,
+        JOURNAL_BYTES,
+        &checkpoint,
+    )
 }
 
 impl Storage for DataDir {

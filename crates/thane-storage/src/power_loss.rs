@@ -41,7 +41,13 @@ impl Content {
     /// Writes the selected sectors to disk. The rest keep their old contents.
     fn bring(&mut self, is_brought: impl FnMut(&usize) -> bool) {
         self.synced.resize(self.now.len(), 0);
-        for start in self.written.iter().copied().filter(is_brought).map(|sector| sector * SECTOR) {
+        for start in self
+            .written
+            .iter()
+            .copied()
+            .filter(is_brought)
+            .map(|sector| sector * SECTOR)
+        {
             let end = (start + SECTOR).min(self.now.len());
             if start < end {
                 self.synced[start..end].copy_from_slice(&self.now[start..end]);
@@ -56,7 +62,12 @@ impl Content {
     }
 
     fn fail_to_sync(&mut self, rng: &mut SimRng) {
-        let lost: BTreeSet<usize> = self.written.iter().copied().filter(|_| rng.chance(0.5)).collect();
+        let lost: BTreeSet<usize> = self
+            .written
+            .iter()
+            .copied()
+            .filter(|_| rng.chance(0.5))
+            .collect();
         self.lost.extend(lost);
         self.sync();
         if rng.chance(0.3) {
@@ -125,7 +136,11 @@ impl Disk {
             failing: 0.0,
             rng: SimRng::new(seed, "disk", 0),
         };
-        Self { contents: Arc::new(Mutex::new(contents)), process: 0 }.restarted()
+        Self {
+            contents: Arc::new(Mutex::new(contents)),
+            process: 0,
+        }
+        .restarted()
     }
 
     fn contents(&self) -> MutexGuard<'_, Contents> {
@@ -135,13 +150,19 @@ impl Disk {
     /// Starts a new process.
     fn restarted(&self) -> Self {
         static PROCESSES: AtomicU64 = AtomicU64::new(0);
-        Self { contents: Arc::clone(&self.contents), process: PROCESSES.fetch_add(1, Ordering::Relaxed) }
+        Self {
+            contents: Arc::clone(&self.contents),
+            process: PROCESSES.fetch_add(1, Ordering::Relaxed),
+        }
     }
 
     /// Restores the power.
     fn after_loss(&self) -> Self {
         let contents = &mut *self.contents();
-        contents.files.iter_mut().for_each(|file| file.lose_power(&mut contents.rng));
+        contents
+            .files
+            .iter_mut()
+            .for_each(|file| file.lose_power(&mut contents.rng));
         if contents.rng.chance(0.5) {
             contents.names = contents.synced_names;
         }
@@ -159,8 +180,15 @@ impl Disk {
     }
 
     fn opened(&self, number: usize) -> Opened {
-        let file = Box::new(File { disk: self.clone(), number });
-        Opened { file, id: (0, number as u64), is_read_only: false }
+        let file = Box::new(File {
+            disk: self.clone(),
+            number,
+        });
+        Opened {
+            file,
+            id: (0, number as u64),
+            is_read_only: false,
+        }
     }
 
     fn create(&self, name: usize) -> Opened {
@@ -180,7 +208,9 @@ impl Directory for Disk {
 
     fn open(&self, which: Which) -> io::Result<Opened> {
         let found = self.contents().names[name(which, false)];
-        let Some(number) = found else { return Ok(self.create(name(which, false))) };
+        let Some(number) = found else {
+            return Ok(self.create(name(which, false)));
+        };
         let opened = self.opened(number);
         _ = opened.file.sync_data();
         let file = &mut self.contents().files[number];
@@ -239,9 +269,14 @@ impl StorageBackend for File {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let found = |content: &mut Content| {
-            content.now.get(offset as usize..)?.get(..out.len()).map(|bytes| out.copy_from_slice(bytes))
+            content
+                .now
+                .get(offset as usize..)?
+                .get(..out.len())
+                .map(|bytes| out.copy_from_slice(bytes))
         };
-        self.while_on(found)?.ok_or(BackendError::Io(io::ErrorKind::UnexpectedEof.into()))
+        self.while_on(found)?
+            .ok_or(BackendError::Io(io::ErrorKind::UnexpectedEof.into()))
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
@@ -250,7 +285,12 @@ impl StorageBackend for File {
 
     fn sync_data(&self) -> Result<(), BackendError> {
         self.while_on(|_| ())?;
-        let Contents { files, rng, failing, .. } = &mut *self.disk.contents();
+        let Contents {
+            files,
+            rng,
+            failing,
+            ..
+        } = &mut *self.disk.contents();
         let file = &mut files[self.number];
         if !file.written.is_empty() && rng.chance(*failing) {
             file.fail_to_sync(rng);
@@ -285,9 +325,18 @@ fn change(number: u64) -> Changes {
     Changes::new(
         LAYER,
         vec![
-            Change::Put { key: key(0), value: key(number) },
-            Change::Put { key: key(number + 1), value },
-            Change::Remove { from: key(1), until: key(number.saturating_sub(20).max(1)) },
+            Change::Put {
+                key: key(0),
+                value: key(number),
+            },
+            Change::Put {
+                key: key(number + 1),
+                value,
+            },
+            Change::Remove {
+                from: key(1),
+                until: key(number.saturating_sub(20).max(1)),
+            },
         ],
     )
 }
@@ -306,7 +355,9 @@ fn rows_after(number: u64) -> Vec<Row> {
 /// Returns the number of the last write that is present, and checks that writes were atomic.
 fn newest(storage: &mut DataDir, seed: u64) -> u64 {
     let found = storage.rows(LAYER).unwrap();
-    let newest = found.first().map(|(_, value)| u64::from_be_bytes(value[..].try_into().unwrap()));
+    let newest = found
+        .first()
+        .map(|(_, value)| u64::from_be_bytes(value[..].try_into().unwrap()));
     assert_eq!(found, rows_after(newest.unwrap_or_default()), "seed {seed}");
     newest.unwrap_or_default()
 }
@@ -314,7 +365,10 @@ fn newest(storage: &mut DataDir, seed: u64) -> u64 {
 /// Checks that every acknowledged write is present. One more may be present too.
 fn check(storage: &mut DataDir, last: u64, seed: u64) -> u64 {
     let newest = newest(storage, seed);
-    assert!((last..=last + 1).contains(&newest), "seed {seed}: {newest} of {last}");
+    assert!(
+        (last..=last + 1).contains(&newest),
+        "seed {seed}: {newest} of {last}"
+    );
     newest
 }
 
@@ -366,7 +420,10 @@ fn acknowledged_writes_survive_failed_syncs_full_disks_restarts_and_power_losses
                         mended += u64::from(std::mem::take(&mut has_failed));
                     }
                     Err(problem) => {
-                        assert!(!problem.contains("cannot be read"), "seed {seed}: {problem}");
+                        assert!(
+                            !problem.contains("cannot be read"),
+                            "seed {seed}: {problem}"
+                        );
                         has_failed = true;
                         failures = failures + 1;
                     }
@@ -415,7 +472,10 @@ fn acknowledged_writes_survive_failed_syncs_full_disks_restarts_and_power_losses
         drop(open);
         check(&mut disk.after_loss().open(), last, seed);
     }
-    assert!(failures > 10 * SEEDS && mended > SEEDS / 2, "{failures} failures, {mended} recoveries");
+    assert!(
+        failures > 10 * SEEDS && mended > SEEDS / 2,
+        "{failures} failures, {mended} recoveries"
+    );
 }
 
 #[test]
@@ -442,7 +502,10 @@ fn a_background_commit_is_atomic_and_loses_nothing_when_the_disk_or_the_power_fa
                 value: vec![0; if rng.chance(0.1) { 100_000 } else { 0 }].into(),
             };
             let changes = [change(last + 1), Changes::new(LARGE + 1, vec![padding])];
-            if journal.commit(|out| write_changes(&mut Writer::rpc(out), &changes)).is_err() {
+            if journal
+                .commit(|out| write_changes(&mut Writer::rpc(out), &changes))
+                .is_err()
+            {
                 break;
             }
             last += 1;
@@ -456,7 +519,9 @@ fn a_background_commit_is_atomic_and_loses_nothing_when_the_disk_or_the_power_fa
                     &[Changes::new(LARGE, vec![Change::Put { key, value }])],
                 );
                 let apply = move |transaction: &_| crate::checkpoint(transaction, &[&record]);
-                journal.commit_in_background(apply, move |result| _ = done.send((last, result.is_ok())));
+                journal.commit_in_background(apply, move |result| {
+                    _ = done.send((last, result.is_ok()))
+                });
             }
         }
         drop((storage, done));
@@ -464,7 +529,10 @@ fn a_background_commit_is_atomic_and_loses_nothing_when_the_disk_or_the_power_fa
         let mut storage = disk.after_loss().open();
         check(&mut storage, last, seed);
         let rows = storage.rows(LARGE).unwrap();
-        assert!(rows.iter().all(|(_, value)| *value == vec![7; 100_000]), "seed {seed}");
+        assert!(
+            rows.iter().all(|(_, value)| *value == vec![7; 100_000]),
+            "seed {seed}"
+        );
         for (number, is_saved) in saved {
             failures += u64::from(!is_saved);
             assert!(
@@ -487,7 +555,9 @@ fn damage(file: &mut Content, rng: &mut SimRng) {
         0 => file.now.truncate(at),
         1 => file.now.resize(length + rng.between(1, 9000), 0),
         2 => file.now[at..end].fill(0),
-        3 => file.now[at..end].iter_mut().for_each(|byte| *byte = rng.between(0, 255) as u8),
+        3 => file.now[at..end]
+            .iter_mut()
+            .for_each(|byte| *byte = rng.between(0, 255) as u8),
         4 => file.now = vec![b'?'; rng.between(0, 9000)],
         _ => file.now[at] ^= 1 << rng.between(0, 7),
     }
@@ -536,7 +606,10 @@ fn any_damage_is_an_error_that_names_the_file_or_does_no_harm() {
             Err(other) => panic!("seed {seed}: {other}"),
         }
     }
-    assert!(refused > SEEDS && harmless > SEEDS, "{refused} refused, {harmless} harmless");
+    assert!(
+        refused > SEEDS && harmless > SEEDS,
+        "{refused} refused, {harmless} harmless"
+    );
 }
 
 #[test]
@@ -551,7 +624,10 @@ fn without_room_for_a_new_file_the_old_one_stays_as_it_is() {
     let before = disk.contents().names;
     for _ in 0..3 {
         let problem = storage.write(&[change(21)]).unwrap_err();
-        assert!(problem.contains("not enough space to rewrite the file"), "{problem}");
+        assert!(
+            problem.contains("not enough space to rewrite the file"),
+            "{problem}"
+        );
     }
     assert_eq!(disk.contents().names, before);
     let disk = disk.after_loss();
@@ -598,12 +674,17 @@ fn after_a_failure_unapplied_records_are_never_overwritten() {
     let journal = storage.database.as_mut().unwrap();
     let mut commit = |number: u64| {
         let key = Bytes::copy_from_slice(&number.to_be_bytes());
-        let put = Change::Put { key, value: vec![1; 3000].into() };
+        let put = Change::Put {
+            key,
+            value: vec![1; 3000].into(),
+        };
         journal.commit(|out| {
             write_changes(&mut Writer::rpc(out), &[Changes::new(LAYER, vec![put])]);
         })
     };
-    let written = (0..999).take_while(|number: &u64| commit(*number).is_ok()).count() as u64;
+    let written = (0..999)
+        .take_while(|number: &u64| commit(*number).is_ok())
+        .count() as u64;
     assert!((written..written + 99).all(|number: u64| commit(number).is_err()));
     assert!(journal.database().is_err());
     drop(storage);

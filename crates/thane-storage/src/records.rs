@@ -46,15 +46,28 @@ fn read_change<'a>(r: &mut Reader<'a>) -> Result<Recorded<'a>, DecodeError> {
     let is_put = r.bool("change")?;
     let key = r.bytes("key")?.unwrap_or_default();
     let value = r.bytes("value")?.unwrap_or_default();
-    Ok(if is_put { Recorded::Put { key, value } } else { Recorded::Remove { from: key, until: value } })
+    Ok(if is_put {
+        Recorded::Put { key, value }
+    } else {
+        Recorded::Remove {
+            from: key,
+            until: value,
+        }
+    })
 }
 
 /// Applies records to the database.
-pub(crate) fn checkpoint(transaction: &WriteTransaction, records: &[&[u8]]) -> Result<(), redb::Error> {
+pub(crate) fn checkpoint(
+    transaction: &WriteTransaction,
+    records: &[&[u8]],
+) -> Result<(), redb::Error> {
     let unreadable = |error| redb::Error::Corrupted(format!("a record of the journal: {error}"));
     for record in records {
         for (layer, changes) in read_changes(record).map_err(unreadable)? {
-            apply_all(&mut transaction.open_table(TableDefinition::new(&table_name(layer)))?, &changes)?;
+            apply_all(
+                &mut transaction.open_table(TableDefinition::new(&table_name(layer)))?,
+                &changes,
+            )?;
         }
     }
     Ok(())
@@ -65,7 +78,9 @@ fn apply_all(table: &mut Table<'_>, mut changes: &[Recorded<'_>]) -> Result<(), 
         // A run may end at any row, so the next few changes are applied separately before another attempt.
         let rest = &changes[insert_run(table, changes)?..];
         let (separate, rest) = rest.split_at(RUN_MIN.min(rest.len()));
-        separate.iter().try_for_each(|change| apply(table, *change))?;
+        separate
+            .iter()
+            .try_for_each(|change| apply(table, *change))?;
         changes = rest;
     }
     changes.iter().try_for_each(|change| apply(table, *change))
@@ -73,7 +88,9 @@ fn apply_all(table: &mut Table<'_>, mut changes: &[Recorded<'_>]) -> Result<(), 
 
 /// Inserts leading rows for as long as they are new and adjacent in the table, as in a bulk copy. Returns their number.
 fn insert_run(table: &mut Table<'_>, changes: &[Recorded<'_>]) -> Result<usize, redb::Error> {
-    let Some(Recorded::Put { key: first, .. }) = changes.first() else { return Ok(0) };
+    let Some(Recorded::Put { key: first, .. }) = changes.first() else {
+        return Ok(0);
+    };
     let mut cursor = table.lower_bound_mut(Bound::Included(first))?;
     let mut inserted = 0;
     while let Some(Recorded::Put { key, value }) = changes.get(inserted) {
@@ -120,7 +137,10 @@ mod tests {
                 let end = first + rng.between(1, 5 * RUN_MIN);
                 if rng.chance(0.2) {
                     model.retain(|row, _| !(key(first)..key(end)).contains(row));
-                    changes.push(Change::Remove { from: key(first), until: key(end) });
+                    changes.push(Change::Remove {
+                        from: key(first),
+                        until: key(end),
+                    });
                     continue;
                 }
                 for key in (first..end).step_by(rng.between(1, 3)).map(key) {
@@ -131,12 +151,16 @@ mod tests {
             }
             let mut record = Vec::new();
             write_changes(&mut Writer::rpc(&mut record), &[Changes::new(1, changes)]);
-            let database = redb::Builder::new().create_with_backend(redb::backends::InMemoryBackend::new());
+            let database =
+                redb::Builder::new().create_with_backend(redb::backends::InMemoryBackend::new());
             let transaction = database.as_ref().unwrap().begin_write().unwrap();
             checkpoint(&transaction, &[&record]).unwrap();
-            let table: Table<'_> = transaction.open_table(TableDefinition::new(&table_name(1))).unwrap();
+            let table: Table<'_> = transaction
+                .open_table(TableDefinition::new(&table_name(1)))
+                .unwrap();
             let rows = table.iter().unwrap().map(Result::unwrap);
-            let rows = rows.map(|(key, value)| (key.value().to_vec().into(), value.value().to_vec().into()));
+            let rows = rows
+                .map(|(key, value)| (key.value().to_vec().into(), value.value().to_vec().into()));
             assert!(rows.eq(model), "seed {seed}");
         }
     }

@@ -24,20 +24,26 @@ pub(crate) fn set_aside(data: &mut DataDir, label: &str) -> Result<PathBuf, Erro
     let home = data.path.parent().unwrap_or(Path::new(".")).to_owned();
     let copies = home.join(DIRECTORY);
     let partial = home.join(DIRECTORY).join(PARTIAL);
-    let failed = |error: io::Error| Error::internal(format!("cannot write to {}: {error}", copies.display()));
+    let failed = |error: io::Error| {
+        Error::internal(format!("cannot write to {}: {error}", copies.display()))
+    };
     make_directory(&partial).map_err(failed)?;
     // An interrupted attempt may have left rows, which are copied again, and voter files, which must stay.
     for file in with_journal(FILE) {
         ignore_missing(fs::remove_file(partial.join(file))).map_err(failed)?;
     }
-    copy_rows(data, &mut DataDir::open(&partial).map_err(|error| Error::internal(error.to_string()))?)?;
+    copy_rows(
+        data,
+        &mut DataDir::open(&partial).map_err(|error| Error::internal(error.to_string()))?,
+    )?;
     for file in with_journal(VOTER_FILE) {
         ignore_missing(fs::rename(home.join(&file), partial.join(&file))).map_err(failed)?;
     }
     sync_directory(&partial).map_err(failed)?;
     let mut names = (1..=u32::MAX).map(|number| copies.join(format!("{label}.{number}")));
-    let target =
-        names.find(|path| !path.exists()).ok_or_else(|| Error::overloaded("there are too many copies"))?;
+    let target = names
+        .find(|path| !path.exists())
+        .ok_or_else(|| Error::overloaded("there are too many copies"))?;
     fs::rename(&partial, &target)
         .and_then(|()| sync_directory(&copies))
         .and_then(|()| sync_directory(&home))
@@ -49,20 +55,34 @@ fn copy_rows(from: &mut DataDir, to: &mut DataDir) -> Result<(), Error> {
     for layer in 0..=u8::MAX {
         let mut start = Vec::new();
         loop {
-            let rows = from.rows_from(layer, &start, BATCH_BYTES).map_err(Error::internal)?;
+            let rows = from
+                .rows_from(layer, &start, BATCH_BYTES)
+                .map_err(Error::internal)?;
             let Some((last, _)) = rows.last() else { break };
             start = [&last[..], &[0]].concat();
-            let puts = rows.into_iter().map(|(key, value)| Change::Put { key, value });
-            to.write(&[Changes::new(layer, puts.collect())]).map_err(Error::internal)?;
+            let puts = rows
+                .into_iter()
+                .map(|(key, value)| Change::Put { key, value });
+            to.write(&[Changes::new(layer, puts.collect())])
+                .map_err(Error::internal)?;
         }
     }
     Ok(())
 }
 
 fn with_journal(database: &str) -> [PathBuf; 2] {
-    [database.into(), Path::new(database).with_extension("journal")]
+    [
+        database.into(),
+        Path::new(database).with_extension("journal"),
+    ]
 }
 
 fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    result.or_else(|error| {
+        if error.kind() == io::ErrorKind::NotFound {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
 }

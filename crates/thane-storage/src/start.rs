@@ -20,7 +20,9 @@ impl From<OpenError> for Error {
     fn from(error: OpenError) -> Self {
         match error {
             OpenError::InUse { .. } => Self::conflict(error.to_string()),
-            OpenError::Folder { .. } | OpenError::Damaged { .. } => Self::internal(error.to_string()),
+            OpenError::Folder { .. } | OpenError::Damaged { .. } => {
+                Self::internal(error.to_string())
+            }
         }
     }
 }

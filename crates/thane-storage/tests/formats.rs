@@ -1,6 +1,9 @@
 //! Data directories from earlier versions can be opened.
 
-#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "tests should panic on unexpected results"
+)]
 
 use std::fs;
 use std::path::PathBuf;
@@ -20,8 +23,8 @@ const FIRST: &[u8] = include_bytes!("data/first-version.redb");
 /// The cursor after "v1".
 const PLACE: &str = "v1.905644751.2.1797997668822";
 const KEY: PublicKey = [
-    62, 122, 201, 17, 166, 187, 4, 34, 203, 101, 136, 9, 46, 46, 142, 137, 149, 89, 16, 159, 62, 1, 2, 227,
-    121, 148, 240, 103, 184, 236, 250, 132,
+    62, 122, 201, 17, 166, 187, 4, 34, 203, 101, 136, 9, 46, 46, 142, 137, 149, 89, 16, 159, 62, 1,
+    2, 227, 121, 148, 240, 103, 184, 236, 250, 132,
 ];
 
 /// Written by `thane agent -data-dir=...` in the first version with a store. `thane kv` wrote the expected keys, and
@@ -30,23 +33,31 @@ const FIRST_STORE: &[u8] = include_bytes!("data/first-store.redb");
 
 /// Left by a killed `thane agent -data-dir=...` in the first version with a journal: the database, and the start of the
 /// journal file, whose remainder is zeros. `thane kv` and `thane publish` wrote the expected data.
-const FIRST_JOURNAL: [&[u8]; 2] =
-    [include_bytes!("data/first-journal.redb"), include_bytes!("data/first-journal.journal")];
+const FIRST_JOURNAL: [&[u8]; 2] = [
+    include_bytes!("data/first-journal.redb"),
+    include_bytes!("data/first-journal.journal"),
+];
 const JOURNAL_BYTES: usize = 4096 + (4 << 20);
 
 /// The same files from `thane agent -cell=eu -fleet=prod` in the first version with cells, with one shared key.
-const FIRST_CELLS: [&[u8]; 2] =
-    [include_bytes!("data/first-cells.redb"), include_bytes!("data/first-cells.journal")];
+const FIRST_CELLS: [&[u8]; 2] = [
+    include_bytes!("data/first-cells.redb"),
+    include_bytes!("data/first-cells.journal"),
+];
 
 /// The same files from the first version that records where a draft began. On `thane agent -voters=first`, the totally
 /// ordered topic `batch` was created, deleted and created again, and then "new" was published.
-const FIRST_DRAFT: [&[u8]; 2] =
-    [include_bytes!("data/first-draft.redb"), include_bytes!("data/first-draft.journal")];
+const FIRST_DRAFT: [&[u8]; 2] = [
+    include_bytes!("data/first-draft.redb"),
+    include_bytes!("data/first-draft.journal"),
+];
 
 /// Written by a release in which external services were records of the agent that had accepted them. It has the node `hosted` with the
 /// services `db-1` and `mail`, and the agent's own service `web`.
-const OWN_EXTERNAL: [&[u8]; 2] =
-    [include_bytes!("data/own-external.redb"), include_bytes!("data/own-external.journal")];
+const OWN_EXTERNAL: [&[u8]; 2] = [
+    include_bytes!("data/own-external.redb"),
+    include_bytes!("data/own-external.journal"),
+];
 
 /// The rows of [`first_services`] when there first were some.
 const FIRST_SERVICES: &[(&[u8], &[u8])] = &[
@@ -86,9 +97,9 @@ fn directory_with(name: &str, [database, journal]: [&[u8]; 2]) -> PathBuf {
 /// The text of the next message, and the number that identifies its sender's run.
 async fn next(messages: &mut Messages) -> (String, u32) {
     match messages.next().await.unwrap() {
-        Delivery::Message { sender, payload, .. } => {
-            (String::from_utf8(payload.to_vec()).unwrap(), sender.life)
-        }
+        Delivery::Message {
+            sender, payload, ..
+        } => (String::from_utf8(payload.to_vec()).unwrap(), sender.life),
         gap @ Delivery::Gap { .. } => panic!("{gap:?}"),
     }
 }
@@ -98,18 +109,38 @@ async fn the_first_versions_directory_opens_with_all_its_data() {
     let folder = std::env::temp_dir().join(format!("thane-first-version-{}", std::process::id()));
     fs::create_dir_all(&folder).unwrap();
     fs::write(folder.join("thane.redb"), FIRST).unwrap();
-    let builder = Node::builder().name("first").bind("127.0.0.1:0").topics(true);
-    let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.unwrap();
-    let topics: Vec<String> = node.topics().await.unwrap().into_iter().map(|topic| topic.name).collect();
+    let builder = Node::builder()
+        .name("first")
+        .bind("127.0.0.1:0")
+        .topics(true);
+    let node = builder
+        .storage(DataDir::open(&folder).unwrap())
+        .start()
+        .await
+        .unwrap();
+    let topics: Vec<String> = node
+        .topics()
+        .await
+        .unwrap()
+        .into_iter()
+        .map(|topic| topic.name)
+        .collect();
     assert_eq!(topics, ["deploys"]);
     let mut messages = node.topic("deploys").subscribe(StartAt::Oldest);
     for text in ["v1", "v2", "v3"] {
         assert_eq!(next(&mut messages).await, (text.to_owned(), 2_898_297_293));
     }
-    let mut messages = node.topic("deploys").subscribe(StartAt::Cursor(PLACE.parse().unwrap()));
+    let mut messages = node
+        .topic("deploys")
+        .subscribe(StartAt::Cursor(PLACE.parse().unwrap()));
     assert_eq!(next(&mut messages).await.0, "v2");
-    let keys: Vec<PublicKey> =
-        node.member_keys().await.unwrap().iter().map(|key: &MemberKey| key.key).collect();
+    let keys: Vec<PublicKey> = node
+        .member_keys()
+        .await
+        .unwrap()
+        .iter()
+        .map(|key: &MemberKey| key.key)
+        .collect();
     assert_eq!(keys, [KEY]);
     node.shutdown().await;
     fs::remove_dir_all(&folder).unwrap();
@@ -118,11 +149,25 @@ async fn the_first_versions_directory_opens_with_all_its_data() {
 #[tokio::test]
 async fn the_first_journal_opens_with_all_that_is_in_it() {
     let folder = directory_with("first-journal", FIRST_JOURNAL);
-    let builder = Node::builder().name("first").bind("127.0.0.1:0").kv(true).topics(true);
-    let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.unwrap();
-    let values: Vec<(String, Value)> =
-        node.kv().list("").map(|entry: Entry| (entry.key.to_string(), entry.value)).collect();
-    assert_eq!(values, [("config/color".to_owned(), Value::Register("blue".into()))]);
+    let builder = Node::builder()
+        .name("first")
+        .bind("127.0.0.1:0")
+        .kv(true)
+        .topics(true);
+    let node = builder
+        .storage(DataDir::open(&folder).unwrap())
+        .start()
+        .await
+        .unwrap();
+    let values: Vec<(String, Value)> = node
+        .kv()
+        .list("")
+        .map(|entry: Entry| (entry.key.to_string(), entry.value))
+        .collect();
+    assert_eq!(
+        values,
+        [("config/color".to_owned(), Value::Register("blue".into()))]
+    );
     let mut messages = node.topic("deploys").subscribe(StartAt::Oldest);
     for text in ["v1", "v2"] {
         assert_eq!(next(&mut messages).await.0, text);
@@ -135,18 +180,44 @@ async fn the_first_journal_opens_with_all_that_is_in_it() {
 async fn the_first_recreated_draft_opens_and_gives_way_to_the_topic_of_a_cluster() {
     let folder = directory_with("first-draft", FIRST_DRAFT);
     let builder = |name: &str| Node::builder().name(name).bind("127.0.0.1:0").topics(true);
-    let [other, witness] = [builder("b").start().await.unwrap(), builder("c").start().await.unwrap()];
+    let [other, witness] = [
+        builder("b").start().await.unwrap(),
+        builder("c").start().await.unwrap(),
+    ];
     witness.join(other.local_addr()).await.unwrap();
-    other.create_topic("batch", [("order", "none")]).await.unwrap();
+    other
+        .create_topic("batch", [("order", "none")])
+        .await
+        .unwrap();
     other.topic("batch").publish("kept").await.unwrap();
 
-    let node = builder("first").storage(DataDir::open(&folder).unwrap()).start().await.unwrap();
-    assert_eq!(next(&mut node.topic("batch").subscribe(StartAt::Oldest)).await.0, "new");
+    let node = builder("first")
+        .storage(DataDir::open(&folder).unwrap())
+        .start()
+        .await
+        .unwrap();
+    assert_eq!(
+        next(&mut node.topic("batch").subscribe(StartAt::Oldest))
+            .await
+            .0,
+        "new"
+    );
     node.join(other.local_addr()).await.unwrap();
-    while node.topics().await.unwrap().iter().all(|topic| topic.by != "b") {
+    while node
+        .topics()
+        .await
+        .unwrap()
+        .iter()
+        .all(|topic| topic.by != "b")
+    {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
-    assert_eq!(next(&mut node.topic("batch").subscribe(StartAt::Oldest)).await.0, "kept");
+    assert_eq!(
+        next(&mut node.topic("batch").subscribe(StartAt::Oldest))
+            .await
+            .0,
+        "kept"
+    );
     node.shutdown().await;
     fs::remove_dir_all(&folder).unwrap();
 }
@@ -157,9 +228,16 @@ async fn the_first_store_opens_with_all_that_is_in_it() {
     fs::create_dir_all(&folder).unwrap();
     fs::write(folder.join("thane.redb"), FIRST_STORE).unwrap();
     let builder = Node::builder().name("first").bind("127.0.0.1:0").kv(true);
-    let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.unwrap();
-    let values: Vec<(String, Value)> =
-        node.kv().list("").map(|entry: Entry| (entry.key.to_string(), entry.value)).collect();
+    let node = builder
+        .storage(DataDir::open(&folder).unwrap())
+        .start()
+        .await
+        .unwrap();
+    let values: Vec<(String, Value)> = node
+        .kv()
+        .list("")
+        .map(|entry: Entry| (entry.key.to_string(), entry.value))
+        .collect();
     let expected = [
         ("config/color", Value::Register("blue".into())),
         ("hosts", Value::Set(["web-1".into(), "web-2".into()].into())),
@@ -194,10 +272,20 @@ fn first_services() -> Vec<Write> {
         checks: vec![check],
         ..Service::default()
     };
-    let write =
-        |id: &str, record| Write { id: RecordId::service(id), record: Some(record), private: "state".into() };
-    let db = Service { id: "db".to_owned(), name: "db".to_owned(), ..Service::default() };
-    vec![write("db", Record::Service(db)), write("web-1", Record::Service(service))]
+    let write = |id: &str, record| Write {
+        id: RecordId::service(id),
+        record: Some(record),
+        private: "state".into(),
+    };
+    let db = Service {
+        id: "db".to_owned(),
+        name: "db".to_owned(),
+        ..Service::default()
+    };
+    vec![
+        write("db", Record::Service(db)),
+        write("web-1", Record::Service(service)),
+    ]
 }
 
 #[tokio::test]
@@ -208,14 +296,28 @@ async fn the_first_services_are_restored_before_the_node_receives_anything() {
         key: Bytes::copy_from_slice(key),
         value: Bytes::copy_from_slice(value),
     };
-    kept.write(&[Changes::new(19, FIRST_SERVICES.iter().copied().map(put).collect())]).unwrap();
-    let builder = Node::builder().name("first").bind("127.0.0.1:0").services(true);
+    kept.write(&[Changes::new(
+        19,
+        FIRST_SERVICES.iter().copied().map(put).collect(),
+    )])
+    .unwrap();
+    let builder = Node::builder()
+        .name("first")
+        .bind("127.0.0.1:0")
+        .services(true);
     let node = builder.storage(kept).start().await.unwrap();
     assert_eq!(node.services().own(), first_services());
     node.services().deregister("db").await.unwrap();
     node.shutdown().await;
-    let builder = Node::builder().name("first").bind("127.0.0.1:0").services(true);
-    let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.unwrap();
+    let builder = Node::builder()
+        .name("first")
+        .bind("127.0.0.1:0")
+        .services(true);
+    let node = builder
+        .storage(DataDir::open(&folder).unwrap())
+        .start()
+        .await
+        .unwrap();
     assert_eq!(node.services().own(), first_services()[1..]);
     node.shutdown().await;
     fs::remove_dir_all(&folder).unwrap();
@@ -227,12 +329,23 @@ async fn data_from_a_later_version_is_left_unchanged() {
         let name = format!("thane-later-version-{layer}-{}", std::process::id());
         let folder = std::env::temp_dir().join(name);
         let mut later = DataDir::open(&folder).unwrap();
-        let version = Change::Put { key: "0".into(), value: "\u{3}".into() };
+        let version = Change::Put {
+            key: "0".into(),
+            value: "\u{3}".into(),
+        };
         later.write(&[Changes::new(layer, vec![version])]).unwrap();
-        let builder = Node::builder().name("first").bind("127.0.0.1:0").topics(true).kv(true).services(true);
+        let builder = Node::builder()
+            .name("first")
+            .bind("127.0.0.1:0")
+            .topics(true)
+            .kv(true)
+            .services(true);
         let builder = builder.storage(later);
         let refused = builder.start().await.unwrap_err().to_string();
-        assert!(refused.contains("a later version of thane wrote"), "{refused}");
+        assert!(
+            refused.contains("a later version of thane wrote"),
+            "{refused}"
+        );
         let rows = DataDir::open(&folder).unwrap().rows(layer).unwrap();
         assert_eq!(rows, [("0".into(), "\u{3}".into())]);
         fs::remove_dir_all(&folder).unwrap();
@@ -245,14 +358,28 @@ async fn a_damaged_message_is_left_out_and_hinders_nothing() {
     fs::create_dir_all(&folder).unwrap();
     fs::write(folder.join("thane.redb"), FIRST).unwrap();
     let mut kept = DataDir::open(&folder).unwrap();
-    let messages = kept.rows(16).unwrap().into_iter().filter(|(key, _)| key.starts_with(b"e"));
+    let messages = kept
+        .rows(16)
+        .unwrap()
+        .into_iter()
+        .filter(|(key, _)| key.starts_with(b"e"));
     let second = messages.map(|(key, _)| key).nth(1).unwrap();
-    let damage = Change::Put { key: second, value: "?".into() };
+    let damage = Change::Put {
+        key: second,
+        value: "?".into(),
+    };
     kept.write(&[Changes::new(16, vec![damage])]).unwrap();
     drop(kept);
     for expected in [["v1", "new"].as_slice(), &["v1", "new", "new"]] {
-        let builder = Node::builder().name("first").bind("127.0.0.1:0").topics(true);
-        let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.unwrap();
+        let builder = Node::builder()
+            .name("first")
+            .bind("127.0.0.1:0")
+            .topics(true);
+        let node = builder
+            .storage(DataDir::open(&folder).unwrap())
+            .start()
+            .await
+            .unwrap();
         node.topic("deploys").publish("new").await.unwrap();
         let mut messages = node.topic("deploys").subscribe(StartAt::Oldest);
         for text in expected {
@@ -268,11 +395,26 @@ async fn a_damaged_message_is_left_out_and_hinders_nothing() {
 
 #[tokio::test]
 async fn the_first_shared_store_opens_for_its_own_fleet_alone() {
-    for (fleet, color) in [("prod", Some(Value::Register("blue".into()))), ("test", None)] {
+    for (fleet, color) in [
+        ("prod", Some(Value::Register("blue".into()))),
+        ("test", None),
+    ] {
         let folder = directory_with(&format!("first-cells-{fleet}"), FIRST_CELLS);
-        let builder = Node::builder().name("first").bind("127.0.0.1:0").cell("eu").fleet(fleet);
-        let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.ok();
-        assert_eq!(node.as_ref().map(|node| node.shared().get("config/color").unwrap().value), color);
+        let builder = Node::builder()
+            .name("first")
+            .bind("127.0.0.1:0")
+            .cell("eu")
+            .fleet(fleet);
+        let node = builder
+            .storage(DataDir::open(&folder).unwrap())
+            .start()
+            .await
+            .ok();
+        assert_eq!(
+            node.as_ref()
+                .map(|node| node.shared().get("config/color").unwrap().value),
+            color
+        );
         if let Some(node) = node {
             node.shutdown().await;
         }
@@ -284,10 +426,22 @@ async fn the_first_shared_store_opens_for_its_own_fleet_alone() {
 async fn a_directory_that_does_not_record_its_cell_is_set_aside_only_for_another_cell() {
     for (cell, is_set_aside) in [("eu", false), ("us", true)] {
         let folder = directory_with(&format!("first-move-{cell}"), FIRST_CELLS);
-        let builder = Node::builder().name("first").bind("127.0.0.1:0").cell(cell).fleet("prod");
-        let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.unwrap();
+        let builder = Node::builder()
+            .name("first")
+            .bind("127.0.0.1:0")
+            .cell(cell)
+            .fleet("prod");
+        let node = builder
+            .storage(DataDir::open(&folder).unwrap())
+            .start()
+            .await
+            .unwrap();
         assert!(node.shared().get("config/color").is_some());
-        assert_eq!(folder.join("set-aside/unknown.1/thane.redb").exists(), is_set_aside, "{cell}");
+        assert_eq!(
+            folder.join("set-aside/unknown.1/thane.redb").exists(),
+            is_set_aside,
+            "{cell}"
+        );
         node.shutdown().await;
         fs::remove_dir_all(&folder).unwrap();
     }
@@ -297,19 +451,43 @@ async fn a_directory_that_does_not_record_its_cell_is_set_aside_only_for_another
 async fn external_services_of_an_earlier_release_are_imported_once() {
     let folder = directory_with("own-external", OWN_EXTERNAL);
     for expected in [&["web", "db-1", "mail"][..], &["web", "db-1"]] {
-        let builder = Node::builder().name("first").bind("127.0.0.1:0").services(true);
-        let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.unwrap();
+        let builder = Node::builder()
+            .name("first")
+            .bind("127.0.0.1:0")
+            .services(true);
+        let node = builder
+            .storage(DataDir::open(&folder).unwrap())
+            .start()
+            .await
+            .unwrap();
         let services = node.services();
         services.external().import().await.unwrap();
         {
             let index = services.catalog().read();
-            assert_eq!(index.instances().map(|found| &*found.service.id).collect::<Vec<_>>(), expected);
+            assert_eq!(
+                index
+                    .instances()
+                    .map(|found| &*found.service.id)
+                    .collect::<Vec<_>>(),
+                expected
+            );
             let db = index.service("db").next().unwrap();
-            assert!(db.node.is_external() && db.node.meta["rack"] == "r1" && db.node.checks[0].id == "ping");
-            assert_eq!((db.address(), db.service.port, db.health()), ("192.0.2.7", 5432, Health::Warning));
+            assert!(
+                db.node.is_external()
+                    && db.node.meta["rack"] == "r1"
+                    && db.node.checks[0].id == "ping"
+            );
+            assert_eq!(
+                (db.address(), db.service.port, db.health()),
+                ("192.0.2.7", 5432, Health::Warning)
+            );
             assert_eq!(db.service.checks[0].output, "slow,".repeat(60));
         }
-        services.external().deregister("hosted", &Part::Service("mail".to_owned())).await.unwrap();
+        services
+            .external()
+            .deregister("hosted", &Part::Service("mail".to_owned()))
+            .await
+            .unwrap();
         node.shutdown().await;
     }
     fs::remove_dir_all(&folder).unwrap();

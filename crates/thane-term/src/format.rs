@@ -60,7 +60,9 @@ fn is_printable(c: char) -> bool {
         return !c.is_ascii_control();
     }
     // Prepend a letter so that combining marks are not escaped. Only characters without a glyph should be.
-    !format!("a{c}").escape_debug().eq(['a'].into_iter().chain(c.escape_unicode()))
+    !format!("a{c}")
+        .escape_debug()
+        .eq(['a'].into_iter().chain(c.escape_unicode()))
 }
 
 /// Escapes each character that could move a terminal's cursor, change its colors or hide text. Line feeds and tabs are
@@ -98,8 +100,13 @@ fn escape(text: &str, is_unsafe: fn(char) -> bool) -> Cow<'_, str> {
 ///
 /// Differs from Serf: a `|` in a cell is just a character, where Serf would break the cell in two, and line breaks are escaped.
 pub fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
-    let rows: Vec<_> =
-        rows.iter().map(|row| row.each_ref().map(|cell| escape(cell.trim(), is_line_break))).collect();
+    let rows: Vec<_> = rows
+        .iter()
+        .map(|row| {
+            row.each_ref()
+                .map(|cell| escape(cell.trim(), is_line_break))
+        })
+        .collect();
     let widths = column_widths(&rows);
     let mut text = String::new();
     for (index, row) in rows.iter().enumerate() {
@@ -117,9 +124,14 @@ pub fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
 }
 
 /// Returns the length of the longest cell in each column, in characters.
-pub(crate) fn column_widths<const COLUMNS: usize>(rows: &[[impl AsRef<str>; COLUMNS]]) -> [usize; COLUMNS] {
+pub(crate) fn column_widths<const COLUMNS: usize>(
+    rows: &[[impl AsRef<str>; COLUMNS]],
+) -> [usize; COLUMNS] {
     std::array::from_fn(|column| {
-        rows.iter().map(|row| row[column].as_ref().chars().count()).max().unwrap_or(0)
+        rows.iter()
+            .map(|row| row[column].as_ref().chars().count())
+            .max()
+            .unwrap_or(0)
     })
 }
 
@@ -170,7 +182,11 @@ fn escape_html(mut json: String) -> String {
 pub fn shell_word(path: &Path) -> String {
     let text = path.display().to_string();
     let is_plain = |c: char| c.is_alphanumeric() || "/._-+=:@,".contains(c);
-    if text.chars().all(is_plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    if text.chars().all(is_plain) {
+        text
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
 }
 
 #[cfg(test)]
@@ -181,7 +197,10 @@ mod tests {
 
     #[test]
     fn a_row_is_one_line_whatever_its_cells_contain() {
-        let rows = [["a\nb".to_owned(), "c\r\u{85}\u{2028}d\n".to_owned()], ["e".to_owned(), "f".to_owned()]];
+        let rows = [
+            ["a\nb".to_owned(), "c\r\u{85}\u{2028}d\n".to_owned()],
+            ["e".to_owned(), "f".to_owned()],
+        ];
         assert_eq!(table(&rows), "a\\nb  c\\x0d\\u0085\\u2028d\ne     f");
     }
 
@@ -222,9 +241,15 @@ mod tests {
 
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {
-        let text =
-            table(&rows(&[["alpha", "1.2.3.4:1", "x=1"], ["ü", "1.2.3.45:12", ""], [" c ", "", " y=a|b "]]));
-        assert_eq!(text, "alpha  1.2.3.4:1    x=1\nü      1.2.3.45:12  \nc                   y=a|b");
+        let text = table(&rows(&[
+            ["alpha", "1.2.3.4:1", "x=1"],
+            ["ü", "1.2.3.45:12", ""],
+            [" c ", "", " y=a|b "],
+        ]));
+        assert_eq!(
+            text,
+            "alpha  1.2.3.4:1    x=1\nü      1.2.3.45:12  \nc                   y=a|b"
+        );
         assert_eq!(table::<3>(&[]), "");
     }
 
@@ -251,7 +276,11 @@ mod tests {
         assert_eq!(wrap("one two three four", 9, 2), "one two\n  three\n  four");
         assert_eq!(wrap("unbreakable-word x", 5, 2), "unbreakable-word\n  x");
         assert_eq!(wrap("", 5, 2), "");
-        assert_eq!(wrap("  -> a b", 6, 5), "  -> a\n     b", "spaces at the start stay");
+        assert_eq!(
+            wrap("  -> a b", 6, 5),
+            "  -> a\n     b",
+            "spaces at the start stay"
+        );
     }
 
     #[test]
@@ -260,7 +289,8 @@ mod tests {
         let expected = "{\n  \"a\": {},\n  \"b\": \"\\u003ca\\u0026b\\u003e\\u2028\",\n  \"c\": null,\n  \"d\": \
                         [\n    1,\n    \"é\\t\"\n  ]\n}";
         assert_eq!(json(&value).unwrap(), expected);
-        let line = "{\"a\":{},\"b\":\"\\u003ca\\u0026b\\u003e\\u2028\",\"c\":null,\"d\":[1,\"é\\t\"]}";
+        let line =
+            "{\"a\":{},\"b\":\"\\u003ca\\u0026b\\u003e\\u2028\",\"c\":null,\"d\":[1,\"é\\t\"]}";
         assert_eq!(json_line(&value).unwrap(), line);
     }
 }

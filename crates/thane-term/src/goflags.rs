@@ -193,13 +193,20 @@ impl FlagSet {
         for flag in self.flags.iter_mut().filter(|flag| place(flag).is_some()) {
             flag.section = Some(heading);
         }
-        self.flags.sort_by_key(|flag| place(flag).unwrap_or(names.len()));
+        self.flags
+            .sort_by_key(|flag| place(flag).unwrap_or(names.len()));
         self
     }
 
     /// Returns the same flags for an older name of the command. `about` should refer to the current name.
     pub fn under_older_name(self, usage_line: &'static str, about: &'static str) -> Self {
-        Self { usage_line, synopsis: about.trim_end_matches('.'), about, examples: Vec::new(), ..self }
+        Self {
+            usage_line,
+            synopsis: about.trim_end_matches('.'),
+            about,
+            examples: Vec::new(),
+            ..self
+        }
     }
 
     /// Adds a string flag.
@@ -218,7 +225,12 @@ impl FlagSet {
     }
 
     /// Adds a flag that appends to another flag's list, which preserves the relative order of their values.
-    pub fn list_into(mut self, name: &'static str, target: &'static str, help: &'static str) -> Self {
+    pub fn list_into(
+        mut self,
+        name: &'static str,
+        target: &'static str,
+        help: &'static str,
+    ) -> Self {
         self = self.list(name, help);
         if let Some(flag) = self.flags.last_mut() {
             flag.target = target;
@@ -242,7 +254,13 @@ impl FlagSet {
             "flag -{name} of {} is defined twice",
             self.command()
         );
-        self.flags.push(Flag { name, help, default, target: name, section: self.section });
+        self.flags.push(Flag {
+            name,
+            help,
+            default,
+            target: name,
+            section: self.section,
+        });
         self
     }
 
@@ -255,7 +273,11 @@ impl FlagSet {
         let mut entries: Vec<Entry> = self
             .flags
             .iter()
-            .map(|flag| Entry { name: flag.name, value: flag.default.clone(), is_set: false })
+            .map(|flag| Entry {
+                name: flag.name,
+                value: flag.default.clone(),
+                is_set: false,
+            })
             .collect();
         let mut at = 0;
         let mut places = Vec::new();
@@ -272,7 +294,8 @@ impl FlagSet {
                 continue;
             }
             let Some(dashed) = argument.strip_prefix('-').filter(|name| !name.is_empty()) else {
-                let starts_command = self.placement == Placement::BeforeCommand && places.len() == 1;
+                let starts_command =
+                    self.placement == Placement::BeforeCommand && places.len() == 1;
                 if self.placement == Placement::First || starts_command {
                     places.extend(at..arguments.len());
                     break;
@@ -286,8 +309,11 @@ impl FlagSet {
                 // In `-- NAME -- COMMAND`, the first separator only protects the name.
                 let has_second = self.placement == Placement::BeforeCommand
                     && places.is_empty()
-                    && arguments.get(at + 1).is_some_and(|argument| argument == "--");
-                places.extend((at..arguments.len()).filter(|place| !has_second || *place != at + 1));
+                    && arguments
+                        .get(at + 1)
+                        .is_some_and(|argument| argument == "--");
+                places
+                    .extend((at..arguments.len()).filter(|place| !has_second || *place != at + 1));
                 break;
             }
             let body = dashed.strip_prefix('-').unwrap_or(dashed);
@@ -298,7 +324,11 @@ impl FlagSet {
                 Some((name, value)) => (name, Some(value)),
                 None => (body, None),
             };
-            let target = self.flags.iter().find(|flag| flag.name == name).map(|flag| flag.target);
+            let target = self
+                .flags
+                .iter()
+                .find(|flag| flag.name == name)
+                .map(|flag| flag.target);
             let Some(entry) = entries.iter_mut().find(|entry| Some(entry.name) == target) else {
                 return Err(match name {
                     "h" | "help" => FlagError::Help,
@@ -310,15 +340,26 @@ impl FlagSet {
                 (Some(value), _) => value,
                 (None, Value::Bool(_)) => "true",
                 (None, _) => {
-                    let value = arguments.get(at).ok_or_else(|| FlagError::MissingValue(name.to_owned()))?;
+                    let value = arguments
+                        .get(at)
+                        .ok_or_else(|| FlagError::MissingValue(name.to_owned()))?;
                     at += 1;
                     value
                 }
             };
             entry.set(value)?;
         }
-        let words = places.iter().map(|place| arguments[*place].clone()).collect();
-        Ok(Parsed { entries, arguments: words, places, raw_arguments: Vec::new(), has_doubtful_payload })
+        let words = places
+            .iter()
+            .map(|place| arguments[*place].clone())
+            .collect();
+        Ok(Parsed {
+            entries,
+            arguments: words,
+            places,
+            raw_arguments: Vec::new(),
+            has_doubtful_payload,
+        })
     }
 
     /// Returns the definition of the flag that an argument names, if any.
@@ -350,8 +391,13 @@ impl FlagSet {
                     nearest(name, self.flags.iter().map(|flag| flag.name))
                         .map(|near| format!("did you mean -{near}?"))
                 };
-                match (consul::flag_advice(self.command(), name), meant.or_else(near)) {
-                    (Some(advice), _) => format!("Unknown flag -{name}, which is Consul's. {advice}"),
+                match (
+                    consul::flag_advice(self.command(), name),
+                    meant.or_else(near),
+                ) {
+                    (Some(advice), _) => {
+                        format!("Unknown flag -{name}, which is Consul's. {advice}")
+                    }
                     (None, Some(fix)) => format!("Unknown flag -{name}; {fix}"),
                     (None, None) => format!("Unknown flag -{name}."),
                 }
@@ -359,15 +405,29 @@ impl FlagSet {
             FlagError::MissingValue(name) => {
                 format!("-{name} needs a value. Write -{name}=VALUE or -{name} VALUE.")
             }
-            FlagError::InvalidBool { name, value, .. } | FlagError::InvalidValue { name, value, .. } => {
-                let rule =
-                    self.flags.iter().find(|flag| flag.name == name).map(|flag| flag.default.rule(name));
-                format!("Invalid value {}. {}", go_quote(value), rule.unwrap_or_default())
+            FlagError::InvalidBool { name, value, .. }
+            | FlagError::InvalidValue { name, value, .. } => {
+                let rule = self
+                    .flags
+                    .iter()
+                    .find(|flag| flag.name == name)
+                    .map(|flag| flag.default.rule(name));
+                format!(
+                    "Invalid value {}. {}",
+                    go_quote(value),
+                    rule.unwrap_or_default()
+                )
             }
-            FlagError::Syntax(given) => format!("Invalid flag {given}. Write -name=VALUE or --name=VALUE."),
+            FlagError::Syntax(given) => {
+                format!("Invalid flag {given}. Write -name=VALUE or --name=VALUE.")
+            }
             FlagError::Help | FlagError::Version => String::new(),
         };
-        format!("{} Run 'thane help {}' for usage.\n", for_terminal(&advice), self.command())
+        format!(
+            "{} Run 'thane help {}' for usage.\n",
+            for_terminal(&advice),
+            self.command()
+        )
     }
 
     /// Describes the flags, in the order of their definition.
@@ -377,9 +437,19 @@ impl FlagSet {
 
     /// The command's name, including its group.
     pub fn command(&self) -> &'static str {
-        let is_name = |word: &&str| word.bytes().all(|letter| letter.is_ascii_lowercase() || letter == b'-');
-        let words = self.usage_line.split(' ').take_while(|word| !word.starts_with('-')).take_while(is_name);
-        &self.usage_line[..words.map(|word| word.len() + 1).sum::<usize>().saturating_sub(1)]
+        let is_name = |word: &&str| {
+            word.bytes()
+                .all(|letter| letter.is_ascii_lowercase() || letter == b'-')
+        };
+        let words = self
+            .usage_line
+            .split(' ')
+            .take_while(|word| !word.starts_with('-'))
+            .take_while(is_name);
+        &self.usage_line[..words
+            .map(|word| word.len() + 1)
+            .sum::<usize>()
+            .saturating_sub(1)]
     }
 
     /// The one-line description for lists of commands.
@@ -412,24 +482,47 @@ impl FlagSet {
     pub fn sections(&self) -> impl Iterator<Item = Section> {
         self.flags
             .chunk_by(|a, b| a.section == b.section)
-            .map(|flags| Section { heading: flags[0].section, flags: flags.iter().map(Flag::info).collect() })
+            .map(|flags| Section {
+                heading: flags[0].section,
+                flags: flags.iter().map(Flag::info).collect(),
+            })
     }
 
     /// Returns the help text: usage, description, flags and examples. It ends with a newline.
     ///
     /// The usage line and the examples are never wrapped, so that they can be copied.
     pub fn help(&self, width: Width) -> String {
-        let mut help = format!("Usage: thane {}\n\n{}", self.usage_line, width.prose("  ", self.about));
-        let title_columns = self.flags.iter().map(|flag| flag.title().chars().count()).max().unwrap_or(0);
+        let mut help = format!(
+            "Usage: thane {}\n\n{}",
+            self.usage_line,
+            width.prose("  ", self.about)
+        );
+        let title_columns = self
+            .flags
+            .iter()
+            .map(|flag| flag.title().chars().count())
+            .max()
+            .unwrap_or(0);
         for Section { heading, flags } in self.sections() {
             help.extend(["\n", heading.unwrap_or("Flags"), ":\n\n"]);
-            for FlagInfo { title, help_and_default, .. } in flags {
-                help.push_str(&width.entry(&format!("  {title:<title_columns$}  "), &help_and_default));
+            for FlagInfo {
+                title,
+                help_and_default,
+                ..
+            } in flags
+            {
+                help.push_str(
+                    &width.entry(&format!("  {title:<title_columns$}  "), &help_and_default),
+                );
             }
         }
         if !self.examples.is_empty() {
             help.push_str("\nExamples:\n\n");
-            help.extend(self.examples.iter().flat_map(|example| ["  ", example, "\n"]));
+            help.extend(
+                self.examples
+                    .iter()
+                    .flat_map(|example| ["  ", example, "\n"]),
+            );
         }
         help
     }
@@ -467,9 +560,17 @@ impl Entry {
             let name = self.name.to_owned();
             let value = text.to_owned();
             if is_bool {
-                FlagError::InvalidBool { name, value, reason }
+                FlagError::InvalidBool {
+                    name,
+                    value,
+                    reason,
+                }
             } else {
-                FlagError::InvalidValue { name, value, reason }
+                FlagError::InvalidValue {
+                    name,
+                    value,
+                    reason,
+                }
             }
         })
     }
@@ -491,14 +592,19 @@ pub struct Parsed {
 impl Parsed {
     /// Attaches the raw form of the positional arguments. `arguments` is the full list that was parsed.
     pub fn with_raw(mut self, arguments: &[OsString]) -> Self {
-        self.raw_arguments = self.places.iter().map(|place| arguments[*place].clone()).collect();
+        self.raw_arguments = self
+            .places
+            .iter()
+            .map(|place| arguments[*place].clone())
+            .collect();
         self
     }
 
     /// Returns the payload if it may have been meant as a flag: it matches one of the command's flags, and nothing
     /// follows it.
     pub fn doubtful_payload(&self) -> Option<&str> {
-        self.has_doubtful_payload.then(|| self.arguments[1].as_str())
+        self.has_doubtful_payload
+            .then(|| self.arguments[1].as_str())
     }
 
     /// The value of a string flag.
@@ -511,7 +617,10 @@ impl Parsed {
 
     /// The value of a string flag, or `None` if the command does not define it.
     pub fn optional_string(&self, name: &str) -> Option<&str> {
-        self.entries.iter().any(|entry| entry.name == name).then(|| self.string(name))
+        self.entries
+            .iter()
+            .any(|entry| entry.name == name)
+            .then(|| self.string(name))
     }
 
     /// The value of a switch.
@@ -535,10 +644,13 @@ impl Parsed {
     /// # Errors
     /// Serf's message for the first value that is not `KEY=VALUE` with a nonempty key.
     pub fn tags(&self, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
-        let pairs = self.list(name).iter().map(|text| match text.split_once('=') {
-            Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-            _ => Err(anyhow!("Error: Invalid tag: '{text}'")),
-        });
+        let pairs = self
+            .list(name)
+            .iter()
+            .map(|text| match text.split_once('=') {
+                Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+                _ => Err(anyhow!("Error: Invalid tag: '{text}'")),
+            });
         pairs.collect()
     }
 

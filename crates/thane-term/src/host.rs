@@ -4,11 +4,18 @@
 /// so a wrong name is better than failing to start. It comes from a system call because `/proc` is not always
 /// available.
 pub fn name() -> String {
-    let system = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let system = rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned();
     let environment = std::env::var("HOSTNAME").unwrap_or_default();
     // The kernel reports "(none)" if no host name is set.
     let known = |name: &&str| !name.is_empty() && *name != "(none)";
-    [system.trim(), environment.trim()].into_iter().find(known).unwrap_or("localhost").to_owned()
+    [system.trim(), environment.trim()]
+        .into_iter()
+        .find(known)
+        .unwrap_or("localhost")
+        .to_owned()
 }
 
 #[cfg(test)]
@@ -16,6 +23,9 @@ mod tests {
     #[test]
     fn this_machine_has_a_name_without_blanks() {
         let name = super::name();
-        assert!(!name.is_empty() && !name.contains(char::is_whitespace), "{name:?}");
+        assert!(
+            !name.is_empty() && !name.contains(char::is_whitespace),
+            "{name:?}"
+        );
     }
 }

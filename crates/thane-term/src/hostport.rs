@@ -63,7 +63,11 @@ pub fn split_target(text: &str) -> anyhow::Result<(&str, u16)> {
 
 /// Formats `HOST:PORT`, with an IPv6 address in brackets.
 pub fn join(host: &str, port: impl Display) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
 }
 
 /// Parses a port number or a service name. An empty string yields 0, which means any free port.
@@ -78,17 +82,24 @@ pub fn port(text: &str) -> anyhow::Result<u16> {
         let services = std::fs::read_to_string(SERVICES).unwrap_or_default();
         return port_of(&services, text).ok_or_else(|| anyhow!("lookup tcp/{text}: unknown port"));
     }
-    text.parse().map_err(|_too_large| anyhow!("address {text}: invalid port"))
+    text.parse()
+        .map_err(|_too_large| anyhow!("address {text}: invalid port"))
 }
 
 /// Looks up a service's port. Each line has a name, `PORT/PROTOCOL`, and any aliases.
 fn port_of(services: &str, wanted: &str) -> Option<u16> {
     services.lines().find_map(|line| {
-        let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
+        let mut words = line
+            .split('#')
+            .next()
+            .unwrap_or_default()
+            .split_whitespace();
         let name = words.next()?;
         let port = words.next()?;
         let is_wanted = name == wanted || words.any(|alias| alias == wanted);
-        is_wanted.then(|| port.split('/').next()?.parse().ok()).flatten()
+        is_wanted
+            .then(|| port.split('/').next()?.parse().ok())
+            .flatten()
     })
 }
 
@@ -99,8 +110,14 @@ pub fn lookup_failure(host: &str, error: &io::Error) -> String {
     if text.starts_with("lookup ") {
         return text;
     }
-    let reason = text.strip_prefix("failed to lookup address information: ").unwrap_or(&text);
-    let reason = if reason.contains("not known") { "no such host" } else { reason };
+    let reason = text
+        .strip_prefix("failed to lookup address information: ")
+        .unwrap_or(&text);
+    let reason = if reason.contains("not known") {
+        "no such host"
+    } else {
+        reason
+    };
     format!("lookup {host}: {reason}")
 }
 
@@ -109,7 +126,9 @@ pub fn error_text(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error ").next().unwrap_or_default();
     let mut characters = text.chars();
-    characters.next().map_or_else(String::new, |first| first.to_lowercase().chain(characters).collect())
+    characters.next().map_or_else(String::new, |first| {
+        first.to_lowercase().chain(characters).collect()
+    })
 }
 
 #[cfg(test)]
@@ -129,7 +148,10 @@ mod tests {
             ("", Ok(("", None))),
             ("::1", Err("address ::1: too many colons in address")),
             ("[::1", Err("address [::1: missing ']' in address")),
-            ("[::1]7946", Err("address [::1]7946: unexpected text after ']' in address")),
+            (
+                "[::1]7946",
+                Err("address [::1]7946: unexpected text after ']' in address"),
+            ),
             ("a]:1", Err("address a]:1: unexpected bracket in address")),
             ("a:b:c", Err("address a:b:c: too many colons in address")),
         ] {
@@ -163,10 +185,15 @@ mod tests {
 
     #[test]
     fn services_have_ports_by_their_names() {
-        let services = "# comment\nssh\t\t22/tcp\t\t# SSH\nhttp\t80/tcp www # web\n\nodd\nworse x/tcp\n";
-        for (name, port) in
-            [("ssh", Some(22)), ("www", Some(80)), ("web", None), ("odd", None), ("worse", None)]
-        {
+        let services =
+            "# comment\nssh\t\t22/tcp\t\t# SSH\nhttp\t80/tcp www # web\n\nodd\nworse x/tcp\n";
+        for (name, port) in [
+            ("ssh", Some(22)),
+            ("www", Some(80)),
+            ("web", None),
+            ("odd", None),
+            ("worse", None),
+        ] {
             assert_eq!(port_of(services, name), port, "{name}");
         }
     }
@@ -187,9 +214,16 @@ mod tests {
         #[cfg(target_os = "linux")]
         assert_eq!(error_text(&refused), "connection refused");
         assert!(!error_text(&refused).contains("os error"));
-        let unknown = io::Error::other("failed to lookup address information: Name or service not known");
-        assert_eq!(lookup_failure("nosuch", &unknown), "lookup nosuch: no such host");
+        let unknown =
+            io::Error::other("failed to lookup address information: Name or service not known");
+        assert_eq!(
+            lookup_failure("nosuch", &unknown),
+            "lookup nosuch: no such host"
+        );
         let later = io::Error::other("failed to lookup address information: Temporary failure");
-        assert_eq!(lookup_failure("nosuch", &later), "lookup nosuch: Temporary failure");
+        assert_eq!(
+            lookup_failure("nosuch", &later),
+            "lookup nosuch: Temporary failure"
+        );
     }
 }

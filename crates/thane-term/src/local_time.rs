@@ -20,7 +20,8 @@ const OTHER_COUNTS: [&str; 2] = ["posix", "right"];
 /// Returns the zone in which this process displays times. It is loaded once.
 pub fn zone() -> TimeZone {
     static ZONE: OnceLock<TimeZone> = OnceLock::new();
-    ZONE.get_or_init(|| read_own().unwrap_or_else(TimeZone::system)).clone()
+    ZONE.get_or_init(|| read_own().unwrap_or_else(TimeZone::system))
+        .clone()
 }
 
 /// Loads the zone directly, or returns `None` if that requires the full database.
@@ -44,8 +45,14 @@ fn read_own() -> Option<TimeZone> {
             Err(_no_rule) => wanted,
         },
     };
-    let is_name: bool = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
-    if !is_name || OTHER_COUNTS.iter().any(|folder| Path::new(name).starts_with(folder)) {
+    let is_name: bool = Path::new(name)
+        .components()
+        .all(|part| matches!(part, Component::Normal(_)));
+    if !is_name
+        || OTHER_COUNTS
+            .iter()
+            .any(|folder| Path::new(name).starts_with(folder))
+    {
         return None;
     }
     TimeZone::tzif(name, &fs::read(Path::new(ZONES).join(name)).ok()?).ok()
@@ -53,7 +60,9 @@ fn read_own() -> Option<TimeZone> {
 
 /// Returns the current Unix time in milliseconds.
 pub fn unix_ms() -> u64 {
-    std::time::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
+    std::time::UNIX_EPOCH
+        .elapsed()
+        .map_or(0, |elapsed| elapsed.as_millis() as u64)
 }
 
 #[cfg(test)]
@@ -71,8 +80,10 @@ mod tests {
     fn times_are_shown_as_the_library_shows_them() {
         if let Ok(case) = std::env::var(CASE) {
             for month in 0..24 {
-                let time: Timestamp = Timestamp::from_second(1_780_000_000 + month * 2_600_000).unwrap();
-                let shown = |zone: TimeZone| time.to_zoned(zone).strftime("%F %T %z %Z").to_string();
+                let time: Timestamp =
+                    Timestamp::from_second(1_780_000_000 + month * 2_600_000).unwrap();
+                let shown =
+                    |zone: TimeZone| time.to_zoned(zone).strftime("%F %T %z %Z").to_string();
                 assert_eq!(shown(zone()), shown(TimeZone::system()), "{case}");
             }
             return;
@@ -94,14 +105,20 @@ mod tests {
         ];
         for case in cases {
             let mut child = Command::new(std::env::current_exe().unwrap());
-            child.args(["--exact", "local_time::tests::times_are_shown_as_the_library_shows_them"]);
+            child.args([
+                "--exact",
+                "local_time::tests::times_are_shown_as_the_library_shows_them",
+            ]);
             child.env(CASE, format!("{case:?}")).env_remove("TZ");
             if let Some(zone) = case {
                 child.env("TZ", zone);
             }
             let output = child.output().unwrap();
             let said = String::from_utf8_lossy(&output.stdout);
-            assert!(output.status.success() && said.contains("1 passed"), "TZ={case:?}: {said}");
+            assert!(
+                output.status.success() && said.contains("1 passed"),
+                "TZ={case:?}: {said}"
+            );
         }
     }
 }

@@ -31,7 +31,12 @@ impl Output {
     pub fn stdout() -> Self {
         let stdout = io::stdout();
         let is_terminal = stdout.is_terminal();
-        Self { stdout, is_terminal, colours: Colours::of_stdout(), captured: None }
+        Self {
+            stdout,
+            is_terminal,
+            colours: Colours::of_stdout(),
+            captured: None,
+        }
     }
 
     /// Runs `run`, and returns its result along with what it would have printed to a pipe.
@@ -60,7 +65,14 @@ impl Output {
     pub fn is_closed(&self) -> bool {
         use rustix::event::{PollFd, PollFlags, Timespec, poll};
         let mut stdout = [PollFd::new(&self.stdout, PollFlags::empty())];
-        poll(&mut stdout, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).is_ok()
+        poll(
+            &mut stdout,
+            Some(&Timespec {
+                tv_sec: 0,
+                tv_nsec: 0,
+            }),
+        )
+        .is_ok()
             && stdout[0].revents().contains(PollFlags::ERR)
     }
 
@@ -76,7 +88,11 @@ impl Output {
     ///
     /// If standard output is closed or full.
     pub fn line(&mut self, text: &str) -> io::Result<()> {
-        let text = if self.is_terminal { for_terminal(text) } else { Cow::Borrowed(text) };
+        let text = if self.is_terminal {
+            for_terminal(text)
+        } else {
+            Cow::Borrowed(text)
+        };
         self.write(text.as_bytes())
     }
 
@@ -120,7 +136,11 @@ impl Output {
             let line = for_terminal(line);
             match style(&line) {
                 Some((bytes, style)) => {
-                    format!("{}{}", self.colours.paint(style, &line[..bytes]), &line[bytes..])
+                    format!(
+                        "{}{}",
+                        self.colours.paint(style, &line[..bytes]),
+                        &line[bytes..]
+                    )
                 }
                 None => line.into_owned(),
             }
@@ -163,6 +183,10 @@ impl Output {
 /// escaped as [`Output`] does.
 pub fn complain(text: &str) {
     let mut stderr = io::stderr();
-    let text = if stderr.is_terminal() { for_terminal(text) } else { Cow::Borrowed(text) };
+    let text = if stderr.is_terminal() {
+        for_terminal(text)
+    } else {
+        Cow::Borrowed(text)
+    };
     let _nowhere_to_tell = stderr.write_all(text.as_bytes());
 }

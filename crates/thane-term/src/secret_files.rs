@@ -10,11 +10,17 @@ pub fn is_readable_by_others(file: &Path) -> bool {
 
     const READ: u32 = 0o004;
     const ENTER: u32 = 0o001;
-    let allows = |path: &Path, bit| path.metadata().is_ok_and(|found| found.permissions().mode() & bit != 0);
+    let allows = |path: &Path, bit| {
+        path.metadata()
+            .is_ok_and(|found| found.permissions().mode() & bit != 0)
+    };
     file.canonicalize().is_ok_and(|file| {
         file.is_file()
             && allows(&file, READ)
-            && file.ancestors().skip(1).all(|directory| allows(directory, ENTER))
+            && file
+                .ancestors()
+                .skip(1)
+                .all(|directory| allows(directory, ENTER))
     })
 }
 

@@ -34,7 +34,11 @@ impl Colours {
     /// Enables color if standard output is a terminal that supports it, and `NO_COLOR` is unset or empty.
     pub fn of_stdout() -> Self {
         let wants_none = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        if wants_none || is_dumb() || !io::stdout().is_terminal() { Self::None } else { Self::Ansi }
+        if wants_none || is_dumb() || !io::stdout().is_terminal() {
+            Self::None
+        } else {
+            Self::Ansi
+        }
     }
 
     /// Applies a style to `text`.
@@ -108,7 +112,11 @@ pub fn stdout_rows() -> Option<usize> {
 
 /// Returns the width from the `COLUMNS` variable.
 pub fn columns_variable() -> Option<usize> {
-    std::env::var("COLUMNS").ok()?.parse().ok().filter(|columns| *columns > 0)
+    std::env::var("COLUMNS")
+        .ok()?
+        .parse()
+        .ok()
+        .filter(|columns| *columns > 0)
 }
 
 #[cfg(unix)]

@@ -19,8 +19,13 @@ pub fn path(address: &str) -> Option<&Path> {
 /// # Errors
 /// Go's message for the failure.
 pub fn dial(path: &Path, timeout: Duration) -> anyhow::Result<Socket> {
-    connect(path, timeout)
-        .map_err(|error| anyhow!("dial unix {}: connect: {}", path.display(), error_text(&error)))
+    connect(path, timeout).map_err(|error| {
+        anyhow!(
+            "dial unix {}: connect: {}",
+            path.display(),
+            error_text(&error)
+        )
+    })
 }
 
 /// Like [`dial`], but returns the system's error.

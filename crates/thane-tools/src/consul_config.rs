@@ -80,7 +80,10 @@ pub(crate) fn translate(
         options,
         settings: BTreeMap::new(),
         secrets: BTreeMap::new(),
-        report: Report { warnings: source.warnings.clone(), ..Report::default() },
+        report: Report {
+            warnings: source.warnings.clone(),
+            ..Report::default()
+        },
     };
     translation.node()?;
     translation.gossip()?;
@@ -91,10 +94,20 @@ pub(crate) fn translate(
     translation.service_unit();
     let services = translation.definitions()?;
 
-    let Translation { settings, secrets, mut report, .. } = translation;
-    let mut files = vec![OutputFile::new("agent.json", json!(settings), Access::Shared)];
+    let Translation {
+        settings,
+        secrets,
+        mut report,
+        ..
+    } = translation;
+    let mut files = vec![OutputFile::new(
+        "agent.json",
+        json!(settings),
+        Access::Shared,
+    )];
     files.extend(
-        (!secrets.is_empty()).then(|| OutputFile::new("secrets.json", json!(secrets), Access::Private)),
+        (!secrets.is_empty())
+            .then(|| OutputFile::new("secrets.json", json!(secrets), Access::Private)),
     );
     files.extend(services);
     report.sort();
@@ -102,10 +115,16 @@ pub(crate) fn translate(
     // An incomplete result would fail for reasons that are already in the report.
     if report.problems.is_empty() {
         let Findings { warnings, errors } = destination.validate_with(&files);
-        report.warnings.extend(warnings.into_iter().map(|it| it.trim_start_matches("Warning: ").to_owned()));
-        report
-            .problems
-            .extend(errors.iter().map(|error| format!("An agent would reject the result. {error}")));
+        report.warnings.extend(
+            warnings
+                .into_iter()
+                .map(|it| it.trim_start_matches("Warning: ").to_owned()),
+        );
+        report.problems.extend(
+            errors
+                .iter()
+                .map(|error| format!("An agent would reject the result. {error}")),
+        );
     }
     Ok(Migration { files, report })
 }
@@ -145,12 +164,21 @@ impl Translation<'_> {
 
     /// Reports that the protection of a setting is lost. That is a problem, unless the operator has accepted the loss.
     fn lose(&mut self, name: &str, consequence: &str, remedy: &str) {
-        self.explain(&[name], Outcome::Unsupported, format!("{consequence} {remedy}").trim_end());
+        self.explain(
+            &[name],
+            Outcome::Unsupported,
+            format!("{consequence} {remedy}").trim_end(),
+        );
         if self.options.accept.iter().any(|accepted| accepted == name) {
-            self.report.warn(format!("{consequence} You accepted this with -accept={name}."));
+            self.report.warn(format!(
+                "{consequence} You accepted this with -accept={name}."
+            ));
         } else {
             let advice = format!("{consequence} {remedy}");
-            self.report.require(format!("{} To continue anyway, pass -accept={name}.", advice.trim_end()));
+            self.report.require(format!(
+                "{} To continue anyway, pass -accept={name}.",
+                advice.trim_end()
+            ));
         }
     }
 }

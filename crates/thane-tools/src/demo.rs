@@ -49,8 +49,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     } else {
         Show::live()
     };
-    let mut scratch =
-        Scratch::new().map_err(|error| Failure::new(format!("Cannot create a log directory: {error}")))?;
+    let mut scratch = Scratch::new()
+        .map_err(|error| Failure::new(format!("Cannot create a log directory: {error}")))?;
     let outcome = Story::perform(&mut show, &scratch, parsed.bool("keep"), parsed.bool("ui"));
     show.end()?;
     match outcome {
@@ -62,7 +62,9 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             Ok(())
         }
         Err(Problem::Output(error)) => Err(error.into()),
-        Err(Problem::Interrupted) => Err(Failure::new("Interrupted; all three agents are stopped.")),
+        Err(Problem::Interrupted) => {
+            Err(Failure::new("Interrupted; all three agents are stopped."))
+        }
         Err(problem) => {
             for (name, lines) in scratch.log_tails(LOG_TAIL_LINES) {
                 output.line(&format!("Last log lines of {name}:"))?;
@@ -71,8 +73,10 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
                 }
             }
             scratch.keep();
-            let message =
-                format!("The demonstration failed: {problem}.\nAll logs: {}", scratch.path().display());
+            let message = format!(
+                "The demonstration failed: {problem}.\nAll logs: {}",
+                scratch.path().display()
+            );
             Err(Failure::new(message))
         }
     }

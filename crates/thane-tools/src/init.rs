@@ -54,10 +54,16 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let existing = Cluster::read(directory)?;
     let present = existing.as_ref().map_or(&[][..], |cluster| &cluster.hosts);
     let hosts = host::missing(wanted, present)?;
-    let groups = parsed.list("group").iter().flat_map(|names| names.split(',')).map(str::trim);
+    let groups = parsed
+        .list("group")
+        .iter()
+        .flat_map(|names| names.split(','))
+        .map(str::trim);
     let short_lived: Vec<_> = groups.filter(|_| parsed.bool("short-lived")).collect();
     let is_new_host = |name: &&str| hosts.iter().any(|host| host.name == *name);
-    if parsed.bool("short-lived") && (short_lived.is_empty() || !short_lived.iter().all(is_new_host)) {
+    if parsed.bool("short-lived")
+        && (short_lived.is_empty() || !short_lived.iter().all(is_new_host))
+    {
         return Err(Failure::with_hint(
             "Nothing was written: -short-lived applies only to the new groups that -group names.",
             "For an existing group, run 'thane identity short-lived' with the token ID in its file.",
@@ -74,11 +80,20 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             "Nothing was written, because all of these files exist. To add hosts, use -voters or -group.",
         )?);
     }
-    let voters: Vec<_> =
-        hosts.iter().filter(|host| host.kind == Kind::Voter).map(|host| host.name.clone()).collect();
+    let voters: Vec<_> = hosts
+        .iter()
+        .filter(|host| host.kind == Kind::Voter)
+        .map(|host| host.name.clone())
+        .collect();
     if voters.len() > VOTERS_MAX {
-        let problem = format!("{} voters are listed, but the maximum is {VOTERS_MAX}.", voters.len());
-        return Err(Failure::with_hint(problem, "Choose three or five. All other machines use member.toml."));
+        let problem = format!(
+            "{} voters are listed, but the maximum is {VOTERS_MAX}.",
+            voters.len()
+        );
+        return Err(Failure::with_hint(
+            problem,
+            "Choose three or five. All other machines use member.toml.",
+        ));
     }
 
     let mut files = Vec::new();
@@ -94,11 +109,16 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         cluster.seeds.clone_from(&voters);
     }
     let tokens = hosts.iter().map(|host| {
-        cluster
-            .key
-            .join_token(&host.grant()?.short_lived(short_lived.contains(&&*host.name)), SystemTime::now())
+        cluster.key.join_token(
+            &host
+                .grant()?
+                .short_lived(short_lived.contains(&&*host.name)),
+            SystemTime::now(),
+        )
     });
-    let tokens = tokens.collect::<Result<Vec<_>, _>>().map_err(|error| unsigned(&error))?;
+    let tokens = tokens
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| unsigned(&error))?;
     // In a running cluster, a new voter's name may belong to a member that is about to be promoted. That name is reserved
     // only when the voter joins. Changing the key space would hide the existing keys.
     if is_new && starts_raft {
@@ -106,7 +126,10 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         "consistent".clone_into(&mut cluster.kv);
     }
     files.extend(
-        hosts.iter().zip(&tokens).map(|(host, token)| secret(&host.file_name(), cluster.render(host, token))),
+        hosts
+            .iter()
+            .zip(&tokens)
+            .map(|(host, token)| secret(&host.file_name(), cluster.render(host, token))),
     );
     new_files::create(directory, &files)
         .map_err(|reason| Failure::with_hint(reason, "Nothing was written."))?;
@@ -126,16 +149,26 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 fn found(directory: &Path, files: &mut Vec<NewFile>) -> Result<Cluster, Failure> {
     let (cluster, admin_secret) = Cluster::generate().map_err(|error| unsigned(&error))?;
     let key_path = path::absolute(directory.join(KEY_FILE)).map_err(|error| {
-        Failure::new(format!("Cannot find the current directory: {}", hostport::error_text(&error)))
+        Failure::new(format!(
+            "Cannot find the current directory: {}",
+            hostport::error_text(&error)
+        ))
     })?;
     let env = render_env(&admin_secret, &key_path);
     // These files come first, so that running the command again completes an interrupted run.
-    files.extend([secret(KEY_FILE, cluster.key.to_secret_text()), secret(ENV_FILE, env)]);
+    files.extend([
+        secret(KEY_FILE, cluster.key.to_secret_text()),
+        secret(ENV_FILE, env),
+    ]);
     Ok(cluster)
 }
 
 fn secret(name: &str, text: String) -> NewFile {
-    NewFile { name: name.to_owned(), contents: text.into_bytes(), access: Access::Owner }
+    NewFile {
+        name: name.to_owned(),
+        contents: text.into_bytes(),
+        access: Access::Owner,
+    }
 }
 
 fn unsigned(error: &thane::Error) -> Failure {
@@ -151,8 +184,9 @@ fn wanted_hosts(parsed: &Parsed) -> Result<Vec<Host>, Failure> {
             .flat_map(|names| names.split(','))
             .map(move |name| Host::new(name.trim(), kind))
     };
-    let mut hosts =
-        named("voters", Kind::Voter).chain(named("group", Kind::Group)).collect::<Result<Vec<_>, _>>()?;
+    let mut hosts = named("voters", Kind::Voter)
+        .chain(named("group", Kind::Group))
+        .collect::<Result<Vec<_>, _>>()?;
     let members = Host::new(MEMBERS, Kind::Group)?;
     if !hosts.contains(&members) {
         hosts.push(members);
@@ -172,7 +206,10 @@ fn seeds(parsed: &Parsed) -> Result<Vec<String>, Failure> {
     let mut seeds = Vec::new();
     for given in parsed.list("seeds") {
         // A command may contain commas.
-        if given.strip_prefix(EXEC).is_some_and(|command| !command.trim().is_empty()) {
+        if given
+            .strip_prefix(EXEC)
+            .is_some_and(|command| !command.trim().is_empty())
+        {
             seeds.push(given.clone());
             continue;
         }

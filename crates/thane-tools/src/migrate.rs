@@ -9,8 +9,14 @@ use thane_term::output::{Failure, Output};
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command { flags: consul_config::flags, run: Run::Parsed(consul_config::run) },
-    Command { flags: consul_data::flags, run: Run::Parsed(consul_data::run) },
+    Command {
+        flags: consul_config::flags,
+        run: Run::Parsed(consul_config::run),
+    },
+    Command {
+        flags: consul_data::flags,
+        run: Run::Parsed(consul_data::run),
+    },
 ];
 
 pub fn flags() -> FlagSet {

@@ -30,16 +30,23 @@ pub(crate) enum Access {
 /// # Errors
 /// A message for the user.
 pub(crate) fn create(directory: &Path, files: &[NewFile]) -> anyhow::Result<()> {
-    let missing = directory.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists());
+    let missing = directory
+        .ancestors()
+        .take_while(|path| !path.as_os_str().is_empty() && !path.exists());
     let directories = missing.collect::<Vec<_>>();
     let mut created = Vec::new();
-    let failed =
-        |path: &Path, error: io::Error| anyhow!("Cannot write {}: {}", path.display(), error_text(&error));
+    let failed = |path: &Path, error: io::Error| {
+        anyhow!("Cannot write {}: {}", path.display(), error_text(&error))
+    };
     let mut write_all = || {
         fs::create_dir_all(directory).map_err(|error| failed(directory, error))?;
         for file in files {
             let path = directory.join(&file.name);
-            let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
+            let opened = OpenOptions::new()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(&path);
             let opened = opened.map_err(|error| failed(&path, error))?;
             created.push(path.clone());
             fill(opened, directory, file).map_err(|error| failed(&path, error))?;
@@ -63,7 +70,9 @@ fn fill(mut opened: File, directory: &Path, file: &NewFile) -> io::Result<()> {
     match file.access {
         // A strict umask would hide the file from an agent that runs as another user.
         Access::Shared => opened.set_permissions(Permissions::from_mode(0o644))?,
-        Access::Private if rustix::process::geteuid().is_root() => grant_to_agent(&opened, directory)?,
+        Access::Private if rustix::process::geteuid().is_root() => {
+            grant_to_agent(&opened, directory)?
+        }
         Access::Private | Access::Owner => {}
     }
     opened.write_all(&file.contents)?;

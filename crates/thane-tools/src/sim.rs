@@ -25,17 +25,50 @@ use thane_term::output::{Failure, Output};
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command { flags: age::flags, run: Run::Parsed(age::run) },
-    Command { flags: compare::flags, run: Run::Parsed(compare::run) },
-    Command { flags: fleet::flags, run: Run::Parsed(fleet::run) },
-    Command { flags: heal::flags, run: Run::Parsed(heal::run) },
-    Command { flags: gallery::keys_flags, run: Run::Parsed(gallery::keys) },
-    Command { flags: gallery::list_flags, run: Run::Parsed(gallery::list) },
-    Command { flags: paper::flags, run: Run::Parsed(paper::run) },
-    Command { flags: replay::flags, run: Run::Parsed(replay::run) },
-    Command { flags: rules::flags, run: Run::Parsed(rules::run) },
-    Command { flags: run::flags, run: Run::Parsed(run::run) },
-    Command { flags: sweep::flags, run: Run::Parsed(sweep::run) },
+    Command {
+        flags: age::flags,
+        run: Run::Parsed(age::run),
+    },
+    Command {
+        flags: compare::flags,
+        run: Run::Parsed(compare::run),
+    },
+    Command {
+        flags: fleet::flags,
+        run: Run::Parsed(fleet::run),
+    },
+    Command {
+        flags: heal::flags,
+        run: Run::Parsed(heal::run),
+    },
+    Command {
+        flags: gallery::keys_flags,
+        run: Run::Parsed(gallery::keys),
+    },
+    Command {
+        flags: gallery::list_flags,
+        run: Run::Parsed(gallery::list),
+    },
+    Command {
+        flags: paper::flags,
+        run: Run::Parsed(paper::run),
+    },
+    Command {
+        flags: replay::flags,
+        run: Run::Parsed(replay::run),
+    },
+    Command {
+        flags: rules::flags,
+        run: Run::Parsed(rules::run),
+    },
+    Command {
+        flags: run::flags,
+        run: Run::Parsed(run::run),
+    },
+    Command {
+        flags: sweep::flags,
+        run: Run::Parsed(sweep::run),
+    },
 ];
 
 pub fn flags() -> FlagSet {
@@ -54,5 +87,9 @@ pub fn flags() -> FlagSet {
 
 /// Simulates the given setup when there is no subcommand. With no arguments at all, there is nothing to do.
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    if parsed.is_empty() { Err(Failure::NothingToDo) } else { run::run(parsed, output) }
+    if parsed.is_empty() {
+        Err(Failure::NothingToDo)
+    } else {
+        run::run(parsed, output)
+    }
 }

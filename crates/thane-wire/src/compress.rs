@@ -22,7 +22,12 @@ pub(crate) fn compress(message: &[u8]) -> Vec<u8> {
         .expect("every byte is a valid eight-bit literal");
     let mut out = Vec::with_capacity(lzw.len() + 16);
     out.push(kind::COMPRESS);
-    Writer::gossip(&mut out).map(2).str("Algo").uint(0_u8).str("Buf").bytes(&lzw);
+    Writer::gossip(&mut out)
+        .map(2)
+        .str("Algo")
+        .uint(0_u8)
+        .str("Buf")
+        .bytes(&lzw);
     out
 }
 
@@ -51,7 +56,9 @@ impl Expander {
     /// Decompresses to between 1 and `limit` bytes, failing as soon as the limit is exceeded. Data after the end code
     /// is ignored.
     pub(crate) fn expand(&mut self, mut lzw: &[u8], limit: usize) -> Result<Vec<u8>, PacketError> {
-        let decoder = self.decoder.get_or_insert_with(|| Decoder::new(BitOrder::Lsb, LITERAL_BITS));
+        let decoder = self
+            .decoder
+            .get_or_insert_with(|| Decoder::new(BitOrder::Lsb, LITERAL_BITS));
         decoder.reset();
         let mut out = vec![0; (2 * lzw.len()).max(FIRST_BYTES_MIN).min(limit + 1)];
         let mut filled = 0;
@@ -76,7 +83,9 @@ impl Expander {
                     out.resize(length, 0);
                 }
                 Ok(_) if stuck => {
-                    return Err(PacketError::Compression("it is truncated before its end code"));
+                    return Err(PacketError::Compression(
+                        "it is truncated before its end code",
+                    ));
                 }
                 Ok(_) => {}
             }
@@ -100,7 +109,10 @@ mod tests {
 
     fn hex(text: &Value) -> Vec<u8> {
         let text = text.as_str().unwrap();
-        (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+        (0..text.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
+            .collect()
     }
 
     /// Output of Go's compressor, for lengths around each change of the code width and each reset of the table.
@@ -124,13 +136,24 @@ mod tests {
             assert_eq!(expanded.as_ref(), Ok(&input), "{name}");
             assert!(expander.expand(&lzw, input.len() - 1).is_err(), "{name}");
             let trailed = [&lzw[..], b"trailing bytes"].concat();
-            assert_eq!(expander.expand(&trailed, input.len()).as_ref(), Ok(&input), "{name}");
+            assert_eq!(
+                expander.expand(&trailed, input.len()).as_ref(),
+                Ok(&input),
+                "{name}"
+            );
             let message = compress(&input);
             let ours = decode(&message[1..]).unwrap();
-            assert_eq!(expander.expand(&ours, input.len()).as_ref(), Ok(&input), "{name}");
+            assert_eq!(
+                expander.expand(&ours, input.len()).as_ref(),
+                Ok(&input),
+                "{name}"
+            );
         }
         assert_eq!(pairs.len(), 34);
-        eprintln!("compat: LZW as Go compresses | cases={0} same={0} listed=0", pairs.len());
+        eprintln!(
+            "compat: LZW as Go compresses | cases={0} same={0} listed=0",
+            pairs.len()
+        );
     }
 
     #[test]
@@ -140,7 +163,11 @@ mod tests {
         let mut expander = Expander::default();
         // The last byte may be padding only.
         for length in 0..lzw.len() - 1 {
-            assert!(expander.expand(&lzw[..length], 1 << 20).is_err(), "{length} of {}", lzw.len());
+            assert!(
+                expander.expand(&lzw[..length], 1 << 20).is_err(),
+                "{length} of {}",
+                lzw.len()
+            );
         }
     }
 }

@@ -51,18 +51,26 @@ impl Coordinate {
     /// Appends the short form. Decoding and re-encoding it produces the same bytes.
     pub fn encode_short(&self, out: &mut Vec<u8>) {
         out.push(SHORT_VERSION);
-        let numbers = [self.error, self.adjustment, self.height].into_iter().chain(self.vec.iter().copied());
+        let numbers = [self.error, self.adjustment, self.height]
+            .into_iter()
+            .chain(self.vec.iter().copied());
         out.extend(numbers.flat_map(|number: f64| (number as f32).to_le_bytes()));
     }
 
     fn read_short(body: &[u8]) -> Result<Self, DecodeError> {
         let (numbers, rest) = body.as_chunks::<4>();
-        let numbers: Vec<f64> =
-            numbers.iter().take(3 + DIMENSIONS_MAX).map(|bytes| f32::from_le_bytes(*bytes).into()).collect();
+        let numbers: Vec<f64> = numbers
+            .iter()
+            .take(3 + DIMENSIONS_MAX)
+            .map(|bytes| f32::from_le_bytes(*bytes).into())
+            .collect();
         match (numbers.as_slice(), rest) {
-            ([error, adjustment, height, vec @ ..], []) => {
-                Ok(Self { vec: vec.to_vec(), error: *error, adjustment: *adjustment, height: *height })
-            }
+            ([error, adjustment, height, vec @ ..], []) => Ok(Self {
+                vec: vec.to_vec(),
+                error: *error,
+                adjustment: *adjustment,
+                height: *height,
+            }),
             _ => Err(DecodeError::Truncated),
         }
     }
@@ -79,9 +87,18 @@ impl Coordinate {
     }
 
     pub(crate) fn write(&self, writer: &mut Writer<'_>) {
-        writer.map(4).str("Adjustment").f64(self.adjustment).str("Error").f64(self.error);
+        writer
+            .map(4)
+            .str("Adjustment")
+            .f64(self.adjustment)
+            .str("Error")
+            .f64(self.error);
         writer.str("Height").f64(self.height).str("Vec");
-        write_list(writer, Some(&self.vec[..]).filter(|vec| !vec.is_empty()), |w, axis| _ = w.f64(*axis));
+        write_list(
+            writer,
+            Some(&self.vec[..]).filter(|vec| !vec.is_empty()),
+            |w, axis| _ = w.f64(*axis),
+        );
     }
 }
 
@@ -91,8 +108,12 @@ mod tests {
 
     #[test]
     fn the_short_form_is_read_as_it_was_written_and_written_as_it_was_read() {
-        let coordinate =
-            Coordinate { vec: vec![0.012_345, -3.0e-5, 0.0], error: 0.7, adjustment: -1e-4, height: 1e-5 };
+        let coordinate = Coordinate {
+            vec: vec![0.012_345, -3.0e-5, 0.0],
+            error: 0.7,
+            adjustment: -1e-4,
+            height: 1e-5,
+        };
         let mut once = Vec::new();
         let mut twice = Vec::new();
         coordinate.encode_short(&mut once);
@@ -105,7 +126,11 @@ mod tests {
         assert_eq!(once, twice);
         for cut in 1..once.len() {
             let is_whole = cut >= 13 && cut % 4 == 1;
-            assert_eq!(Coordinate::decode_ack(&once[..cut]).is_ok(), is_whole, "{cut} bytes");
+            assert_eq!(
+                Coordinate::decode_ack(&once[..cut]).is_ok(),
+                is_whole,
+                "{cut} bytes"
+            );
         }
     }
 }

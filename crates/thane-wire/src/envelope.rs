@@ -59,7 +59,9 @@ pub(crate) fn seal(
     plaintext: &[u8],
     out: &mut Vec<u8>,
 ) {
-    let key = keyring.primary().expect("callers encrypt only if there is a key");
+    let key = keyring
+        .primary()
+        .expect("callers encrypt only if there is a key");
     let padding = version.padding(plaintext.len());
     out.reserve(version.sealed_len(plaintext.len()));
     out.push(version.byte());
@@ -76,13 +78,19 @@ pub(crate) fn seal(
 }
 
 /// Decrypts an envelope with the first key in the keyring that works. The plaintext may be empty.
-pub(crate) fn open(keyring: &Keyring, associated: &[u8], envelope: &[u8]) -> Result<Vec<u8>, PacketError> {
+pub(crate) fn open(
+    keyring: &Keyring,
+    associated: &[u8],
+    envelope: &[u8],
+) -> Result<Vec<u8>, PacketError> {
     let version = match envelope.first() {
         None => return Err(PacketError::Empty),
         Some(0) => Version::Padded,
         Some(1) => Version::Plain,
         Some(_) => {
-            return Err(PacketError::Envelope("its first byte is not a known version; is it encrypted?"));
+            return Err(PacketError::Envelope(
+                "its first byte is not a known version; is it encrypted?",
+            ));
         }
     };
     if envelope.len() < version.overhead() {
@@ -92,12 +100,18 @@ pub(crate) fn open(keyring: &Keyring, associated: &[u8], envelope: &[u8]) -> Res
     let (ciphertext, tag) = sealed.split_at(sealed.len() - TAG_BYTES);
     let mut plaintext = vec![0; ciphertext.len()];
     let opened = keyring.keys().iter().any(|key| {
-        let Ok(nonce) = Nonce::try_assume_unique_for_key(nonce) else { return false };
+        let Ok(nonce) = Nonce::try_assume_unique_for_key(nonce) else {
+            return false;
+        };
         let associated = Aad::from(associated);
-        key.cipher().open_separate_gather(nonce, associated, ciphertext, tag, &mut plaintext).is_ok()
+        key.cipher()
+            .open_separate_gather(nonce, associated, ciphertext, tag, &mut plaintext)
+            .is_ok()
     });
     if !opened {
-        return Err(PacketError::Decrypt { keys: keyring.keys().len() });
+        return Err(PacketError::Decrypt {
+            keys: keyring.keys().len(),
+        });
     }
     if version == Version::Padded {
         let length = unpadded_len(&plaintext)?;
@@ -110,8 +124,12 @@ pub(crate) fn open(keyring: &Keyring, associated: &[u8], envelope: &[u8]) -> Res
 /// padding.
 fn unpadded_len(plaintext: &[u8]) -> Result<usize, PacketError> {
     let wrong = PacketError::Envelope("its padding is invalid");
-    let Some(&padding) = plaintext.last() else { return Err(wrong) };
-    let Some(length) = plaintext.len().checked_sub(usize::from(padding)) else { return Err(wrong) };
+    let Some(&padding) = plaintext.last() else {
+        return Err(wrong);
+    };
+    let Some(length) = plaintext.len().checked_sub(usize::from(padding)) else {
+        return Err(wrong);
+    };
     let right = (1..=BLOCK_BYTES).contains(&usize::from(padding))
         && plaintext[length..].iter().all(|&byte| byte == padding);
     if right { Ok(length) } else { Err(wrong) }
@@ -140,15 +158,27 @@ mod tests {
     #[test]
     fn lengths_are_memberlists() {
         let rows: serde_json::Value =
-            serde_json::from_str(include_str!("../tests/vectors/gossip/envelope_length.json")).unwrap();
+            serde_json::from_str(include_str!("../tests/vectors/gossip/envelope_length.json"))
+                .unwrap();
         let rows = rows.as_array().unwrap();
         assert!(!rows.is_empty());
         for row in rows {
             let number = |name: &str| usize::try_from(row[name].as_u64().unwrap()).unwrap();
-            let version = if number("version") == 0 { Version::Padded } else { Version::Plain };
-            assert_eq!(version.sealed_len(number("plaintext_len")), number("envelope_len"), "{row}");
+            let version = if number("version") == 0 {
+                Version::Padded
+            } else {
+                Version::Plain
+            };
+            assert_eq!(
+                version.sealed_len(number("plaintext_len")),
+                number("envelope_len"),
+                "{row}"
+            );
         }
-        eprintln!("compat: lengths of encrypted envelopes | cases={0} same={0} listed=0", rows.len());
+        eprintln!(
+            "compat: lengths of encrypted envelopes | cases={0} same={0} listed=0",
+            rows.len()
+        );
     }
 
     #[test]

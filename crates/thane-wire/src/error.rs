@@ -54,6 +54,10 @@ pub enum DecodeError {
 
 impl DecodeError {
     pub(crate) fn too_large(what: &'static str, found: usize, limit: usize) -> Self {
-        Self::TooLarge { what, found: found as u64, limit: limit as u64 }
+        Self::TooLarge {
+            what,
+            found: found as u64,
+            limit: limit as u64,
+        }
     }
 }

@@ -97,12 +97,18 @@ impl Turn {
     /// Builds a section that names the receiver. It accompanies the first message that has layer sections, because the
     /// address may now belong to a member of a different cluster.
     pub fn receiver(name: &str) -> (u8, Bytes) {
-        (RECEIVER, Bytes::copy_from_slice(&short_name(name).to_le_bytes()))
+        (
+            RECEIVER,
+            Bytes::copy_from_slice(&short_name(name).to_le_bytes()),
+        )
     }
 
     /// Whether the message is for the member with this name. True if it names no receiver.
     pub fn is_for(&self, name: &str) -> bool {
-        let mut receivers = self.sections.iter().filter(|(number, _)| *number == RECEIVER);
+        let mut receivers = self
+            .sections
+            .iter()
+            .filter(|(number, _)| *number == RECEIVER);
         receivers.all(|(_, receiver)| **receiver == short_name(name).to_le_bytes())
     }
 
@@ -128,12 +134,20 @@ impl Turn {
                     out.extend(member.state.to_le_bytes());
                 }
             }
-            Body::Differ { state, wanted, events } => {
+            Body::Differ {
+                state,
+                wanted,
+                events,
+            } => {
                 out.push(kind::DIFFER);
                 put_state(state, out);
                 put_length(wanted.len(), out);
                 out.extend(wanted.iter().flat_map(|name| name.to_le_bytes()));
-                out.extend([events.start, events.end].iter().flat_map(|time| time.to_le_bytes()));
+                out.extend(
+                    [events.start, events.end]
+                        .iter()
+                        .flat_map(|time| time.to_le_bytes()),
+                );
             }
             Body::State(state) => {
                 out.push(kind::STATE);
@@ -166,21 +180,39 @@ impl Turn {
                     name: u32::from_le_bytes([*a, *b, *c, *d]),
                     state: u32::from_le_bytes([*e, *f, *g, *h]),
                 };
-                Body::List { digest, members: pairs.iter().map(member).collect() }
+                Body::List {
+                    digest,
+                    members: pairs.iter().map(member).collect(),
+                }
             }
             kind::DIFFER => {
                 let state = rest.state()?;
                 let list = rest.list(4)?;
-                let wanted = list.as_chunks::<4>().0.iter().map(|name| u32::from_le_bytes(*name)).collect();
-                Body::Differ { state, wanted, events: rest.number()?..rest.number()? }
+                let wanted = list
+                    .as_chunks::<4>()
+                    .0
+                    .iter()
+                    .map(|name| u32::from_le_bytes(*name))
+                    .collect();
+                Body::Differ {
+                    state,
+                    wanted,
+                    events: rest.number()?..rest.number()?,
+                }
             }
             kind::STATE => Body::State(rest.state()?),
-            _ => return Err(DecodeError::Malformed("unknown kind of continuation in a state exchange")),
+            _ => {
+                return Err(DecodeError::Malformed(
+                    "unknown kind of continuation in a state exchange",
+                ));
+            }
         };
         let mut sections = Vec::new();
         while !rest.0.is_empty() {
             if sections.len() == SECTIONS_MAX {
-                return Err(DecodeError::Malformed("too many layers in a state exchange"));
+                return Err(DecodeError::Malformed(
+                    "too many layers in a state exchange",
+                ));
             }
             let layer = rest.take(1)?[0];
             sections.push((layer, rest.list(1)?));
@@ -191,7 +223,12 @@ impl Turn {
 
 impl Digest {
     fn encode(&self, out: &mut Vec<u8>) {
-        let Self { members, clocks: [intents, user_events, queries], event_times, events } = self;
+        let Self {
+            members,
+            clocks: [intents, user_events, queries],
+            event_times,
+            events,
+        } = self;
         let Range { start, end } = event_times;
         for number in [members, intents, user_events, queries, start, end, events] {
             out.extend(number.to_le_bytes());
@@ -200,7 +237,11 @@ impl Digest {
 }
 
 fn put_length(length: usize, out: &mut Vec<u8>) {
-    out.extend(u32::try_from(length).expect("a message is shorter than 4 GiB").to_le_bytes());
+    out.extend(
+        u32::try_from(length)
+            .expect("a message is shorter than 4 GiB")
+            .to_le_bytes(),
+    );
 }
 
 fn put_state(state: &PushPull, out: &mut Vec<u8>) {
@@ -225,7 +266,9 @@ impl Rest {
 
     fn number(&mut self) -> Result<u64, DecodeError> {
         let bytes = self.take(8)?;
-        Ok(u64::from_le_bytes(*bytes.first_chunk().ok_or(DecodeError::Truncated)?))
+        Ok(u64::from_le_bytes(
+            *bytes.first_chunk().ok_or(DecodeError::Truncated)?,
+        ))
     }
 
     fn length(&mut self) -> Result<usize, DecodeError> {
@@ -243,7 +286,12 @@ impl Rest {
     fn digest(&mut self) -> Result<Digest, DecodeError> {
         let members = self.number()?;
         let clocks = [self.number()?, self.number()?, self.number()?];
-        Ok(Digest { members, clocks, event_times: self.number()?..self.number()?, events: self.number()? })
+        Ok(Digest {
+            members,
+            clocks,
+            event_times: self.number()?..self.number()?,
+            events: self.number()?,
+        })
     }
 
     /// Reads a partial state. Each record has the same size limit as on any other stream.
@@ -273,29 +321,55 @@ mod tests {
     use crate::gossip::{NodeState, NodeStateKind};
 
     fn turns() -> Vec<Turn> {
-        let digest = Digest { members: 1, clocks: [2, 3, u64::MAX], event_times: 5..7, events: 6 };
+        let digest = Digest {
+            members: 1,
+            clocks: [2, 3, u64::MAX],
+            event_times: 5..7,
+            events: 6,
+        };
         let mut records = Vec::new();
         for name in ["a", "b"] {
             let addr = &[127, 0, 0, 1][..];
             let state = NodeStateKind::Alive;
             let versions = &[1, 5, 2, 2, 5, 4, 3][..];
-            NodeState { name, addr, port: 7946, meta: None, incarnation: 1, state, versions }
-                .encode(&mut records);
+            NodeState {
+                name,
+                addr,
+                port: 7946,
+                meta: None,
+                incarnation: 1,
+                state,
+                versions,
+            }
+            .encode(&mut records);
         }
         let state = PushPull::new(false, 2, records.into(), Bytes::from_static(b"clocks"));
-        let members = vec![MemberDigest { name: 1, state: 2 }, MemberDigest { name: u32::MAX, state: 0 }];
+        let members = vec![
+            MemberDigest { name: 1, state: 2 },
+            MemberDigest {
+                name: u32::MAX,
+                state: 0,
+            },
+        ];
         let bodies = [
             Body::Nothing,
             Body::Whole,
             Body::Ask(digest.clone()),
             Body::Same(digest.clone()),
             Body::List { digest, members },
-            Body::Differ { state: state.clone(), wanted: vec![7, 8], events: 3..9 },
+            Body::Differ {
+                state: state.clone(),
+                wanted: vec![7, 8],
+                events: 3..9,
+            },
             Body::State(state),
         ];
         let with_sections = |(at, body): (usize, Body)| {
             let section = |number: usize| (number as u8 + 32, Bytes::from(vec![9; number]));
-            Turn { body, sections: (0..at).map(section).collect() }
+            Turn {
+                body,
+                sections: (0..at).map(section).collect(),
+            }
         };
         bodies.into_iter().enumerate().map(with_sections).collect()
     }

@@ -121,7 +121,11 @@ impl ShortPing {
         let (seq, rest) = take_u32(body)?;
         let (target, rest) = take_u32(rest)?;
         let coordinate: [u8; 2] = *rest.first_chunk().ok_or(TOO_SHORT)?;
-        Ok(Self { seq, target, coordinate: u16::from_le_bytes(coordinate) })
+        Ok(Self {
+            seq,
+            target,
+            coordinate: u16::from_le_bytes(coordinate),
+        })
     }
 
     /// Appends the message, type byte first.
@@ -136,7 +140,10 @@ impl ShortPing {
 impl<'a> ShortAck<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let (seq, payload) = take_u32(body)?;
-        Ok(Self { seq, payload: (!payload.is_empty()).then_some(payload) })
+        Ok(Self {
+            seq,
+            payload: (!payload.is_empty()).then_some(payload),
+        })
     }
 
     /// Appends the message, type byte first.
@@ -150,7 +157,10 @@ impl<'a> ShortAck<'a> {
 impl Heartbeat {
     pub(crate) fn decode(body: &[u8]) -> Result<Self, DecodeError> {
         let (fields, _rest) = take_u32(body)?;
-        Ok(Self { sender: fields as u16, next_ms: (fields >> 16) as u16 })
+        Ok(Self {
+            sender: fields as u16,
+            next_ms: (fields >> 16) as u16,
+        })
     }
 
     /// Appends the message, type byte first.
@@ -166,16 +176,28 @@ impl<'a> Report<'a> {
         use Finding::{Missing, Refused, Responded, Silent, Stopping, Unreachable};
         let (&number, rest) = body.split_first().ok_or(TOO_SHORT)?;
         let findings = [Missing, Silent, Refused, Responded, Unreachable, Stopping];
-        let finding =
-            *findings.get(usize::from(number)).ok_or(DecodeError::OutOfRange { field: "finding" })?;
+        let finding = *findings
+            .get(usize::from(number))
+            .ok_or(DecodeError::OutOfRange { field: "finding" })?;
         let (incarnation, node, from) = decode_accusation("report", rest)?;
-        Ok(Self { finding, incarnation, node, from })
+        Ok(Self {
+            finding,
+            incarnation,
+            node,
+            from,
+        })
     }
 
     /// Appends the message: the type byte, the finding, and the body of an accusation.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(kind::REPORT);
-        encode_accusation(self.finding as u8, self.incarnation, self.node, self.from, out);
+        encode_accusation(
+            self.finding as u8,
+            self.incarnation,
+            self.node,
+            self.from,
+            out,
+        );
     }
 }
 
@@ -192,21 +214,53 @@ mod tests {
     #[test]
     fn messages_round_trip() {
         let messages = [
-            Message::Layer(LayerMessage { layer: 40, message: b"blue" }),
-            Message::Layer(LayerMessage { layer: 63, message: b"" }),
-            Message::ShortPing(ShortPing { seq: 7, target: short_name("node1"), coordinate: 0xfffe }),
-            Message::ShortAck(ShortAck { seq: u32::MAX, payload: None }),
-            Message::ShortAck(ShortAck { seq: 1, payload: Some(b"place") }),
-            Message::Heartbeat(Heartbeat { sender: 0xfffe, next_ms: 1500 }),
-            Message::Report(Report { finding: Finding::Missing, incarnation: 1, node: "a", from: "b" }),
+            Message::Layer(LayerMessage {
+                layer: 40,
+                message: b"blue",
+            }),
+            Message::Layer(LayerMessage {
+                layer: 63,
+                message: b"",
+            }),
+            Message::ShortPing(ShortPing {
+                seq: 7,
+                target: short_name("node1"),
+                coordinate: 0xfffe,
+            }),
+            Message::ShortAck(ShortAck {
+                seq: u32::MAX,
+                payload: None,
+            }),
+            Message::ShortAck(ShortAck {
+                seq: 1,
+                payload: Some(b"place"),
+            }),
+            Message::Heartbeat(Heartbeat {
+                sender: 0xfffe,
+                next_ms: 1500,
+            }),
+            Message::Report(Report {
+                finding: Finding::Missing,
+                incarnation: 1,
+                node: "a",
+                from: "b",
+            }),
             Message::Report(Report {
                 finding: Finding::Stopping,
                 incarnation: u32::MAX,
                 node: "a",
                 from: "a",
             }),
-            Message::Dead(Dead { incarnation: 0xff, node: "ÿ", from: "b" }),
-            Message::Crashed(Dead { incarnation: 2, node: "a", from: "b" }),
+            Message::Dead(Dead {
+                incarnation: 0xff,
+                node: "ÿ",
+                from: "b",
+            }),
+            Message::Crashed(Dead {
+                incarnation: 2,
+                node: "a",
+                from: "b",
+            }),
         ];
         for message in messages {
             let mut bytes = Vec::new();
@@ -222,7 +276,10 @@ mod tests {
     #[test]
     fn numbers_for_names_stay_as_they_are() {
         // Members that run different releases compare these hashes.
-        assert_eq!([short_name(""), short_name("node1")], [0x4fd0_bfc1, 0xcd6d_9566]);
+        assert_eq!(
+            [short_name(""), short_name("node1")],
+            [0x4fd0_bfc1, 0xcd6d_9566]
+        );
         assert_eq!([fingerprint(b""), fingerprint(b"node1")], [0xf011, 0x580b]);
     }
 }

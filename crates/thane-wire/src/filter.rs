@@ -40,9 +40,16 @@ impl<'a> Filter<'a> {
         let mut reader = Reader::new(body);
         match kind {
             NODES => {
-                let names = list(&mut reader, "filter nodes", LIST_ENTRIES_MAX, |r| r.text("filter nodes"))?;
+                let names = list(&mut reader, "filter nodes", LIST_ENTRIES_MAX, |r| {
+                    r.text("filter nodes")
+                })?;
                 let names = names.unwrap_or_default();
-                Ok(Self::Nodes(names.into_iter().filter_map(|name| std::str::from_utf8(name).ok()).collect()))
+                Ok(Self::Nodes(
+                    names
+                        .into_iter()
+                        .filter_map(|name| std::str::from_utf8(name).ok())
+                        .collect(),
+                ))
             }
             TAG => {
                 let mut tag = "";
@@ -62,11 +69,18 @@ impl<'a> Filter<'a> {
         match self {
             Self::Nodes(names) => {
                 out.push(NODES);
-                write_list(&mut Writer::gossip(out), Some(names), |w, name| _ = w.str(name));
+                write_list(&mut Writer::gossip(out), Some(names), |w, name| {
+                    _ = w.str(name)
+                });
             }
             Self::Tag { tag, expr } => {
                 out.push(TAG);
-                Writer::gossip(out).map(2).str("Expr").str(expr).str("Tag").str(tag);
+                Writer::gossip(out)
+                    .map(2)
+                    .str("Expr")
+                    .str(expr)
+                    .str("Tag")
+                    .str(tag);
             }
         }
     }

@@ -5,8 +5,8 @@
 use std::net::IpAddr;
 
 pub use crate::extensions::{
-    ACCEPT_OBSERVER_SEQ, CRASH_SUFFIX, Finding, Heartbeat, LayerMessage, OBSERVE_SEQ, Report, ShortAck,
-    ShortPing, digest, fingerprint, short_name,
+    ACCEPT_OBSERVER_SEQ, CRASH_SUFFIX, Finding, Heartbeat, LayerMessage, OBSERVE_SEQ, Report,
+    ShortAck, ShortPing, digest, fingerprint, short_name,
 };
 use crate::msgpack::{Reader, Writer, fields};
 use crate::{DecodeError, limits};
@@ -78,8 +78,9 @@ impl<'a> Message<'a> {
     /// # Errors
     /// If the type is not valid in a packet, or the body is malformed.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
-        let (&kind, body) =
-            bytes.split_first().ok_or(DecodeError::Malformed("an empty message has no type"))?;
+        let (&kind, body) = bytes
+            .split_first()
+            .ok_or(DecodeError::Malformed("an empty message has no type"))?;
         Ok(match kind {
             kind::PING => Self::Ping(Ping::decode(body)?),
             kind::INDIRECT_PING => Self::IndirectPing(IndirectPing::decode(body)?),
@@ -292,9 +293,17 @@ impl<'a> Ping<'a> {
     /// Appends the whole message, type byte first.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(kind::PING);
-        let source = Source { addr: self.source_addr, node: self.source_node, port: self.source_port };
+        let source = Source {
+            addr: self.source_addr,
+            node: self.source_node,
+            port: self.source_port,
+        };
         let mut w = Writer::gossip(out);
-        w.map(2 + source.count()).str("Node").str(self.node).str("SeqNo").uint(self.seq);
+        w.map(2 + source.count())
+            .str("Node")
+            .str(self.node)
+            .str("SeqNo")
+            .uint(self.seq);
         source.write(&mut w);
     }
 }
@@ -308,7 +317,9 @@ struct Source<'a> {
 
 impl Source<'_> {
     fn count(&self) -> usize {
-        usize::from(!self.addr.is_empty()) + usize::from(!self.node.is_empty()) + usize::from(self.port != 0)
+        usize::from(!self.addr.is_empty())
+            + usize::from(!self.node.is_empty())
+            + usize::from(self.port != 0)
     }
 
     fn write(&self, w: &mut Writer<'_>) {
@@ -352,9 +363,17 @@ impl<'a> IndirectPing<'a> {
     /// Appends the whole message, type byte first.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(kind::INDIRECT_PING);
-        let source = Source { addr: self.source_addr, node: self.source_node, port: self.source_port };
+        let source = Source {
+            addr: self.source_addr,
+            node: self.source_node,
+            port: self.source_port,
+        };
         let mut w = Writer::gossip(out);
-        w.map(5 + source.count()).str("Nack").bool(self.nack).str("Node").str(self.node);
+        w.map(5 + source.count())
+            .str("Nack")
+            .bool(self.nack)
+            .str("Node")
+            .str(self.node);
         w.str("Port").uint(self.port).str("SeqNo").uint(self.seq);
         source.write(&mut w);
         w.str("Target").opt_bytes(nil_if_empty(self.target));
@@ -378,7 +397,12 @@ impl<'a> Ack<'a> {
     /// Appends the whole message, type byte first.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(kind::ACK);
-        Writer::gossip(out).map(2).str("Payload").opt_bytes(self.payload).str("SeqNo").uint(self.seq);
+        Writer::gossip(out)
+            .map(2)
+            .str("Payload")
+            .opt_bytes(self.payload)
+            .str("SeqNo")
+            .uint(self.seq);
     }
 }
 
@@ -388,7 +412,9 @@ impl Nack {
     /// # Errors
     /// If the bytes are not a valid map for this message.
     pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
-        Ok(Self { seq: Reader::new(body).only("nack", "SeqNo", Reader::u32)? })
+        Ok(Self {
+            seq: Reader::new(body).only("nack", "SeqNo", Reader::u32)?,
+        })
     }
 
     /// Appends the whole message, type byte first.
@@ -405,7 +431,11 @@ impl<'a> Suspect<'a> {
     /// If the bytes are not a valid map for this message.
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let (incarnation, node, from) = decode_accusation("suspect", body)?;
-        Ok(Self { incarnation, node, from })
+        Ok(Self {
+            incarnation,
+            node,
+            from,
+        })
     }
 
     /// Appends the whole message, type byte first.
@@ -421,7 +451,11 @@ impl<'a> Dead<'a> {
     /// If the bytes are not a valid map for this message.
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let (incarnation, node, from) = decode_accusation("dead", body)?;
-        Ok(Self { incarnation, node, from })
+        Ok(Self {
+            incarnation,
+            node,
+            from,
+        })
     }
 
     /// Appends the whole message, type byte first.
@@ -446,10 +480,22 @@ pub(crate) fn decode_accusation<'a>(
     Ok((incarnation, node, from))
 }
 
-pub(crate) fn encode_accusation(kind: u8, incarnation: u32, node: &str, from: &str, out: &mut Vec<u8>) {
+pub(crate) fn encode_accusation(
+    kind: u8,
+    incarnation: u32,
+    node: &str,
+    from: &str,
+    out: &mut Vec<u8>,
+) {
     out.push(kind);
     let mut w = Writer::gossip(out);
-    w.map(3).str("From").str(from).str("Incarnation").uint(incarnation).str("Node").str(node);
+    w.map(3)
+        .str("From")
+        .str(from)
+        .str("Incarnation")
+        .uint(incarnation)
+        .str("Node")
+        .str(node);
 }
 
 impl<'a> Alive<'a> {
@@ -475,7 +521,10 @@ impl<'a> Alive<'a> {
         out.push(kind::ALIVE);
         let mut w = Writer::gossip(out);
         w.map(6).str("Addr").opt_bytes(nil_if_empty(self.addr));
-        w.str("Incarnation").uint(self.incarnation).str("Meta").opt_bytes(self.meta);
+        w.str("Incarnation")
+            .uint(self.incarnation)
+            .str("Meta")
+            .opt_bytes(self.meta);
         w.str("Node").str(self.node).str("Port").uint(self.port);
         w.str("Vsn").opt_bytes(nil_if_empty(self.versions));
     }
@@ -539,9 +588,15 @@ impl<'a> NodeState<'a> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut w = Writer::gossip(out);
         w.map(7).str("Addr").opt_bytes(nil_if_empty(self.addr));
-        w.str("Incarnation").uint(self.incarnation).str("Meta").opt_bytes(self.meta);
+        w.str("Incarnation")
+            .uint(self.incarnation)
+            .str("Meta")
+            .opt_bytes(self.meta);
         w.str("Name").str(self.name).str("Port").uint(self.port);
-        w.str("State").int(self.state.to_wire()).str("Vsn").opt_bytes(nil_if_empty(self.versions));
+        w.str("State")
+            .int(self.state.to_wire())
+            .str("Vsn")
+            .opt_bytes(nil_if_empty(self.versions));
     }
 }
 
@@ -564,7 +619,11 @@ impl PushPullHeader {
     /// Appends the map. The caller writes the type byte first.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut w = Writer::gossip(out);
-        w.map(3).str("Join").bool(self.join).str("Nodes").uint(self.nodes as u64);
+        w.map(3)
+            .str("Join")
+            .bool(self.join)
+            .str("Nodes")
+            .uint(self.nodes as u64);
         w.str("UserStateLen").uint(self.user_state_len as u64);
     }
 }
@@ -575,9 +634,14 @@ pub(crate) fn count(
     field: &'static str,
     limit: usize,
 ) -> Result<usize, DecodeError> {
-    let found = u64::try_from(reader.i64(field)?).map_err(|_negative| DecodeError::OutOfRange { field })?;
+    let found =
+        u64::try_from(reader.i64(field)?).map_err(|_negative| DecodeError::OutOfRange { field })?;
     if found > limit as u64 {
-        return Err(DecodeError::TooLarge { what: field, found, limit: limit as u64 });
+        return Err(DecodeError::TooLarge {
+            what: field,
+            found,
+            limit: limit as u64,
+        });
     }
     Ok(found as usize)
 }

@@ -8,8 +8,10 @@ use base64::engine::{Engine, GeneralPurpose, GeneralPurposeConfig};
 use thiserror::Error;
 
 /// Go's `base64.StdEncoding`: padding is required, and trailing bits need not be zero.
-const BASE64: GeneralPurpose =
-    GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &STANDARD,
+    GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
+);
 
 /// An AES key of 16, 24 or 32 bytes. Its `Debug` output never shows the bytes.
 #[derive(Clone)]
@@ -68,7 +70,10 @@ impl Key {
         };
         // The provider rejects a key only for its length, which was checked above.
         let key = UnboundKey::new(algorithm, bytes).map_err(|_unspecified| length)?;
-        Ok(Self { bytes: bytes.to_vec(), cipher: Arc::new(LessSafeKey::new(key)) })
+        Ok(Self {
+            bytes: bytes.to_vec(),
+            cipher: Arc::new(LessSafeKey::new(key)),
+        })
     }
 
     /// Parses standard base64 with padding, the format used in configuration files and on the command line. Like Go, it
@@ -77,8 +82,13 @@ impl Key {
     /// # Errors
     /// [`KeyError::Base64`] or [`KeyError::Length`].
     pub fn from_base64(text: &str) -> Result<Self, KeyError> {
-        let unbroken: Vec<u8> = text.bytes().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
-        let bytes = BASE64.decode(unbroken).map_err(|error| KeyError::Base64(error.to_string()))?;
+        let unbroken: Vec<u8> = text
+            .bytes()
+            .filter(|byte| !matches!(byte, b'\r' | b'\n'))
+            .collect();
+        let bytes = BASE64
+            .decode(unbroken)
+            .map_err(|error| KeyError::Base64(error.to_string()))?;
         Self::new(&bytes)
     }
 
@@ -147,7 +157,11 @@ impl Keyring {
     /// # Errors
     /// [`KeyError::NotInRing`], leaving the keyring unchanged.
     pub fn use_key(&mut self, key: &Key) -> Result<(), KeyError> {
-        let at = self.keys.iter().position(|k| k == key).ok_or(KeyError::NotInRing)?;
+        let at = self
+            .keys
+            .iter()
+            .position(|k| k == key)
+            .ok_or(KeyError::NotInRing)?;
         let key = self.keys.remove(at);
         self.keys.insert(0, key);
         Ok(())
@@ -178,8 +192,11 @@ mod tests {
     fn only_three_lengths_are_keys() {
         for length in 0..40 {
             let made = Key::new(&vec![1; length]).map(|key| key.as_bytes().len());
-            let wanted =
-                if [16, 24, 32].contains(&length) { Ok(length) } else { Err(KeyError::Length(length)) };
+            let wanted = if [16, 24, 32].contains(&length) {
+                Ok(length)
+            } else {
+                Err(KeyError::Length(length))
+            };
             assert_eq!(made, wanted);
         }
     }
@@ -189,10 +206,25 @@ mod tests {
         let text = "AQEBAQEBAQEBAQEBAQEBAQ==";
         assert_eq!(key(1).to_base64(), text);
         assert_eq!(Key::from_base64(text), Ok(key(1)));
-        assert_eq!(Key::from_base64("AQEBAQEBAQEB\r\nAQEBAQEBAQ==\n"), Ok(key(1)));
-        assert_eq!(Key::from_base64("AQEBAQEBAQEBAQEBAQEBAf=="), Ok(key(1)), "left-over bits");
-        for bad in ["AQEBAQEBAQEBAQEBAQEBAQ", "AQEBAQEBAQEBAQEBAQEBA_==", " AQEBAQEBAQEBAQEBAQEBAQ==", "!"] {
-            assert!(matches!(Key::from_base64(bad), Err(KeyError::Base64(_))), "{bad}");
+        assert_eq!(
+            Key::from_base64("AQEBAQEBAQEB\r\nAQEBAQEBAQ==\n"),
+            Ok(key(1))
+        );
+        assert_eq!(
+            Key::from_base64("AQEBAQEBAQEBAQEBAQEBAf=="),
+            Ok(key(1)),
+            "left-over bits"
+        );
+        for bad in [
+            "AQEBAQEBAQEBAQEBAQEBAQ",
+            "AQEBAQEBAQEBAQEBAQEBA_==",
+            " AQEBAQEBAQEBAQEBAQEBAQ==",
+            "!",
+        ] {
+            assert!(
+                matches!(Key::from_base64(bad), Err(KeyError::Base64(_))),
+                "{bad}"
+            );
         }
         assert_eq!(Key::from_base64("AQE="), Err(KeyError::Length(2)));
     }

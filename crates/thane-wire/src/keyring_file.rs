@@ -78,13 +78,19 @@ pub fn parse(file: &[u8]) -> Result<Keyring, KeyringFileError> {
     if entries.is_empty() {
         return Err(KeyringFileError::NoKeys);
     }
-    let keys = entries.iter().enumerate().map(|(index, entry)| parse_key(index + 1, entry));
+    let keys = entries
+        .iter()
+        .enumerate()
+        .map(|(index, entry)| parse_key(index + 1, entry));
     Ok(Keyring::new(keys.collect::<Result<Vec<_>, _>>()?))
 }
 
 fn parse_key(number: usize, entry: &Value) -> Result<Key, KeyringFileError> {
     let Value::String(text) = entry else {
-        return Err(KeyringFileError::Shape { found: kind_of(entry), wanted: "a key in base64" });
+        return Err(KeyringFileError::Shape {
+            found: kind_of(entry),
+            wanted: "a key in base64",
+        });
     };
     Key::from_base64(text).map_err(|error| match error {
         KeyError::Length(_) => KeyringFileError::Length { number, error },
@@ -110,7 +116,11 @@ pub fn encode(ring: &Keyring) -> String {
         return "[]".to_owned();
     }
     // Base64 has no character that JSON escapes.
-    let lines: Vec<String> = ring.keys().iter().map(|key| format!("  \"{}\"", key.to_base64())).collect();
+    let lines: Vec<String> = ring
+        .keys()
+        .iter()
+        .map(|key| format!("  \"{}\"", key.to_base64()))
+        .collect();
     format!("[\n{}\n]", lines.join(",\n"))
 }
 
@@ -129,13 +139,17 @@ mod tests {
     fn a_file_that_serf_wrote_comes_back_as_it_was() {
         let ring = parse(TWO.as_bytes()).unwrap();
         assert_eq!(ring.keys().len(), 2);
-        assert_eq!(ring.primary().unwrap().to_base64(), "5K9OtfP7efFrNKe5WCQvXvnaXJ5cWP0SvXiwe0kkjM4=");
+        assert_eq!(
+            ring.primary().unwrap().to_base64(),
+            "5K9OtfP7efFrNKe5WCQvXvnaXJ5cWP0SvXiwe0kkjM4="
+        );
         assert_eq!(encode(&ring), TWO);
     }
 
     #[test]
     fn any_json_layout_is_read() {
-        let ring = parse(br#" ["Zm9vYmFyYmF6cXV1eDEyMw\u003d=" , "Zm9vYmFyYmF6cXV1eDEyMw=="] "#).unwrap();
+        let ring =
+            parse(br#" ["Zm9vYmFyYmF6cXV1eDEyMw\u003d=" , "Zm9vYmFyYmF6cXV1eDEyMw=="] "#).unwrap();
         assert_eq!(ring.keys(), [Key::new(b"foobarbazquux123").unwrap()]);
     }
 
@@ -160,7 +174,10 @@ mod tests {
             refusal("{}"),
             "Failed to decode keyring file: found an object, expected an array of keys in base64"
         );
-        assert_eq!(refusal("[1]"), "Failed to decode keyring file: found a number, expected a key in base64");
+        assert_eq!(
+            refusal("[1]"),
+            "Failed to decode keyring file: found a number, expected a key in base64"
+        );
         assert_eq!(
             refusal(r#"["Zm9vYmFyYmF6cXV1eDEyMw==", "Zm9v"]"#),
             "Failed to restore keyring: key size must be 16, 24 or 32 bytes (key 2)"

@@ -19,15 +19,23 @@ pub(crate) fn write(label: &str, out: &mut Vec<u8>) {
 /// Checks the header at the start of `bytes` against the configuration. Returns its length (0 if there is no header),
 /// or `None` if it is incomplete.
 pub(crate) fn check(config: &CodecConfig, bytes: &[u8]) -> Result<Option<usize>, PacketError> {
-    let Some(&first) = bytes.first() else { return Ok(None) };
+    let Some(&first) = bytes.first() else {
+        return Ok(None);
+    };
     if first != kind::HAS_LABEL {
         let missing = !config.label.is_empty() && !config.skip_inbound_label_check;
-        return if missing { Err(mismatch(config, b"")) } else { Ok(Some(0)) };
+        return if missing {
+            Err(mismatch(config, b""))
+        } else {
+            Ok(Some(0))
+        };
     }
     if config.skip_inbound_label_check {
         return Err(PacketError::LabelUnexpected);
     }
-    let Some(&length) = bytes.get(1) else { return Ok(None) };
+    let Some(&length) = bytes.get(1) else {
+        return Ok(None);
+    };
     if length == 0 {
         return Err(PacketError::LabelHeader);
     }

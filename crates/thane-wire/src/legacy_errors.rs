@@ -23,7 +23,9 @@ impl Fragment {
             Self::Start(text) => message.starts_with(text),
             Self::End(text) => message.ends_with(text),
             Self::Item(text) => {
-                let mut items = message.lines().filter_map(|line| line.trim_start().strip_prefix("* "));
+                let mut items = message
+                    .lines()
+                    .filter_map(|line| line.trim_start().strip_prefix("* "));
                 message.starts_with(|first: char| first.is_ascii_digit())
                     && items.any(|item| item.starts_with(text))
             }
@@ -34,20 +36,35 @@ impl Fragment {
 /// The first match wins.
 const CODES: &[(Fragment, ErrorCode)] = &[
     (Start(error_text::AUTH_REQUIRED), ErrorCode::AuthRequired),
-    (Start(error_text::UNSUPPORTED_COMMAND), ErrorCode::UnsupportedCommand),
+    (
+        Start(error_text::UNSUPPORTED_COMMAND),
+        ErrorCode::UnsupportedCommand,
+    ),
     (Start("no cell is named"), ErrorCode::UnknownCell),
     (Start("no member is named"), ErrorCode::UnknownMember),
     (Start("there is no topic"), ErrorCode::UnknownTopic),
     (Start("there is no session"), ErrorCode::UnknownSession),
     (Start("user event exceeds"), ErrorCode::EventTooLarge),
-    (Start("encoded user event exceeds"), ErrorCode::EventTooLarge),
+    (
+        Start("encoded user event exceeds"),
+        ErrorCode::EventTooLarge,
+    ),
     (Start("query exceeds limit"), ErrorCode::QueryTooLarge),
-    (Start("Encoded length of tags exceeds"), ErrorCode::TagsTooLarge),
-    (Start("Queries cannot contain the '_serf_' prefix"), ErrorCode::ReservedQueryName),
+    (
+        Start("Encoded length of tags exceeds"),
+        ErrorCode::TagsTooLarge,
+    ),
+    (
+        Start("Queries cannot contain the '_serf_' prefix"),
+        ErrorCode::ReservedQueryName,
+    ),
     (Start("Unknown log level"), ErrorCode::InvalidLogLevel),
     (Start("Failed to compile regex"), ErrorCode::InvalidPattern),
     (Start("illegal base64"), ErrorCode::InvalidGossipKey),
-    (Start("Serf can't Join after Leave"), ErrorCode::JoinAfterLeave),
+    (
+        Start("Serf can't Join after Leave"),
+        ErrorCode::JoinAfterLeave,
+    ),
     (Start("timed out broadcasting"), ErrorCode::NotBroadcast),
     (Start("timeout waiting for"), ErrorCode::NotBroadcast),
     (Start("the node has shut down"), ErrorCode::Stopped),
@@ -56,16 +73,34 @@ const CODES: &[(Fragment, ErrorCode)] = &[
     (Item("Failed to join"), ErrorCode::JoinFailed),
     (Item("Failed to resolve"), ErrorCode::JoinFailed),
     (End("nodes reported success"), ErrorCode::KeyringIncomplete),
-    (End("is no cursor: take one that subscribing has shown"), ErrorCode::InvalidCursor),
-    (End("is no cursor: take one that subscribing has shown, as v1.7.3.9"), ErrorCode::InvalidCursor),
-    (End("is no cursor: take the whole of one that subscribing has shown"), ErrorCode::InvalidCursor),
+    (
+        End("is no cursor: take one that subscribing has shown"),
+        ErrorCode::InvalidCursor,
+    ),
+    (
+        End("is no cursor: take one that subscribing has shown, as v1.7.3.9"),
+        ErrorCode::InvalidCursor,
+    ),
+    (
+        End("is no cursor: take the whole of one that subscribing has shown"),
+        ErrorCode::InvalidCursor,
+    ),
 ];
 
 const KINDS: &[(Fragment, ErrorKind)] = &[
     (Start(error_text::INVALID_AUTH_TOKEN), ErrorKind::Denied),
-    (Start("nobody knows any more whether the messages were published"), ErrorKind::InDoubt),
-    (End("the messages may be published all the same"), ErrorKind::InDoubt),
-    (End("was not sent; try again, and send them more slowly"), ErrorKind::Overloaded),
+    (
+        Start("nobody knows any more whether the messages were published"),
+        ErrorKind::InDoubt,
+    ),
+    (
+        End("the messages may be published all the same"),
+        ErrorKind::InDoubt,
+    ),
+    (
+        End("was not sent; try again, and send them more slowly"),
+        ErrorKind::Overloaded,
+    ),
     (Start("no quorum: "), ErrorKind::Unavailable),
 ];
 
@@ -75,7 +110,10 @@ pub fn agent_error(message: &str) -> Error {
         return Error::coded(*code, message);
     }
     let known = KINDS.iter().find(|(fragment, _)| fragment.is_in(message));
-    Error::new(known.map_or(ErrorKind::Internal, |(_, kind)| *kind), message)
+    Error::new(
+        known.map_or(ErrorKind::Internal, |(_, kind)| *kind),
+        message,
+    )
 }
 
 /// Classifies a voter's refusal that has no kind. [`ErrorKind::Disabled`] means that the voter does not support the
@@ -87,7 +125,8 @@ pub fn voter_refusal(message: &str) -> Error {
         ErrorKind::Disabled
     } else if message.ends_with(" is no voter") {
         ErrorKind::NotFound
-    } else if message.ends_with(" is a voter already") || message.ends_with("add another one first") {
+    } else if message.ends_with(" is a voter already") || message.ends_with("add another one first")
+    {
         ErrorKind::Conflict
     } else {
         ErrorKind::Unavailable
@@ -123,26 +162,57 @@ mod tests {
         use ErrorKind::*;
         for (message, kind, code) in [
             ("Authentication required", Denied, Some(AuthRequired)),
-            ("1 error(s) occurred:\n\n* Failed to join 10.0.0.1: i/o timeout", Unreachable, Some(JoinFailed)),
-            ("2 errors occurred:\n\t* Failed to resolve a: no\n\t* x\n\n", Unreachable, Some(JoinFailed)),
-            ("2/3 nodes reported success", Conflict, Some(KeyringIncomplete)),
-            ("there is no session 0f; it may have ended", NotFound, Some(UnknownSession)),
+            (
+                "1 error(s) occurred:\n\n* Failed to join 10.0.0.1: i/o timeout",
+                Unreachable,
+                Some(JoinFailed),
+            ),
+            (
+                "2 errors occurred:\n\t* Failed to resolve a: no\n\t* x\n\n",
+                Unreachable,
+                Some(JoinFailed),
+            ),
+            (
+                "2/3 nodes reported success",
+                Conflict,
+                Some(KeyringIncomplete),
+            ),
+            (
+                "there is no session 0f; it may have ended",
+                NotFound,
+                Some(UnknownSession),
+            ),
             ("no quorum: 1 of 3 voters reachable", Unavailable, None),
-            ("no quorum: 1 of 3 voters reachable; the messages may be published all the same", InDoubt, None),
+            (
+                "no quorum: 1 of 3 voters reachable; the messages may be published all the same",
+                InDoubt,
+                None,
+            ),
             ("something new", Internal, None),
         ] {
             let error = agent_error(message);
-            assert_eq!((error.kind(), error.code(), error.message()), (kind, code, message));
+            assert_eq!(
+                (error.kind(), error.code(), error.message()),
+                (kind, code, message)
+            );
         }
     }
 
     #[test]
     fn a_quoted_name_does_not_change_the_classification() {
         let codes = CODES.iter().map(|(fragment, _)| fragment);
-        for Start(text) | End(text) | Item(text) in codes.chain(KINDS.iter().map(|(fragment, _)| fragment)) {
+        for Start(text) | End(text) | Item(text) in
+            codes.chain(KINDS.iter().map(|(fragment, _)| fragment))
+        {
             for name in [(*text).to_owned(), format!("\n* {text}")] {
-                let error = agent_error(&format!("{name:?} is a counter and no set; delete it first"));
-                assert_eq!((error.kind(), error.code()), (ErrorKind::Internal, None), "{error}");
+                let error = agent_error(&format!(
+                    "{name:?} is a counter and no set; delete it first"
+                ));
+                assert_eq!(
+                    (error.kind(), error.code()),
+                    (ErrorKind::Internal, None),
+                    "{error}"
+                );
             }
         }
     }
@@ -153,7 +223,10 @@ mod tests {
             (UNKNOWN.to_string().as_str(), ErrorKind::Disabled),
             ("d is no voter", ErrorKind::NotFound),
             ("a is a voter already", ErrorKind::Conflict),
-            ("another change of the voters is not done yet; try again", ErrorKind::Unavailable),
+            (
+                "another change of the voters is not done yet; try again",
+                ErrorKind::Unavailable,
+            ),
         ] {
             assert_eq!(voter_refusal(message).kind(), kind, "{message}");
         }

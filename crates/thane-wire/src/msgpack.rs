@@ -91,26 +91,55 @@ struct Head {
 /// Reads the header at the start of `bytes`.
 fn head(bytes: &[u8]) -> Result<Head, DecodeError> {
     let marker = *bytes.first().ok_or(DecodeError::Truncated)?;
-    let fixed = |kind, count| Head { kind, size: 1, count, integer: 0, float: 0.0 };
-    let number = |integer| Head { integer, ..fixed(Kind::Integer, 0) };
+    let fixed = |kind, count| Head {
+        kind,
+        size: 1,
+        count,
+        integer: 0,
+        float: 0.0,
+    };
+    let number = |integer| Head {
+        integer,
+        ..fixed(Kind::Integer, 0)
+    };
     // The big-endian number of `width` bytes after the marker.
     let unsigned = |width: usize| -> Result<u64, DecodeError> {
         let digits = bytes.get(1..=width).ok_or(DecodeError::Truncated)?;
-        Ok(digits.iter().fold(0, |sum, &digit| sum << 8 | u64::from(digit)))
+        Ok(digits
+            .iter()
+            .fold(0, |sum, &digit| sum << 8 | u64::from(digit)))
     };
     let sized = |kind, width| -> Result<Head, DecodeError> {
-        Ok(Head { size: 1 + width, count: unsigned(width)? as usize, ..fixed(kind, 0) })
+        Ok(Head {
+            size: 1 + width,
+            count: unsigned(width)? as usize,
+            ..fixed(kind, 0)
+        })
     };
-    let integer = |integer: i128, width: usize| Head { size: 1 + width, ..number(integer) };
-    let float = |float, width: usize| Head { size: 1 + width, float, ..fixed(Kind::Float, 0) };
+    let integer = |integer: i128, width: usize| Head {
+        size: 1 + width,
+        ..number(integer)
+    };
+    let float = |float, width: usize| Head {
+        size: 1 + width,
+        float,
+        ..fixed(Kind::Float, 0)
+    };
     Ok(match marker {
         0x00..=0x7f => number(i128::from(marker)),
         0x80..=0x8f => fixed(Kind::Map, usize::from(marker & 0x0f)),
         0x90..=0x9f => fixed(Kind::Array, usize::from(marker & 0x0f)),
         0xa0..=0xbf => fixed(Kind::Text, usize::from(marker & 0x1f)),
         0xc0 => fixed(Kind::Nil, 0),
-        0xc1 => return Err(DecodeError::Malformed("a value starts with the reserved byte c1")),
-        0xc2 | 0xc3 => Head { integer: i128::from(marker & 1), ..fixed(Kind::Bool, 0) },
+        0xc1 => {
+            return Err(DecodeError::Malformed(
+                "a value starts with the reserved byte c1",
+            ));
+        }
+        0xc2 | 0xc3 => Head {
+            integer: i128::from(marker & 1),
+            ..fixed(Kind::Bool, 0)
+        },
         0xc4 => sized(Kind::Binary, 1)?,
         0xc5 => sized(Kind::Binary, 2)?,
         0xc6 => sized(Kind::Binary, 4)?,
@@ -142,7 +171,10 @@ fn head(bytes: &[u8]) -> Result<Head, DecodeError> {
 
 impl Head {
     fn with_type_byte(self) -> Self {
-        Self { count: self.count.saturating_add(1), ..self }
+        Self {
+            count: self.count.saturating_add(1),
+            ..self
+        }
     }
 }
 
@@ -161,18 +193,30 @@ pub struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// Creates a reader at the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, at: 0, whole: None }
+        Self {
+            bytes,
+            at: 0,
+            whole: None,
+        }
     }
 
     /// Creates a reader at the start of a message whose memory the values can [share](Reader::share).
     pub fn of(message: &'a Bytes) -> Self {
-        Self { bytes: message, at: 0, whole: Some(message) }
+        Self {
+            bytes: message,
+            at: 0,
+            whole: Some(message),
+        }
     }
 
     /// Calls `read` with a reader at the same position whose values share memory with `whole`, which must contain this
     /// reader's bytes.
     pub fn sharing<T>(&mut self, whole: &Bytes, read: impl FnOnce(&mut Reader<'_>) -> T) -> T {
-        let mut sharing = Reader { bytes: self.bytes, at: self.at, whole: Some(whole) };
+        let mut sharing = Reader {
+            bytes: self.bytes,
+            at: self.at,
+            whole: Some(whole),
+        };
         let value = read(&mut sharing);
         self.at = sharing.at;
         value
@@ -228,7 +272,10 @@ impl<'a> Reader<'a> {
     pub fn inside(&mut self) -> Result<Self, DecodeError> {
         let value = *self;
         self.skip()?;
-        Ok(Self { bytes: &self.bytes[..self.at], ..value })
+        Ok(Self {
+            bytes: &self.bytes[..self.at],
+            ..value
+        })
     }
 
     /// Reads an integer of any family; nil is 0.
@@ -273,7 +320,8 @@ impl<'a> Reader<'a> {
 
     fn integer<T: TryFrom<i128>>(&mut self, field: &'static str) -> Result<T, DecodeError> {
         if let Some(number) = self.small_unsigned() {
-            return T::try_from(number.into()).map_err(|_too_large| DecodeError::OutOfRange { field });
+            return T::try_from(number.into())
+                .map_err(|_too_large| DecodeError::OutOfRange { field });
         }
         let head = self.head(field, "an integer", &[Kind::Integer])?;
         T::try_from(head.integer).map_err(|_too_large| DecodeError::OutOfRange { field })
@@ -284,7 +332,10 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`DecodeError::WrongType`] for anything else, [`DecodeError::OutOfRange`] for another integer.
     pub fn bool(&mut self, field: &'static str) -> Result<bool, DecodeError> {
-        match self.head(field, "a boolean", &[Kind::Bool, Kind::Integer])?.integer {
+        match self
+            .head(field, "a boolean", &[Kind::Bool, Kind::Integer])?
+            .integer
+        {
             0 => Ok(false),
             1 => Ok(true),
             _ => Err(DecodeError::OutOfRange { field }),
@@ -296,8 +347,16 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`DecodeError::WrongType`] for anything else.
     pub fn f64(&mut self, field: &'static str) -> Result<f64, DecodeError> {
-        let head = self.head(field, "a floating-point number", &[Kind::Float, Kind::Integer])?;
-        Ok(if head.kind == Kind::Integer { head.integer as f64 } else { head.float })
+        let head = self.head(
+            field,
+            "a floating-point number",
+            &[Kind::Float, Kind::Integer],
+        )?;
+        Ok(if head.kind == Kind::Integer {
+            head.integer as f64
+        } else {
+            head.float
+        })
     }
 
     /// Reads a string in either dialect, or binary data, as current Go does. Nil is the empty string.
@@ -334,7 +393,11 @@ impl<'a> Reader<'a> {
         match self.bytes_cow(field)? {
             None => Ok(None),
             Some(Cow::Borrowed(bytes)) => Ok(Some(bytes)),
-            Some(Cow::Owned(_)) => Err(DecodeError::WrongType { field, found: "an array", wanted: "bytes" }),
+            Some(Cow::Owned(_)) => Err(DecodeError::WrongType {
+                field,
+                found: "an array",
+                wanted: "bytes",
+            }),
         }
     }
 
@@ -345,7 +408,10 @@ impl<'a> Reader<'a> {
     /// See [`Reader::bytes`].
     pub fn share(&mut self, field: &'static str) -> Result<Bytes, DecodeError> {
         let bytes = self.bytes(field)?.unwrap_or_default();
-        Ok(self.whole.map_or_else(|| Bytes::copy_from_slice(bytes), |whole| whole.slice_ref(bytes)))
+        Ok(self.whole.map_or_else(
+            || Bytes::copy_from_slice(bytes),
+            |whole| whole.slice_ref(bytes),
+        ))
     }
 
     /// Like [`Reader::bytes`], but also accepts any array of numbers up to 255.
@@ -361,7 +427,10 @@ impl<'a> Reader<'a> {
             Kind::Nil => Ok(None),
             Kind::Array => {
                 // Each element takes at least a byte, so this also checks that the count is possible.
-                let plain = self.rest().get(..head.count).ok_or(DecodeError::Truncated)?;
+                let plain = self
+                    .rest()
+                    .get(..head.count)
+                    .ok_or(DecodeError::Truncated)?;
                 if plain.iter().all(|&byte| byte < 0x80) {
                     self.at += head.count;
                     return Ok(Some(Cow::Borrowed(plain)));
@@ -406,7 +475,8 @@ impl<'a> Reader<'a> {
         mut read: impl FnMut(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Vec<T>, DecodeError> {
         const PREALLOCATED_BYTES_MAX: usize = 4096;
-        let mut elements = Vec::with_capacity(count.min(PREALLOCATED_BYTES_MAX / size_of::<T>().max(1)));
+        let mut elements =
+            Vec::with_capacity(count.min(PREALLOCATED_BYTES_MAX / size_of::<T>().max(1)));
         for _ in 0..count {
             elements.push(read(self)?);
         }
@@ -477,7 +547,9 @@ impl<'a> Reader<'a> {
         mut read: impl FnMut(&mut Self, &'static str) -> Result<T, DecodeError>,
     ) -> Result<T, DecodeError> {
         let mut value = T::default();
-        self.fields(what, &[key], |_index, r| read(r, key).map(|read| value = read))?;
+        self.fields(what, &[key], |_index, r| {
+            read(r, key).map(|read| value = read)
+        })?;
         Ok(value)
     }
 
@@ -544,7 +616,11 @@ impl<'a> Reader<'a> {
     ) -> Result<Head, DecodeError> {
         let head = head(self.rest())?;
         if head.kind != Kind::Nil && !kinds.contains(&head.kind) {
-            return Err(DecodeError::WrongType { field, found: head.kind.name(), wanted });
+            return Err(DecodeError::WrongType {
+                field,
+                found: head.kind.name(),
+                wanted,
+            });
         }
         self.at += head.size;
         Ok(head)
@@ -586,7 +662,11 @@ impl Skipper {
     pub fn new() -> Self {
         let mut open = [0; NESTING_MAX + 1];
         open[0] = 1;
-        Self { at: 0, open, level: 0 }
+        Self {
+            at: 0,
+            open,
+            level: 0,
+        }
     }
 
     /// Returns the value's length once it is complete. `bytes` must contain everything received so far, starting at the
@@ -681,10 +761,19 @@ mod tests {
         let bytes = written(|w| {
             w.uint(256_u64);
         });
-        assert_eq!(Reader::new(&bytes).u8("n"), Err(DecodeError::OutOfRange { field: "n" }));
+        assert_eq!(
+            Reader::new(&bytes).u8("n"),
+            Err(DecodeError::OutOfRange { field: "n" })
+        );
         assert_eq!(Reader::new(&bytes).u16("n"), Ok(256));
-        assert_eq!(Reader::new(&[0xff]).u64("n"), Err(DecodeError::OutOfRange { field: "n" }));
-        assert_eq!(Reader::new(&[0x02]).bool("b"), Err(DecodeError::OutOfRange { field: "b" }));
+        assert_eq!(
+            Reader::new(&[0xff]).u64("n"),
+            Err(DecodeError::OutOfRange { field: "n" })
+        );
+        assert_eq!(
+            Reader::new(&[0x02]).bool("b"),
+            Err(DecodeError::OutOfRange { field: "b" })
+        );
         assert_eq!(Reader::new(&[0x01]).bool("b"), Ok(true));
     }
 
@@ -694,7 +783,9 @@ mod tests {
             let text = "x".repeat(length);
             let mut gossip = Vec::new();
             let mut rpc = Vec::new();
-            Writer::gossip(&mut gossip).str(&text).bytes(text.as_bytes());
+            Writer::gossip(&mut gossip)
+                .str(&text)
+                .bytes(text.as_bytes());
             Writer::rpc(&mut rpc).str(&text).bytes(text.as_bytes());
             let marker = |bytes: &[u8]| (bytes[0], bytes[bytes.len() / 2]);
             match length {
@@ -734,8 +825,14 @@ mod tests {
         let low = [0x94, 0x7f, 0, 0, 2];
         assert_eq!(Reader::new(&low).bytes("ip"), Ok(Some(&[127, 0, 0, 2][..])));
         let high = [0x94, 0xcc, 192, 0xcc, 168, 0, 0xd1, 0, 7];
-        assert!(matches!(Reader::new(&high).bytes("ip"), Err(DecodeError::WrongType { .. })));
-        assert_eq!(Reader::new(&high).bytes_cow("ip"), Ok(Some(Cow::Owned(vec![192, 168, 0, 7]))));
+        assert!(matches!(
+            Reader::new(&high).bytes("ip"),
+            Err(DecodeError::WrongType { .. })
+        ));
+        assert_eq!(
+            Reader::new(&high).bytes_cow("ip"),
+            Ok(Some(Cow::Owned(vec![192, 168, 0, 7])))
+        );
         assert_eq!(
             Reader::new(&[0x91, 0xcd, 1, 0]).bytes_cow("ip"),
             Err(DecodeError::OutOfRange { field: "ip" })
@@ -758,14 +855,22 @@ mod tests {
             assert!(reader.is_empty());
             Ok((n, s.to_owned()))
         };
-        let map =
-            [0x84, 0xa1, b'S', 0xa1, b'x', 0xa1, b'?', 0x91, 0xc7, 1, 5, 9, 0xa1, b'N', 3, 0xa1, b'N', 4];
+        let map = [
+            0x84, 0xa1, b'S', 0xa1, b'x', 0xa1, b'?', 0x91, 0xc7, 1, 5, 9, 0xa1, b'N', 3, 0xa1,
+            b'N', 4,
+        ];
         assert_eq!(read(&map), Ok((4, "x".into())));
         assert_eq!(read(&[0x91, 7]), Ok((7, String::new())));
-        assert_eq!(read(&[0x93, 7, 0xa1, b'y', 0xcb, 0, 0, 0, 0, 0, 0, 0, 0]), Ok((7, "y".into())));
+        assert_eq!(
+            read(&[0x93, 7, 0xa1, b'y', 0xcb, 0, 0, 0, 0, 0, 0, 0, 0]),
+            Ok((7, "y".into()))
+        );
         assert_eq!(read(&[0xc0]), Ok((0, String::new())));
         assert!(matches!(read(&[0x05]), Err(DecodeError::WrongType { .. })));
-        assert!(matches!(read(&[0x81, 0x05, 0x05]), Err(DecodeError::WrongType { .. })));
+        assert!(matches!(
+            read(&[0x81, 0x05, 0x05]),
+            Err(DecodeError::WrongType { .. })
+        ));
     }
 
     #[test]
@@ -779,26 +884,47 @@ mod tests {
         ] {
             assert_eq!(Reader::new(bytes).skip(), Err(DecodeError::Truncated));
         }
-        assert_eq!(Reader::new(&[0xdd, 0xff, 0xff, 0xff, 0xff]).array(""), Err(DecodeError::Truncated));
-        assert_eq!(Reader::new(&[0xdf, 0, 0, 0, 2, 0, 0, 0]).map(""), Err(DecodeError::Truncated));
-        assert_eq!(Reader::new(&[0xdd, 0xff, 0xff, 0xff, 0xff]).bytes_cow(""), Err(DecodeError::Truncated));
+        assert_eq!(
+            Reader::new(&[0xdd, 0xff, 0xff, 0xff, 0xff]).array(""),
+            Err(DecodeError::Truncated)
+        );
+        assert_eq!(
+            Reader::new(&[0xdf, 0, 0, 0, 2, 0, 0, 0]).map(""),
+            Err(DecodeError::Truncated)
+        );
+        assert_eq!(
+            Reader::new(&[0xdd, 0xff, 0xff, 0xff, 0xff]).bytes_cow(""),
+            Err(DecodeError::Truncated)
+        );
     }
 
     #[test]
     fn nesting_is_bounded_and_empty_containers_do_not_count() {
         let nested = |levels: usize| [vec![0x91; levels], vec![0xc0]].concat();
         assert_eq!(Reader::new(&nested(NESTING_MAX)).skip(), Ok(()));
-        assert_eq!(Reader::new(&nested(NESTING_MAX + 1)).skip(), Err(DecodeError::TooDeep));
-        assert_eq!(Reader::new(&nested(10_000)).skip(), Err(DecodeError::TooDeep));
+        assert_eq!(
+            Reader::new(&nested(NESTING_MAX + 1)).skip(),
+            Err(DecodeError::TooDeep)
+        );
+        assert_eq!(
+            Reader::new(&nested(10_000)).skip(),
+            Err(DecodeError::TooDeep)
+        );
         assert_eq!(Reader::new(&[0x93, 0x90, 0x80, 0x90]).skip(), Ok(()));
     }
 
     #[test]
     fn a_skipper_resumes_at_every_byte() {
-        let bytes = [0x82, 0xa1, b'a', 0x92, 0xcd, 1, 2, 0xc0, 0xa1, b'b', 0xc4, 3, 9, 9, 9, 0x55];
+        let bytes = [
+            0x82, 0xa1, b'a', 0x92, 0xcd, 1, 2, 0xc0, 0xa1, b'b', 0xc4, 3, 9, 9, 9, 0x55,
+        ];
         let mut skipper = Skipper::new();
         for end in 0..15 {
-            assert_eq!(skipper.advance(&bytes[..end]), Err(DecodeError::Truncated), "{end}");
+            assert_eq!(
+                skipper.advance(&bytes[..end]),
+                Err(DecodeError::Truncated),
+                "{end}"
+            );
         }
         assert_eq!(skipper.advance(&bytes[..15]), Ok(15));
         assert_eq!(skipper.advance(&bytes), Ok(15));

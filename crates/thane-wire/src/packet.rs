@@ -18,7 +18,10 @@ const CHECKSUM_BYTES: usize = 5;
 
 /// The settings that apply to all of a node's packets and streams.
 #[derive(Debug, Clone, Default)]
-#[allow(clippy::struct_excessive_bools, reason = "each flag mirrors a memberlist setting of the same name")]
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "each flag mirrors a memberlist setting of the same name"
+)]
 pub struct CodecConfig {
     /// The cluster's label, at most [`crate::limits::LABEL_BYTES_MAX`] bytes; empty for none.
     pub label: String,
@@ -138,7 +141,11 @@ impl Codec {
     /// The number of bytes that the label and encryption add to every packet. As in memberlist, encryption counts
     /// whenever there are keys.
     pub fn packet_overhead(&self) -> usize {
-        let encryption = if self.config.keyring.is_empty() { 0 } else { self.envelope_version().overhead() };
+        let encryption = if self.config.keyring.is_empty() {
+            0
+        } else {
+            self.envelope_version().overhead()
+        };
         label::header_len(&self.config.label) + encryption
     }
 
@@ -192,7 +199,11 @@ impl Codec {
         nonce: [u8; 12],
     ) -> Vec<u8> {
         // Reserve space for the checksum first, so that the body does not have to move later.
-        let header = if checksum == Checksum::Add { CHECKSUM_BYTES } else { 0 };
+        let header = if checksum == Checksum::Add {
+            CHECKSUM_BYTES
+        } else {
+            0
+        };
         let mut body = pack(messages, header);
         if self.config.compression && body.len() - header >= COMPRESSION_BYTES_MIN {
             let compressed = compress::compress(&body[header..]);
@@ -213,7 +224,14 @@ impl Codec {
         label::write(&self.config.label, &mut out);
         if self.seals() {
             let associated = self.config.label.as_bytes();
-            envelope::seal(&self.config.keyring, self.envelope_version(), nonce, associated, &body, &mut out);
+            envelope::seal(
+                &self.config.keyring,
+                self.envelope_version(),
+                nonce,
+                associated,
+                &body,
+                &mut out,
+            );
         } else {
             out.append(&mut body);
         }
@@ -226,7 +244,11 @@ impl Codec {
     }
 
     pub(crate) fn envelope_version(&self) -> Version {
-        if self.config.padded_envelopes { Version::Padded } else { Version::Plain }
+        if self.config.padded_envelopes {
+            Version::Padded
+        } else {
+            Version::Plain
+        }
     }
 }
 
@@ -238,7 +260,10 @@ const COMPRESSION_BYTES_MIN: usize = 128;
 fn pack<M: AsRef<[u8]>>(messages: &[M], header: usize) -> Vec<u8> {
     if let [message] = messages {
         let message = message.as_ref();
-        assert!(u16::try_from(message.len()).is_ok(), "a message is too long for a packet");
+        assert!(
+            u16::try_from(message.len()).is_ok(),
+            "a message is too long for a packet"
+        );
         let mut out = Vec::with_capacity(header + message.len());
         out.resize(header, 0);
         out.extend_from_slice(message);
@@ -249,12 +274,16 @@ fn pack<M: AsRef<[u8]>>(messages: &[M], header: usize) -> Vec<u8> {
         "cannot pack {} messages into one packet",
         messages.len()
     );
-    let bytes: usize = messages.iter().map(|message| 2 + message.as_ref().len()).sum();
+    let bytes: usize = messages
+        .iter()
+        .map(|message| 2 + message.as_ref().len())
+        .sum();
     let mut out = Vec::with_capacity(header + 2 + bytes);
     out.resize(header, 0);
     out.extend_from_slice(&[kind::COMPOUND, messages.len() as u8]);
     for message in messages {
-        let length = u16::try_from(message.as_ref().len()).expect("a part's length fits in 16 bits");
+        let length =
+            u16::try_from(message.as_ref().len()).expect("a part's length fits in 16 bits");
         out.extend_from_slice(&length.to_be_bytes());
     }
     for message in messages {
@@ -323,9 +352,13 @@ impl Opener {
     }
 
     fn open_compound(&mut self, compound: &Bytes, layers: usize) -> Result<(), PacketError> {
-        let &count = compound.get(1).ok_or(PacketError::Message(DecodeError::Truncated))?;
+        let &count = compound
+            .get(1)
+            .ok_or(PacketError::Message(DecodeError::Truncated))?;
         let count = usize::from(count);
-        let lengths = compound.get(2..2 + 2 * count).ok_or(PacketError::CompoundTruncated(count))?;
+        let lengths = compound
+            .get(2..2 + 2 * count)
+            .ok_or(PacketError::CompoundTruncated(count))?;
         let mut at = 2 + lengths.len();
         for (index, length) in lengths.chunks_exact(2).enumerate() {
             let end = at + usize::from(u16::from_be_bytes([length[0], length[1]]));
@@ -341,7 +374,9 @@ impl Opener {
 
     fn open_compressed(&mut self, message: &Bytes, layers: usize) -> Result<(), PacketError> {
         if self.compressed == 0 {
-            return Err(PacketError::Compression("the packet holds too many compressed messages"));
+            return Err(PacketError::Compression(
+                "the packet holds too many compressed messages",
+            ));
         }
         self.compressed -= 1;
         let lzw = compress::decode(&message[1..])?;

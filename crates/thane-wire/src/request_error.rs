@@ -25,12 +25,20 @@ pub struct Error {
 impl Error {
     /// An error of this kind.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, code: None, message: message.into() }
+        Self {
+            kind,
+            code: None,
+            message: message.into(),
+        }
     }
 
     /// An error with a specific cause, and the kind that belongs to that cause.
     pub fn coded(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { kind: code.kind(), code: Some(code), message: message.into() }
+        Self {
+            kind: code.kind(),
+            code: Some(code),
+            message: message.into(),
+        }
     }
 
     /// The class of the failure.
@@ -57,7 +65,10 @@ impl Error {
     /// Replaces the message, and keeps the classification.
     #[must_use]
     pub fn with_message(self, message: impl Into<String>) -> Self {
-        Self { message: message.into(), ..self }
+        Self {
+            message: message.into(),
+            ..self
+        }
     }
 }
 
@@ -219,6 +230,9 @@ mod tests {
         for code in ErrorCode::ALL {
             assert_eq!(ErrorCode::from_name(code.name()), Some(*code));
         }
-        assert_eq!((ErrorKind::from_name("Invalid"), ErrorCode::from_name("")), (None, None));
+        assert_eq!(
+            (ErrorKind::from_name("Invalid"), ErrorCode::from_name("")),
+            (None, None)
+        );
     }
 }

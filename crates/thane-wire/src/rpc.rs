@@ -84,7 +84,9 @@ pub use operator::*;
 pub use order::*;
 pub use page::*;
 pub use ready::*;
-pub use record::{EventName, MemberEvent, QueryEvent, QueryRecord, QueryRecordKind, Record, UserEvent};
+pub use record::{
+    EventName, MemberEvent, QueryEvent, QueryRecord, QueryRecordKind, Record, UserEvent,
+};
 pub use reload::*;
 pub use request::{Query, Request, RequestHeader};
 pub use response::{

@@ -66,7 +66,13 @@ impl DatagramHeader {
         if packet.len() < DATAGRAM_OVERHEAD {
             return Err(DecodeError::Truncated);
         }
-        Ok((Self { key_id, counter: u64::from_be_bytes(counter) }, sealed))
+        Ok((
+            Self {
+                key_id,
+                counter: u64::from_be_bytes(counter),
+            },
+            sealed,
+        ))
     }
 }
 
@@ -179,11 +185,19 @@ impl Refusal {
 
 impl Wire for Refusal {
     fn write(&self, w: &mut Writer<'_>) {
-        w.uint(Self::NUMBERED.iter().position(|reason| reason == self).unwrap_or_default() as u64);
+        w.uint(
+            Self::NUMBERED
+                .iter()
+                .position(|reason| reason == self)
+                .unwrap_or_default() as u64,
+        );
     }
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
-        Ok(Self::NUMBERED.get(usize::from(r.u8(field)?)).copied().unwrap_or(Self::Unknown))
+        Ok(Self::NUMBERED
+            .get(usize::from(r.u8(field)?))
+            .copied()
+            .unwrap_or(Self::Unknown))
     }
 }
 
@@ -203,7 +217,9 @@ impl Form<SocketAddr> for Address {
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<SocketAddr, DecodeError> {
         let ip = ip_from_bytes(r.bytes(field)?.unwrap_or_default());
         let port = u16::try_from(r.u32(field)?).ok();
-        ip.zip(port).map(SocketAddr::from).ok_or(DecodeError::Malformed("a hello has an invalid address"))
+        ip.zip(port)
+            .map(SocketAddr::from)
+            .ok_or(DecodeError::Malformed("a hello has an invalid address"))
     }
 }
 
@@ -270,13 +286,17 @@ pub fn encode_identities_required(out: &mut Vec<u8>) {
 
 /// Returns whether a reply, decoded or not, contains the error of [`encode_identities_required`].
 pub fn says_identities_required(reply: &[u8]) -> bool {
-    reply.windows(REQUIRED.len()).any(|window| window == REQUIRED.as_bytes())
+    reply
+        .windows(REQUIRED.len())
+        .any(|window| window == REQUIRED.as_bytes())
 }
 
 /// Returns whether a stream that starts with these bytes is encrypted with a gossip key.
 pub fn uses_gossip_key(start: &[u8]) -> bool {
     let message = match start {
-        [kind::HAS_LABEL, length, rest @ ..] => rest.get(usize::from(*length)..).unwrap_or_default(),
+        [kind::HAS_LABEL, length, rest @ ..] => {
+            rest.get(usize::from(*length)..).unwrap_or_default()
+        }
         _ => start,
     };
     message.first() == Some(&kind::ENCRYPT)
@@ -313,8 +333,8 @@ mod tests {
     #[test]
     fn refusals_keep_their_numbers() {
         use Refusal::{
-            Forged, Malformed, NameNotCovered, OtherLabel, Revoked, TokenClosed, Unknown, UnknownToken,
-            UntrustedOperator,
+            Forged, Malformed, NameNotCovered, OtherLabel, Revoked, TokenClosed, Unknown,
+            UnknownToken, UntrustedOperator,
         };
         let reasons = [
             Malformed,
@@ -328,26 +348,47 @@ mod tests {
         ];
         for (number, reason) in (1..).zip(reasons) {
             assert_eq!(Hello::Refused(reason).frame()[..], [0, 2, 2, number]);
-            assert_eq!(Hello::decode(&vec![2, number].into()), Ok(Hello::Refused(reason)));
+            assert_eq!(
+                Hello::decode(&vec![2, number].into()),
+                Ok(Hello::Refused(reason))
+            );
         }
-        assert_eq!(Hello::decode(&vec![2, 99].into()), Ok(Hello::Refused(Unknown)));
+        assert_eq!(
+            Hello::decode(&vec![2, 99].into()),
+            Ok(Hello::Refused(Unknown))
+        );
     }
 
     #[test]
     fn spot_checks_keep_their_bytes() {
-        let turn =
-            || Turn { body: crate::exchange::Body::Whole, sections: vec![(16, Bytes::from_static(b"x"))] };
+        let turn = || Turn {
+            body: crate::exchange::Body::Whole,
+            sections: vec![(16, Bytes::from_static(b"x"))],
+        };
         for (check, bytes) in [
             (
-                SpotCheck::Ask { seq: 7, records: 9, turn: turn() },
+                SpotCheck::Ask {
+                    seq: 7,
+                    records: 9,
+                    turn: turn(),
+                },
                 &b"\x01\x07\x09\xc4\x07\x06\x10\x01\0\0\0x"[..],
             ),
-            (SpotCheck::Same { seq: 7, turn: turn() }, b"\x02\x07\xc4\x07\x06\x10\x01\0\0\0x"),
+            (
+                SpotCheck::Same {
+                    seq: 7,
+                    turn: turn(),
+                },
+                b"\x02\x07\xc4\x07\x06\x10\x01\0\0\0x",
+            ),
             (SpotCheck::Differs { seq: 7 }, b"\x03\x07"),
         ] {
             assert_eq!(wire::encode(&check), bytes);
             assert_eq!(wire::decode(&bytes.into()), Ok(check));
-            assert!((0..bytes.len()).all(|cut| wire::decode::<SpotCheck>(&bytes[..cut].into()).is_err()));
+            assert!(
+                (0..bytes.len())
+                    .all(|cut| wire::decode::<SpotCheck>(&bytes[..cut].into()).is_err())
+            );
         }
     }
 
@@ -360,12 +401,18 @@ mod tests {
 
     #[test]
     fn a_datagram_header_keeps_its_bytes() {
-        let header = DatagramHeader { key_id: [1, 2, 3, 4], counter: 0x0506 };
+        let header = DatagramHeader {
+            key_id: [1, 2, 3, 4],
+            counter: 0x0506,
+        };
         assert_eq!(header.encode(), [131, 1, 2, 3, 4, 0, 0, 0, 0, 0, 0, 5, 6]);
         let packet = [&header.encode()[..], &[9; 16]].concat();
         assert_eq!(DatagramHeader::decode(&packet), Ok((header, &[9; 16][..])));
         assert!((0..packet.len()).all(|cut| DatagramHeader::decode(&packet[..cut]).is_err()));
-        assert_eq!(DatagramHeader::decode(&[1; 40]), Err(DecodeError::UnknownType(1)));
+        assert_eq!(
+            DatagramHeader::decode(&[1; 40]),
+            Err(DecodeError::UnknownType(1))
+        );
     }
 
     #[test]
@@ -373,16 +420,21 @@ mod tests {
         let mut reply = Vec::new();
         encode_identities_required(&mut reply);
         assert!(
-            says_identities_required(&reply) && says_identities_required(b"this member requires identities")
+            says_identities_required(&reply)
+                && says_identities_required(b"this member requires identities")
         );
-        assert!(!says_identities_required(b"no installed keys could decrypt the message"));
+        assert!(!says_identities_required(
+            b"no installed keys could decrypt the message"
+        ));
     }
 
     #[test]
     fn encryption_is_recognized_behind_a_label() {
         assert!(uses_gossip_key(&[10, 0]) && uses_gossip_key(&[244, 2, 6, 6, 10]));
         assert!(
-            !uses_gossip_key(&[6]) && !uses_gossip_key(&[244, 2, 10, 10, 6]) && !uses_gossip_key(&[244, 9])
+            !uses_gossip_key(&[6])
+                && !uses_gossip_key(&[244, 2, 10, 10, 6])
+                && !uses_gossip_key(&[244, 9])
         );
     }
 }

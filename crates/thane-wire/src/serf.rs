@@ -136,13 +136,19 @@ pub(crate) fn list<'a, T>(
     limit: usize,
     element: impl FnMut(&mut Reader<'a>) -> Result<T, DecodeError>,
 ) -> Result<Option<Vec<T>>, DecodeError> {
-    let Some(count) = reader.array(what)? else { return Ok(None) };
+    let Some(count) = reader.array(what)? else {
+        return Ok(None);
+    };
     check_count(what, count, limit)?;
     reader.elements(count, element).map(Some)
 }
 
 /// Rejects a count over its limit. An element may take one byte on the wire but tens of bytes in memory.
-pub(crate) fn check_count(what: &'static str, count: usize, limit: usize) -> Result<(), DecodeError> {
+pub(crate) fn check_count(
+    what: &'static str,
+    count: usize,
+    limit: usize,
+) -> Result<(), DecodeError> {
     if count > limit {
         return Err(DecodeError::too_large(what, count, limit));
     }

@@ -203,7 +203,9 @@ pub struct SkippedLine {
 
 /// The length in bytes of a file up to its last newline.
 fn whole_bytes(file: &[u8]) -> usize {
-    file.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1)
+    file.iter()
+        .rposition(|byte| *byte == b'\n')
+        .map_or(0, |newline| newline + 1)
 }
 
 /// The complete lines of a file, without their line endings. Also strips what Windows editors add: a byte-order mark,
@@ -212,22 +214,39 @@ fn whole_bytes(file: &[u8]) -> usize {
 pub fn lines(file: &[u8]) -> impl Iterator<Item = &[u8]> {
     let whole = &file[..whole_bytes(file)];
     let whole = whole.strip_prefix(b"\xef\xbb\xbf").unwrap_or(whole);
-    let first = whole.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let end: &[u8] = if first.ends_with(b"\r") { b"\r\n" } else { b"\n" };
+    let first = whole
+        .split(|byte| *byte == b'\n')
+        .next()
+        .unwrap_or_default();
+    let end: &[u8] = if first.ends_with(b"\r") {
+        b"\r\n"
+    } else {
+        b"\n"
+    };
     whole
         .split_inclusive(|byte| *byte == b'\n')
-        .map(move |line| line.strip_suffix(end).or_else(|| line.strip_suffix(b"\n")).unwrap_or(line))
+        .map(move |line| {
+            line.strip_suffix(end)
+                .or_else(|| line.strip_suffix(b"\n"))
+                .unwrap_or(line)
+        })
 }
 
 /// Replays a file from the start. Skips unreadable lines, and a last line without a newline.
 ///
 /// A `leave` line discards everything before it, unless `rejoin_after_leave` is set. (Serf: snapshot.go, replay.)
 pub fn replay(file: &[u8], rejoin_after_leave: bool) -> Replay {
-    let mut state = Replay { whole_bytes: whole_bytes(file), ..Replay::default() };
+    let mut state = Replay {
+        whole_bytes: whole_bytes(file),
+        ..Replay::default()
+    };
     for (index, line) in lines(file).enumerate() {
         match Line::parse(line) {
             Ok(line) => state.apply(line, rejoin_after_leave),
-            Err(error) => state.skip(SkippedLine { number: index + 1, error }),
+            Err(error) => state.skip(SkippedLine {
+                number: index + 1,
+                error,
+            }),
         }
     }
     state
@@ -273,9 +292,11 @@ impl Replay {
                 left_out += 1;
             }
         }
-        for line in
-            [Line::Clock(self.clock), Line::EventClock(self.event_clock), Line::QueryClock(self.query_clock)]
-        {
+        for line in [
+            Line::Clock(self.clock),
+            Line::EventClock(self.event_clock),
+            Line::QueryClock(self.query_clock),
+        ] {
             // Clock lines contain no strings, so they need no validation.
             out.extend_from_slice(line.to_string().as_bytes());
             out.push(b'\n');
@@ -293,20 +314,53 @@ mod tests {
         let mut out = Vec::new();
         let refused = |line: Line<'_>, out: &mut Vec<u8>| line.encode(out).unwrap_err();
         assert_eq!(
-            refused(Line::Alive { name: "a\nleave", addr: "1.2.3.4:5" }, &mut out),
+            refused(
+                Line::Alive {
+                    name: "a\nleave",
+                    addr: "1.2.3.4:5"
+                },
+                &mut out
+            ),
             LineError::LineBreak
         );
-        assert_eq!(refused(Line::NotAlive { name: "\n" }, &mut out), LineError::LineBreak);
-        assert_eq!(refused(Line::Comment("a\nleave"), &mut out), LineError::LineBreak);
-        assert_eq!(refused(Line::Alive { name: "a", addr: "1.2.3.4:5\n" }, &mut out), LineError::LineBreak);
-        assert_eq!(refused(Line::Alive { name: "a", addr: "1.2.3.4:5 " }, &mut out), LineError::AddressSpace);
+        assert_eq!(
+            refused(Line::NotAlive { name: "\n" }, &mut out),
+            LineError::LineBreak
+        );
+        assert_eq!(
+            refused(Line::Comment("a\nleave"), &mut out),
+            LineError::LineBreak
+        );
+        assert_eq!(
+            refused(
+                Line::Alive {
+                    name: "a",
+                    addr: "1.2.3.4:5\n"
+                },
+                &mut out
+            ),
+            LineError::LineBreak
+        );
+        assert_eq!(
+            refused(
+                Line::Alive {
+                    name: "a",
+                    addr: "1.2.3.4:5 "
+                },
+                &mut out
+            ),
+            LineError::AddressSpace
+        );
         assert!(out.is_empty());
     }
 
     #[test]
     fn every_line_is_read_back() {
         for line in [
-            Line::Alive { name: "with two spaces", addr: "[2001:db8::1]:7946" },
+            Line::Alive {
+                name: "with two spaces",
+                addr: "[2001:db8::1]:7946",
+            },
             Line::Alive { name: "", addr: "" },
             Line::NotAlive { name: "x y" },
             Line::Clock(0),
@@ -334,7 +388,11 @@ mod tests {
             "clock: 0x1",
             "clock: 18446744073709551616",
         ] {
-            assert_eq!(Line::parse(text.as_bytes()), Err(LineError::Clock), "{text}");
+            assert_eq!(
+                Line::parse(text.as_bytes()),
+                Err(LineError::Clock),
+                "{text}"
+            );
         }
     }
 
@@ -342,10 +400,19 @@ mod tests {
     fn a_byte_order_mark_and_carriage_returns_are_ignored() {
         let text = "alive: a 1.2.3.4:5\nalive: b 1.2.3.4:6\nclock: 7\nnot-alive: b\n";
         let plain = replay(text.as_bytes(), false);
-        assert_eq!((plain.alive.len(), plain.clock, plain.whole_bytes), (1, 7, text.len()));
+        assert_eq!(
+            (plain.alive.len(), plain.clock, plain.whole_bytes),
+            (1, 7, text.len())
+        );
         let edited = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         let found = replay(edited.as_bytes(), false);
-        assert_eq!(found, Replay { whole_bytes: edited.len(), ..plain });
+        assert_eq!(
+            found,
+            Replay {
+                whole_bytes: edited.len(),
+                ..plain
+            }
+        );
     }
 
     #[test]
@@ -353,6 +420,12 @@ mod tests {
         let state = replay("what is this\n".repeat(1000).as_bytes(), false);
         assert_eq!(state.skipped_count, 1000);
         assert_eq!(state.skipped.len(), SKIPPED_KEPT_MAX);
-        assert_eq!(state.skipped[15], SkippedLine { number: 16, error: LineError::Unknown });
+        assert_eq!(
+            state.skipped[15],
+            SkippedLine {
+                number: 16,
+                error: LineError::Unknown
+            }
+        );
     }
 }

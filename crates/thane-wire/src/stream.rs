@@ -61,8 +61,16 @@ pub struct PushPull {
 impl PushPull {
     /// Creates a push/pull from `count` concatenated, encoded [`NodeState`]s and the state of the layer above.
     pub fn new(join: bool, count: usize, records: Bytes, user_state: Bytes) -> Self {
-        let header = PushPullHeader { nodes: count, user_state_len: user_state.len(), join };
-        Self { header, nodes: records, user_state }
+        let header = PushPullHeader {
+            nodes: count,
+            user_state_len: user_state.len(),
+            join,
+        };
+        Self {
+            header,
+            nodes: records,
+            user_state,
+        }
     }
 
     /// The concatenated records, as received.
@@ -95,7 +103,12 @@ impl PushPull {
     /// Appends a complete push/pull message, type byte first. `records` holds concatenated, encoded [`NodeState`]s.
     pub fn encode(join: bool, count: usize, records: &[u8], user_state: &[u8], out: &mut Vec<u8>) {
         out.push(kind::PUSH_PULL);
-        PushPullHeader { nodes: count, user_state_len: user_state.len(), join }.encode(out);
+        PushPullHeader {
+            nodes: count,
+            user_state_len: user_state.len(),
+            join,
+        }
+        .encode(out);
         out.extend_from_slice(records);
         out.extend_from_slice(user_state);
     }
@@ -104,7 +117,10 @@ impl PushPull {
 /// Appends a user message for a stream: type byte, header, payload.
 pub fn encode_user(payload: &[u8], out: &mut Vec<u8>) {
     out.push(kind::USER);
-    Writer::gossip(out).map(1).str("UserMsgLen").uint(payload.len() as u64);
+    Writer::gossip(out)
+        .map(1)
+        .str("UserMsgLen")
+        .uint(payload.len() as u64);
     out.extend_from_slice(payload);
 }
 
@@ -173,7 +189,9 @@ impl StreamError {
     pub fn deserves_reply(&self) -> bool {
         use PacketError::{LabelHeader, LabelMismatch, LabelUnexpected};
         match self {
-            Self::Layer(fault) => !matches!(fault, LabelHeader | LabelMismatch { .. } | LabelUnexpected),
+            Self::Layer(fault) => {
+                !matches!(fault, LabelHeader | LabelMismatch { .. } | LabelUnexpected)
+            }
             Self::Encryption(_) => true,
             Self::Message(_) | Self::Ended(_) => false,
         }
@@ -218,14 +236,24 @@ impl StreamDecoder {
             Role::Dialer => Stage::Frame,
             Role::Acceptor => Stage::Label,
         };
-        Self { role, buffer: Vec::new(), whole: false, following: Vec::new(), stage }
+        Self {
+            role,
+            buffer: Vec::new(),
+            whole: false,
+            following: Vec::new(),
+            stage,
+        }
     }
 
     /// Adds received bytes. Returns the message once it is complete. Trailing bytes are ignored.
     ///
     /// # Errors
     /// If the stream can no longer contain a valid message. The decoder cannot be used afterward.
-    pub fn push(&mut self, codec: &Codec, bytes: &[u8]) -> Result<Option<StreamMessage>, StreamError> {
+    pub fn push(
+        &mut self,
+        codec: &Codec,
+        bytes: &[u8],
+    ) -> Result<Option<StreamMessage>, StreamError> {
         if matches!(self.stage, Stage::Over) {
             return Ok(None);
         }
@@ -271,7 +299,9 @@ impl StreamDecoder {
 
     /// Removes the label header. Returns false if more bytes are needed.
     fn open_label(&mut self, codec: &Codec) -> Result<bool, StreamError> {
-        let Some(header) = label::check(codec.config(), &self.buffer)? else { return Ok(false) };
+        let Some(header) = label::check(codec.config(), &self.buffer)? else {
+            return Ok(false);
+        };
         self.buffer.drain(..header);
         self.stage = Stage::Frame;
         Ok(true)
@@ -280,7 +310,9 @@ impl StreamDecoder {
     /// Decrypts the frame if there is one, or fails if the configuration requires one. Returns false if more bytes are
     /// needed.
     fn open_frame(&mut self, codec: &Codec) -> Result<bool, StreamError> {
-        let Some(&first) = self.buffer.first() else { return Ok(false) };
+        let Some(&first) = self.buffer.first() else {
+            return Ok(false);
+        };
         let config = codec.config();
         if first == kind::ENCRYPT {
             if config.keyring.is_empty() {
@@ -288,11 +320,16 @@ impl StreamDecoder {
                     "the peer encrypts its stream, but this node has no key",
                 ));
             }
-            let Some(header) = self.buffer.first_chunk::<FRAME_HEADER_BYTES>() else { return Ok(false) };
+            let Some(header) = self.buffer.first_chunk::<FRAME_HEADER_BYTES>() else {
+                return Ok(false);
+            };
             let length = u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize;
-            check_count("encrypted frame", length, STREAM_FRAME_BYTES_MAX).map_err(PacketError::Message)?;
+            check_count("encrypted frame", length, STREAM_FRAME_BYTES_MAX)
+                .map_err(PacketError::Message)?;
             let end = FRAME_HEADER_BYTES + length;
-            let Some(sealed) = self.buffer.get(FRAME_HEADER_BYTES..end) else { return Ok(false) };
+            let Some(sealed) = self.buffer.get(FRAME_HEADER_BYTES..end) else {
+                return Ok(false);
+            };
             let associated = [&header[..], config.label.as_bytes()].concat();
             let plaintext = envelope::open(&config.keyring, &associated, sealed)?;
             if let Some(&(kind::LAYER | kind::COMPRESS)) = plaintext.first() {
@@ -310,7 +347,9 @@ impl StreamDecoder {
 
     /// Decompresses the message if it is compressed. Returns false if more bytes are needed.
     fn open_compress(&mut self) -> Result<bool, StreamError> {
-        let Some((&first, body)) = self.buffer.split_first() else { return Ok(false) };
+        let Some((&first, body)) = self.buffer.split_first() else {
+            return Ok(false);
+        };
         if let (kind::COMPRESS, Stage::Compress(skipper)) = (first, &mut self.stage) {
             let length: usize = match skipper.advance(body) {
                 Err(DecodeError::Truncated) if !self.whole => return Ok(false),
@@ -319,7 +358,8 @@ impl StreamDecoder {
             if !self.whole {
                 self.following = body[length..].to_vec();
             }
-            let expanded = Expander::default().expand(&compress::decode(body)?, STREAM_EXPANDED_BYTES_MAX)?;
+            let expanded =
+                Expander::default().expand(&compress::decode(body)?, STREAM_EXPANDED_BYTES_MAX)?;
             self.replace_buffer(expanded)?;
         }
         self.stage = Stage::Message(Progress::default());
@@ -347,7 +387,11 @@ impl StreamDecoder {
                 let records_len = body.len() - progress.header.user_state_len;
                 let nodes = body.slice(..records_len);
                 let user_state = body.slice(records_len..);
-                StreamMessage::PushPull(PushPull { header: progress.header, nodes, user_state })
+                StreamMessage::PushPull(PushPull {
+                    header: progress.header,
+                    nodes,
+                    user_state,
+                })
             }
             kind::USER => StreamMessage::User(body),
             kind::PING => StreamMessage::Ping(body),
@@ -356,7 +400,10 @@ impl StreamDecoder {
                 if !self.whole {
                     self.following = bytes[progress.at..].to_vec();
                 }
-                StreamMessage::Talk { layer: body[0], message: body.slice(1..) }
+                StreamMessage::Talk {
+                    layer: body[0],
+                    message: body.slice(1..),
+                }
             }
             _ => StreamMessage::Error(decode_error(&body)?),
         })
@@ -428,11 +475,15 @@ impl Progress {
                     Step::Raw(length)
                 }
                 Step::TalkLength => {
-                    let length: [u8; 4] =
-                        *bytes.get(self.at..).and_then(<[u8]>::first_chunk).ok_or(DecodeError::Truncated)?;
+                    let length: [u8; 4] = *bytes
+                        .get(self.at..)
+                        .and_then(<[u8]>::first_chunk)
+                        .ok_or(DecodeError::Truncated)?;
                     let length: usize = u32::from_be_bytes(length) as usize;
                     if length == 0 {
-                        return Err(DecodeError::Malformed("a message in a conversation has no recipient"));
+                        return Err(DecodeError::Malformed(
+                            "a message in a conversation has no recipient",
+                        ));
                     }
                     check_count("message of a conversation", length, STREAM_FRAME_BYTES_MAX)?;
                     self.at += 4;
@@ -456,7 +507,11 @@ impl Progress {
         let rest = &bytes[self.at..];
         let length = match self.skipper.advance(rest) {
             Err(DecodeError::Truncated) if rest.len() > STREAM_VALUE_BYTES_MAX => {
-                return Err(DecodeError::too_large("value on a stream", rest.len(), STREAM_VALUE_BYTES_MAX));
+                return Err(DecodeError::too_large(
+                    "value on a stream",
+                    rest.len(),
+                    STREAM_VALUE_BYTES_MAX,
+                ));
             }
             other => other?,
         };
@@ -479,12 +534,16 @@ fn first_step(role: Role, first: u8) -> Result<Step, DecodeError> {
 }
 
 fn decode_user_header(header: &[u8]) -> Result<usize, DecodeError> {
-    Reader::new(header)
-        .only("user message header", "UserMsgLen", |r, key| count(r, key, STREAM_FRAME_BYTES_MAX))
+    Reader::new(header).only("user message header", "UserMsgLen", |r, key| {
+        count(r, key, STREAM_FRAME_BYTES_MAX)
+    })
 }
 
 fn decode_error(body: &[u8]) -> Result<String, DecodeError> {
-    Ok(String::from_utf8_lossy(Reader::new(body).only("error", "Error", Reader::text)?).into_owned())
+    Ok(
+        String::from_utf8_lossy(Reader::new(body).only("error", "Error", Reader::text)?)
+            .into_owned(),
+    )
 }
 
 impl Codec {
@@ -496,13 +555,18 @@ impl Codec {
     /// # Panics
     /// If the message is encrypted and 4 GiB or larger, which is a bug in the caller.
     pub fn seal_stream(&self, role: Role, message: &[u8], nonce: [u8; 12]) -> Vec<u8> {
-        let label = if role == Role::Dialer { self.config().label.as_str() } else { "" };
+        let label = if role == Role::Dialer {
+            self.config().label.as_str()
+        } else {
+            ""
+        };
         // memberlist compresses streams even when that makes them longer.
         let is_compressed: bool = self.config().compression && !is_better_sent_as_it_is(message);
         let compressed = is_compressed.then(|| compress::compress(message));
         let message = compressed.as_deref().unwrap_or(message);
         let sealed_len = self.envelope_version().sealed_len(message.len());
-        let mut out = Vec::with_capacity(label::header_len(label) + FRAME_HEADER_BYTES + sealed_len);
+        let mut out =
+            Vec::with_capacity(label::header_len(label) + FRAME_HEADER_BYTES + sealed_len);
         label::write(label, &mut out);
         if !self.seals() {
             out.extend_from_slice(message);
@@ -549,7 +613,9 @@ mod tests {
         node("last").encode(&mut records);
         let mut message = Vec::new();
         PushPull::encode(false, 5, &records, b"state", &mut message);
-        let Ok(Some(StreamMessage::PushPull(exchange))) = push(&message) else { panic!("no push/pull") };
+        let Ok(Some(StreamMessage::PushPull(exchange))) = push(&message) else {
+            panic!("no push/pull")
+        };
         let nodes: Vec<_> = exchange.nodes().collect();
         assert_eq!(nodes[0], Ok(node("first")));
         assert_eq!(nodes[1], Err(DecodeError::NotUtf8 { field: "Name" }));
@@ -574,11 +640,25 @@ mod tests {
     #[test]
     fn a_conversation_continues_however_it_is_split() {
         let key = || vec![crate::Key::new(&[7; 16]).unwrap()];
-        for (keys, compression) in [(vec![], false), (key(), false), (vec![], true), (key(), true)] {
+        for (keys, compression) in [
+            (vec![], false),
+            (key(), false),
+            (vec![], true),
+            (key(), true),
+        ] {
             let keyring = crate::Keyring::new(keys);
-            let codec = Codec::new(CodecConfig { keyring, compression, ..CodecConfig::default() }).unwrap();
-            let said: [(u8, &[u8]); 4] =
-                [(0, b"what do you hold?"), (40, b""), (CALLS_LAYER, b"a call"), (0, b"the same")];
+            let codec = Codec::new(CodecConfig {
+                keyring,
+                compression,
+                ..CodecConfig::default()
+            })
+            .unwrap();
+            let said: [(u8, &[u8]); 4] = [
+                (0, b"what do you hold?"),
+                (40, b""),
+                (CALLS_LAYER, b"a call"),
+                (0, b"the same"),
+            ];
             let mut bytes = Vec::new();
             for (layer, text) in said {
                 let mut message = Vec::new();
@@ -590,13 +670,23 @@ mod tests {
                 let mut heard = Vec::new();
                 for piece in bytes.chunks(piece) {
                     let mut message = decoder.push(&codec, piece).unwrap();
-                    while let Some(StreamMessage::Talk { layer, message: text }) = message {
+                    while let Some(StreamMessage::Talk {
+                        layer,
+                        message: text,
+                    }) = message
+                    {
                         heard.push((layer, text));
                         decoder.go_on();
                         message = decoder.push(&codec, &[]).unwrap();
                     }
                 }
-                assert!(heard.iter().map(|(layer, text)| (*layer, &text[..])).eq(said), "{heard:?}");
+                assert!(
+                    heard
+                        .iter()
+                        .map(|(layer, text)| (*layer, &text[..]))
+                        .eq(said),
+                    "{heard:?}"
+                );
             }
         }
     }
@@ -606,9 +696,23 @@ mod tests {
         for kind in 0..=255 {
             let refused = Err(DecodeError::UnknownType(kind));
             let acceptor = first_step(Role::Acceptor, kind).map(|_step| ());
-            assert_eq!(acceptor, if matches!(kind, 0 | 6 | 8 | 128) { Ok(()) } else { refused.clone() });
+            assert_eq!(
+                acceptor,
+                if matches!(kind, 0 | 6 | 8 | 128) {
+                    Ok(())
+                } else {
+                    refused.clone()
+                }
+            );
             let dialer = first_step(Role::Dialer, kind).map(|_step| ());
-            assert_eq!(dialer, if matches!(kind, 2 | 6 | 13 | 128) { Ok(()) } else { refused });
+            assert_eq!(
+                dialer,
+                if matches!(kind, 2 | 6 | 13 | 128) {
+                    Ok(())
+                } else {
+                    refused
+                }
+            );
         }
     }
 }

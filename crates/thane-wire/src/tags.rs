@@ -42,7 +42,12 @@ pub fn decode(meta: &[u8]) -> Tags {
                 tags.insert(text(key), text(value));
             });
         }
-        _ => _ = tags.insert("role".to_owned(), String::from_utf8_lossy(meta).into_owned()),
+        _ => {
+            _ = tags.insert(
+                "role".to_owned(),
+                String::from_utf8_lossy(meta).into_owned(),
+            )
+        }
     }
     tags
 }
@@ -64,7 +69,10 @@ pub fn raw_value<'a>(meta: &'a [u8], key: &str) -> Option<&'a [u8]> {
     found
 }
 
-fn read_entries<'a>(map: &'a [u8], mut take: impl FnMut(&'a [u8], &'a [u8])) -> Result<(), DecodeError> {
+fn read_entries<'a>(
+    map: &'a [u8],
+    mut take: impl FnMut(&'a [u8], &'a [u8]),
+) -> Result<(), DecodeError> {
     // Parse the header manually, because `Reader::map` rejects a truncated map up front.
     let (entries, rest) = match map {
         [head @ 0x80..=0x8f, rest @ ..] => (u32::from(head & 0x0f), rest),
@@ -87,9 +95,11 @@ mod tests {
     #[test]
     fn a_map_that_breaks_off_gives_what_came_before() {
         let read = Tags::from([("a".to_owned(), "b".to_owned())]);
-        for meta in
-            [&b"\xff\x82\xa1a\xa1b"[..], b"\xff\x8f\xa1a\xa1b", b"\xff\xdf\xff\xff\xff\xff\xa1a\xa1b\xa1"]
-        {
+        for meta in [
+            &b"\xff\x82\xa1a\xa1b"[..],
+            b"\xff\x8f\xa1a\xa1b",
+            b"\xff\xdf\xff\xff\xff\xff\xa1a\xa1b\xa1",
+        ] {
             assert_eq!(decode(meta), read);
         }
         assert_eq!(decode(b"\xff"), Tags::new());

@@ -59,7 +59,9 @@ impl fmt::Display for Fault {
                 }
                 Ok(())
             }
-            Self::BrokenUtf16 => f.write_str("the text is UTF-16 and contains an incomplete character"),
+            Self::BrokenUtf16 => {
+                f.write_str("the text is UTF-16 and contains an incomplete character")
+            }
             Self::Utf32 => f.write_str("the text is UTF-32"),
             Self::Zero => f.write_str("the file is binary or damaged: found a NUL byte"),
         }
@@ -74,9 +76,11 @@ impl fmt::Display for Fault {
 pub fn decode(file: &[u8]) -> Result<Cow<'_, str>, TextError> {
     let utf16 = |file: &[u8], unit: fn([u8; 2]) -> u16| decode_utf16(file, unit).map(Cow::Owned);
     match file {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            Err(TextError { what: Fault::Utf32, line: 1, column: 1 })
-        }
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(TextError {
+            what: Fault::Utf32,
+            line: 1,
+            column: 1,
+        }),
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         // Without a byte order mark: every file that Thane reads begins with an ASCII character, and none contains
@@ -93,7 +97,10 @@ fn decode_utf8(file: &[u8]) -> Result<&str, TextError> {
             None => return Ok(text),
             Some(at) => (Fault::Zero, at),
         },
-        Err(error) => (Fault::NotUtf8(file[error.valid_up_to()]), error.valid_up_to()),
+        Err(error) => (
+            Fault::NotUtf8(file[error.valid_up_to()]),
+            error.valid_up_to(),
+        ),
     };
     let (line, column) = position(&file[..at]);
     Err(TextError { what, line, column })
@@ -113,15 +120,25 @@ fn decode_utf16(file: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextErr
             Err(_half_a_pair) => return Err(broken(&text, Fault::BrokenUtf16)),
         }
     }
-    if rest.is_empty() { Ok(text) } else { Err(broken(&text, Fault::BrokenUtf16)) }
+    if rest.is_empty() {
+        Ok(text)
+    } else {
+        Err(broken(&text, Fault::BrokenUtf16))
+    }
 }
 
 /// The line and column just after this text, starting at 1 as in editors.
 fn position(before: &[u8]) -> (usize, usize) {
-    let line_start = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1);
+    let line_start = before
+        .iter()
+        .rposition(|byte| *byte == b'\n')
+        .map_or(0, |newline| newline + 1);
     (
         before.split(|byte| *byte == b'\n').count(),
-        String::from_utf8_lossy(&before[line_start..]).chars().count() + 1,
+        String::from_utf8_lossy(&before[line_start..])
+            .chars()
+            .count()
+            + 1,
     )
 }
 

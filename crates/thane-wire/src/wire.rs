@@ -197,7 +197,8 @@ macro_rules! wire {
 pub use wire;
 
 /// The error for an unknown variant number.
-pub const UNKNOWN: DecodeError = DecodeError::Malformed("this version knows no such kind of message");
+pub const UNKNOWN: DecodeError =
+    DecodeError::Malformed("this version knows no such kind of message");
 
 /// The initial capacity for an encoded message. An empty buffer would be reallocated several times by the first fields.
 pub const SHORT_MESSAGE_BYTES: usize = 64;
@@ -320,7 +321,11 @@ impl<T: Wire> Wire for Option<T> {
     }
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
-        if r.nil()? { Ok(None) } else { T::read(r, field).map(Some) }
+        if r.nil()? {
+            Ok(None)
+        } else {
+            T::read(r, field).map(Some)
+        }
     }
 }
 
@@ -348,7 +353,9 @@ impl<T: Wire> Wire for BTreeMap<String, T> {
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
         let count = r.map(field)?.unwrap_or_default();
         check_count(field, count, LIST_ENTRIES_MAX)?;
-        (0..count).map(|_entry| Ok((String::read(r, field)?, T::read(r, field)?))).collect()
+        (0..count)
+            .map(|_entry| Ok((String::read(r, field)?, T::read(r, field)?)))
+            .collect()
     }
 }
 
@@ -375,15 +382,25 @@ mod tests {
 
     #[test]
     fn a_field_that_is_not_set_is_left_out() {
-        let sample = Sample { count: 1, ..Sample::default() };
+        let sample = Sample {
+            count: 1,
+            ..Sample::default()
+        };
         assert_eq!(written(&sample), b"\x82\xa5Count\x01\xa4Note\xc0");
-        assert_eq!(Sample::read(&mut Reader::new(&written(&sample)), "sample"), Ok(sample));
+        assert_eq!(
+            Sample::read(&mut Reader::new(&written(&sample)), "sample"),
+            Ok(sample)
+        );
     }
 
     #[test]
     fn fields_come_in_any_order_and_unknown_fields_are_skipped() {
         let bytes = b"\x83\xa4Name\xa1x\xa5Later\x91\x05\xa5Count\x02";
-        let sample = Sample { count: 2, name: "x".to_owned(), note: None };
+        let sample = Sample {
+            count: 2,
+            name: "x".to_owned(),
+            note: None,
+        };
         assert_eq!(Sample::read(&mut Reader::new(bytes), "sample"), Ok(sample));
     }
 

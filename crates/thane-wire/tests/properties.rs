@@ -1,12 +1,16 @@
 //! Properties that must hold for any message and any input.
 
-#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "tests should panic on unexpected results"
+)]
 
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use thane_wire::gossip::{
-    Ack, Alive, Dead, IndirectPing, Message, Nack, NodeState, NodeStateKind, Ping, PushPullHeader, Suspect,
+    Ack, Alive, Dead, IndirectPing, Message, Nack, NodeState, NodeStateKind, Ping, PushPullHeader,
+    Suspect,
 };
 use thane_wire::msgpack::{Reader, Skipper};
 use thane_wire::packet::Checksum;
@@ -28,18 +32,46 @@ struct Parts {
 fn parts() -> impl Strategy<Value = Parts> {
     let name = || prop_oneof![".{0,8}", "[a-z]{28,36}", "[a-z]{250,260}"];
     let bytes = || prop_oneof![vec(any::<u8>(), 0..20), vec(any::<u8>(), 250..260)];
-    let numbers = (any::<u32>(), any::<u16>(), prop_oneof![0_i64..5, any::<i64>()]);
-    ([name(), name()], [bytes(), bytes(), bytes()], proptest::option::of(bytes()), numbers, any::<bool>())
-        .prop_map(|(names, bytes, meta, numbers, flag)| Parts { names, bytes, meta, numbers, flag })
+    let numbers = (
+        any::<u32>(),
+        any::<u16>(),
+        prop_oneof![0_i64..5, any::<i64>()],
+    );
+    (
+        [name(), name()],
+        [bytes(), bytes(), bytes()],
+        proptest::option::of(bytes()),
+        numbers,
+        any::<bool>(),
+    )
+        .prop_map(|(names, bytes, meta, numbers, flag)| Parts {
+            names,
+            bytes,
+            meta,
+            numbers,
+            flag,
+        })
 }
 
 impl Parts {
     fn messages(&self) -> Vec<Message<'_>> {
-        let Self { names: [node, from], bytes: [addr, target, versions], meta, numbers, flag } = self;
+        let Self {
+            names: [node, from],
+            bytes: [addr, target, versions],
+            meta,
+            numbers,
+            flag,
+        } = self;
         let (seq, port, _) = *numbers;
         let incarnation = seq;
         let meta = meta.as_deref();
-        let source = Ping { seq, node, source_addr: addr, source_port: port, source_node: from };
+        let source = Ping {
+            seq,
+            node,
+            source_addr: addr,
+            source_port: port,
+            source_node: from,
+        };
         vec![
             Message::Ping(source),
             Message::IndirectPing(IndirectPing {
@@ -54,15 +86,36 @@ impl Parts {
             }),
             Message::Ack(Ack { seq, payload: meta }),
             Message::Nack(Nack { seq }),
-            Message::Suspect(Suspect { incarnation, node, from }),
-            Message::Dead(Dead { incarnation, node, from }),
-            Message::Alive(Alive { incarnation, node, addr, port, meta, versions }),
+            Message::Suspect(Suspect {
+                incarnation,
+                node,
+                from,
+            }),
+            Message::Dead(Dead {
+                incarnation,
+                node,
+                from,
+            }),
+            Message::Alive(Alive {
+                incarnation,
+                node,
+                addr,
+                port,
+                meta,
+                versions,
+            }),
             Message::User(target),
         ]
     }
 
     fn node(&self) -> NodeState<'_> {
-        let Self { names: [name, _], bytes: [addr, _, versions], meta, numbers, .. } = self;
+        let Self {
+            names: [name, _],
+            bytes: [addr, _, versions],
+            meta,
+            numbers,
+            ..
+        } = self;
         let (incarnation, port, state) = *numbers;
         let state = match state {
             0 => NodeStateKind::Alive,
@@ -71,7 +124,15 @@ impl Parts {
             3 => NodeStateKind::Left,
             other => NodeStateKind::Unknown(other),
         };
-        NodeState { name, addr, port, meta: meta.as_deref(), incarnation, state, versions }
+        NodeState {
+            name,
+            addr,
+            port,
+            meta: meta.as_deref(),
+            incarnation,
+            state,
+            versions,
+        }
     }
 }
 
@@ -82,21 +143,23 @@ fn encoded(message: &Message<'_>) -> Vec<u8> {
 }
 
 fn codec() -> impl Strategy<Value = Codec> {
-    let key =
-        prop_oneof![Just(16_usize), Just(24), Just(32)].prop_flat_map(|length| vec(any::<u8>(), length));
+    let key = prop_oneof![Just(16_usize), Just(24), Just(32)]
+        .prop_flat_map(|length| vec(any::<u8>(), length));
     let flags = (any::<bool>(), any::<bool>());
-    ("[a-z]{0,9}", vec(key, 0..3), flags).prop_map(|(label, keys, (compression, padded_envelopes))| {
-        Codec::new(CodecConfig {
-            label,
-            keyring: Keyring::new(keys.iter().map(|key| Key::new(key).unwrap())),
-            verify_incoming: true,
-            verify_outgoing: true,
-            compression,
-            padded_envelopes,
-            skip_inbound_label_check: false,
-        })
-        .unwrap()
-    })
+    ("[a-z]{0,9}", vec(key, 0..3), flags).prop_map(
+        |(label, keys, (compression, padded_envelopes))| {
+            Codec::new(CodecConfig {
+                label,
+                keyring: Keyring::new(keys.iter().map(|key| Key::new(key).unwrap())),
+                verify_incoming: true,
+                verify_outgoing: true,
+                compression,
+                padded_envelopes,
+                skip_inbound_label_check: false,
+            })
+            .unwrap()
+        },
+    )
 }
 
 /// Mutates some bytes, and optionally truncates the result.
@@ -117,9 +180,20 @@ fn mutated(
     bytes
 }
 
-fn mutation() -> impl Strategy<Value = (Vec<(prop::sample::Index, u8)>, Option<prop::sample::Index>)> {
-    let byte = prop_oneof![any::<u8>(), 0xc0_u8..=0xdf, Just(7), Just(9), Just(12), Just(244)];
-    (vec((any::<prop::sample::Index>(), byte), 0..6), any::<Option<prop::sample::Index>>())
+fn mutation() -> impl Strategy<Value = (Vec<(prop::sample::Index, u8)>, Option<prop::sample::Index>)>
+{
+    let byte = prop_oneof![
+        any::<u8>(),
+        0xc0_u8..=0xdf,
+        Just(7),
+        Just(9),
+        Just(12),
+        Just(244)
+    ];
+    (
+        vec((any::<prop::sample::Index>(), byte), 0..6),
+        any::<Option<prop::sample::Index>>(),
+    )
 }
 
 /// Opens a packet and decodes everything in it. The result does not matter, as long as nothing panics.
@@ -155,7 +229,11 @@ fn read_stream(
     Ok(None)
 }
 
-fn read_whole_stream(codec: &Codec, role: Role, bytes: &[u8]) -> Result<Option<StreamMessage>, StreamError> {
+fn read_whole_stream(
+    codec: &Codec,
+    role: Role,
+    bytes: &[u8],
+) -> Result<Option<StreamMessage>, StreamError> {
     let decoded = read_stream(codec, role, bytes, &[]);
     if let Ok(Some(StreamMessage::PushPull(exchange))) = &decoded {
         assert_eq!(exchange.nodes().count(), exchange.header.nodes);

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use thane_wire::rpc::{
-    Answered, Command, EvidenceRecord, Explanation, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue,
-    MemberKey, Message, OrderVoter, Publish, Published, ReadKeys, ReadTopic, Request, RequestHeader,
-    ResponseBody, Topic, TopicPart, WatchKeys, Written,
+    Answered, Command, EvidenceRecord, Explanation, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates,
+    KeyValue, MemberKey, Message, OrderVoter, Publish, Published, ReadKeys, ReadTopic, Request,
+    RequestHeader, ResponseBody, Topic, TopicPart, WatchKeys, Written,
 };
 
 /// The number of values generated for each kind.
@@ -27,7 +27,11 @@ impl Drawn {
 
     fn signed(&mut self) -> i64 {
         let number = self.number() as i64;
-        if self.flag() { number.wrapping_neg() } else { number }
+        if self.flag() {
+            number.wrapping_neg()
+        } else {
+            number
+        }
     }
 
     fn flag(&mut self) -> bool {
@@ -35,12 +39,22 @@ impl Drawn {
     }
 
     fn text(&mut self) -> String {
-        let count = if self.number().is_multiple_of(50) { 300 } else { self.number() % 9 };
-        (0..count).map(|_| ['a', 'Z', '0', '-', 'é', '漢'][(self.number() % 6) as usize]).collect()
+        let count = if self.number().is_multiple_of(50) {
+            300
+        } else {
+            self.number() % 9
+        };
+        (0..count)
+            .map(|_| ['a', 'Z', '0', '-', 'é', '漢'][(self.number() % 6) as usize])
+            .collect()
     }
 
     fn bytes(&mut self) -> Vec<u8> {
-        let count = if self.number().is_multiple_of(50) { 300 } else { self.number() % 9 };
+        let count = if self.number().is_multiple_of(50) {
+            300
+        } else {
+            self.number() % 9
+        };
         (0..count).map(|_| self.number() as u8).collect()
     }
 
@@ -53,7 +67,9 @@ impl Drawn {
     }
 
     fn texts(&mut self) -> BTreeMap<String, String> {
-        self.list(|drawn| (drawn.text(), drawn.text())).into_iter().collect()
+        self.list(|drawn| (drawn.text(), drawn.text()))
+            .into_iter()
+            .collect()
     }
 
     fn value(&mut self) -> KeyValue {
@@ -61,7 +77,11 @@ impl Drawn {
             0 => KeyValue::Value(self.bytes()),
             1 => KeyValue::Counter(self.signed()),
             2 => KeyValue::Set(self.list(Self::text)),
-            _ => KeyValue::Map(self.list(|drawn| (drawn.text(), drawn.bytes())).into_iter().collect()),
+            _ => KeyValue::Map(
+                self.list(|drawn| (drawn.text(), drawn.bytes()))
+                    .into_iter()
+                    .collect(),
+            ),
         }
     }
 
@@ -159,7 +179,11 @@ impl Drawn {
     }
 
     fn answered(&mut self) -> Answered {
-        Answered { at_ns: self.signed(), rtt_ns: self.option(Self::signed), way: self.text() }
+        Answered {
+            at_ns: self.signed(),
+            rtt_ns: self.option(Self::signed),
+            way: self.text(),
+        }
     }
 
     fn explanation(&mut self) -> Explanation {
@@ -187,7 +211,10 @@ impl Drawn {
 fn requests(it: &mut Drawn) -> Vec<Request> {
     vec![
         Request::Explain { node: it.text() },
-        Request::CreateTopic { name: it.text(), settings: it.texts() },
+        Request::CreateTopic {
+            name: it.text(),
+            settings: it.texts(),
+        },
         Request::DeleteTopic { name: it.text() },
         Request::Publish(Publish {
             topic: it.text(),
@@ -202,9 +229,18 @@ fn requests(it: &mut Drawn) -> Vec<Request> {
             catches_up: it.flag(),
             ..ReadTopic::default()
         }),
-        Request::TrustMemberKey { member: it.text(), key: it.text() },
-        Request::DistrustMemberKey { member: it.text(), key: it.text() },
-        Request::ChangeOrder { change: it.text(), member: it.text() },
+        Request::TrustMemberKey {
+            member: it.text(),
+            key: it.text(),
+        },
+        Request::DistrustMemberKey {
+            member: it.text(),
+            key: it.text(),
+        },
+        Request::ChangeOrder {
+            change: it.text(),
+            member: it.text(),
+        },
         Request::ReadKeys(ReadKeys {
             prefix: it.text(),
             is_whole: it.flag(),
@@ -212,7 +248,11 @@ fn requests(it: &mut Drawn) -> Vec<Request> {
             count: it.number(),
         }),
         Request::WriteKeys(it.list(Drawn::edit)),
-        Request::WatchKeys(WatchKeys { prefix: it.text(), watch: it.number(), wait_ns: it.number() }),
+        Request::WatchKeys(WatchKeys {
+            prefix: it.text(),
+            watch: it.number(),
+            wait_ns: it.number(),
+        }),
     ]
 }
 
@@ -226,7 +266,11 @@ fn answers(it: &mut Drawn) -> Vec<(Command, ResponseBody)> {
         ..Published::default()
     };
     let note = if it.flag() { it.text() } else { String::new() };
-    let part = TopicPart { messages: it.list(Drawn::message), cursor: it.text(), note };
+    let part = TopicPart {
+        messages: it.list(Drawn::message),
+        cursor: it.text(),
+        note,
+    };
     let key = |drawn: &mut Drawn| MemberKey {
         member: drawn.text(),
         key: drawn.text(),
@@ -234,17 +278,37 @@ fn answers(it: &mut Drawn) -> Vec<(Command, ResponseBody)> {
         trust: drawn.text(),
     };
     vec![
-        (Command::Explain, ResponseBody::Explanation(Box::new(it.explanation()))),
-        (Command::ListTopics, ResponseBody::Topics(it.list(Drawn::topic))),
+        (
+            Command::Explain,
+            ResponseBody::Explanation(Box::new(it.explanation())),
+        ),
+        (
+            Command::ListTopics,
+            ResponseBody::Topics(it.list(Drawn::topic)),
+        ),
         (Command::Publish, ResponseBody::Published(published)),
         (Command::ReadTopic, ResponseBody::TopicPart(part)),
         (Command::MemberKeys, ResponseBody::MemberKeys(it.list(key))),
-        (Command::OrderStatus, ResponseBody::OrderVoters(it.list(Drawn::voter))),
-        (Command::ReadKeys, ResponseBody::KeyEntries(it.list(Drawn::entry))),
-        (Command::WriteKeys, ResponseBody::KeysWritten(Written { sums: it.list(Drawn::signed) })),
+        (
+            Command::OrderStatus,
+            ResponseBody::OrderVoters(it.list(Drawn::voter)),
+        ),
+        (
+            Command::ReadKeys,
+            ResponseBody::KeyEntries(it.list(Drawn::entry)),
+        ),
+        (
+            Command::WriteKeys,
+            ResponseBody::KeysWritten(Written {
+                sums: it.list(Drawn::signed),
+            }),
+        ),
         (
             Command::WatchKeys,
-            ResponseBody::KeyUpdates(KeyUpdates { watch: it.number(), updates: it.list(Drawn::update) }),
+            ResponseBody::KeyUpdates(KeyUpdates {
+                watch: it.number(),
+                updates: it.list(Drawn::update),
+            }),
         ),
         (Command::KeysStatus, ResponseBody::KeysStatus(it.texts())),
     ]
@@ -252,7 +316,9 @@ fn answers(it: &mut Drawn) -> Vec<(Command, ResponseBody)> {
 
 /// FNV-1a.
 fn hash(sum: u64, bytes: &[u8]) -> u64 {
-    bytes.iter().fold(sum, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+    bytes.iter().fold(sum, |sum, byte| {
+        (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 #[test]
@@ -264,10 +330,19 @@ fn requests_keep_their_bytes() {
         let mut bytes = Vec::new();
         let mut header = Vec::new();
         request.encode(7, &mut bytes);
-        RequestHeader { command: command.clone(), seq: 7 }.encode(&mut header);
-        let sum = sums.entry(command.name().to_owned()).or_insert(0xcbf2_9ce4_8422_2325);
+        RequestHeader {
+            command: command.clone(),
+            seq: 7,
+        }
+        .encode(&mut header);
+        let sum = sums
+            .entry(command.name().to_owned())
+            .or_insert(0xcbf2_9ce4_8422_2325);
         *sum = hash(*sum, &bytes);
-        assert_eq!(Request::decode(&command, &bytes[header.len()..]), Ok(request));
+        assert_eq!(
+            Request::decode(&command, &bytes[header.len()..]),
+            Ok(request)
+        );
     }
     let expected = [
         ("change-order", 0xa83c_4478_ecc8_9f65),
@@ -282,7 +357,10 @@ fn requests_keep_their_bytes() {
         ("read-topic", 0x03d5_ad87_e9cf_be2a),
         ("trust-member-key", 0xe56a_abcd_e9a7_f470),
     ];
-    assert_eq!(sums, expected.map(|(name, sum)| (name.to_owned(), sum)).into());
+    assert_eq!(
+        sums,
+        expected.map(|(name, sum)| (name.to_owned(), sum)).into()
+    );
 }
 
 #[test]
@@ -292,7 +370,9 @@ fn answers_keep_their_bytes() {
     for (command, body) in (0..VALUES).flat_map(|_| answers(&mut drawn)) {
         let mut bytes = Vec::new();
         body.encode(&mut bytes);
-        let sum = sums.entry(command.name().to_owned()).or_insert(0xcbf2_9ce4_8422_2325);
+        let sum = sums
+            .entry(command.name().to_owned())
+            .or_insert(0xcbf2_9ce4_8422_2325);
         *sum = hash(*sum, &bytes);
         assert_eq!(ResponseBody::decode(&command, &bytes), Ok(body));
     }
@@ -308,5 +388,8 @@ fn answers_keep_their_bytes() {
         ("publish", 0x3fd4_bf8d_49e7_29f2),
         ("read-topic", 0x3002_839f_973d_7554),
     ];
-    assert_eq!(sums, expected.map(|(name, sum)| (name.to_owned(), sum)).into());
+    assert_eq!(
+        sums,
+        expected.map(|(name, sum)| (name.to_owned(), sum)).into()
+    );
 }

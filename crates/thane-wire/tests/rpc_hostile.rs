@@ -1,9 +1,13 @@
 //! Decoding never panics on any input from a client or an agent, and does not depend on how the bytes are split.
-#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "tests should panic on unexpected results"
+)]
 
 use proptest::prelude::*;
 use thane_wire::rpc::{
-    Command, Incoming, Record, Request, RequestDecoder, ResponseBody, ResponseDecoder, ResponseHeader,
+    Command, Incoming, Record, Request, RequestDecoder, ResponseBody, ResponseDecoder,
+    ResponseHeader,
 };
 
 const COMMANDS: [&str; 20] = [
@@ -69,9 +73,14 @@ fn recorded() -> Vec<Vec<u8>> {
     let all: Vec<serde_json::Value> =
         serde_json::from_str(include_str!("vectors/rpc/client_0.10.1.json")).unwrap();
     let unhex = |text: &str| {
-        (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+        (0..text.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
+            .collect()
     };
-    let events = all.iter().flat_map(|conversation| conversation["events"].as_array().unwrap());
+    let events = all
+        .iter()
+        .flat_map(|conversation| conversation["events"].as_array().unwrap());
     events
         .filter_map(|event| event.get("hex")?.as_str().map(unhex))
         .filter(|bytes: &Vec<u8>| bytes.len() < 2000)

@@ -1,5 +1,8 @@
 //! Requests, responses and records that the recordings do not cover.
-#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "tests should panic on unexpected results"
+)]
 
 use std::collections::BTreeMap;
 
@@ -7,9 +10,9 @@ use thane_wire::DecodeError;
 use thane_wire::coordinate::Coordinate;
 use thane_wire::limits::RPC_BODY_BYTES_MAX;
 use thane_wire::rpc::{
-    Answered, Command, EventName, EvidenceRecord, Explanation, Incoming, KeyReply, LIST_ENTRIES_MAX, Member,
-    MemberEvent, MemberList, Query, Record, Request, RequestDecoder, Response, ResponseBody, ResponseDecoder,
-    ValueDecoder, error_text,
+    Answered, Command, EventName, EvidenceRecord, Explanation, Incoming, KeyReply,
+    LIST_ENTRIES_MAX, Member, MemberEvent, MemberList, Query, Record, Request, RequestDecoder,
+    Response, ResponseBody, ResponseDecoder, ValueDecoder, error_text,
 };
 
 fn member(name: &str) -> Member {
@@ -66,7 +69,11 @@ fn explanation() -> Explanation {
         since_ns: -5,
         incarnation: 7,
         verdict_ns: Some(9),
-        answered: Some(Answered { at_ns: 8, rtt_ns: None, way: "relayed".to_owned() }),
+        answered: Some(Answered {
+            at_ns: 8,
+            rtt_ns: None,
+            way: "relayed".to_owned(),
+        }),
         evidence: vec![record, EvidenceRecord::default()],
         advice: vec!["look".to_owned()],
     }
@@ -74,17 +81,42 @@ fn explanation() -> Explanation {
 
 fn every_request() -> Vec<Request> {
     let text = || "x".to_owned();
-    let map = || Some(BTreeMap::from([(text(), "y".repeat(40)), ("z".to_owned(), text())]));
+    let map = || {
+        Some(BTreeMap::from([
+            (text(), "y".repeat(40)),
+            ("z".to_owned(), text()),
+        ]))
+    };
     vec![
         Request::Handshake { version: -1 },
         Request::Auth { key: text() },
-        Request::Event { name: text(), payload: Some(vec![0; 300]), coalesce: true },
-        Request::ForceLeave { node: text(), prune: true },
-        Request::Join { existing: Some(vec![text(), text()]), replay: true },
+        Request::Event {
+            name: text(),
+            payload: Some(vec![0; 300]),
+            coalesce: true,
+        },
+        Request::ForceLeave {
+            node: text(),
+            prune: true,
+        },
+        Request::Join {
+            existing: Some(vec![text(), text()]),
+            replay: true,
+        },
         Request::Members,
-        Request::MembersFiltered { tags: map(), status: text(), name: text() },
-        Request::Stream { filter: text(), immediate: false },
-        Request::Stream { filter: text(), immediate: true },
+        Request::MembersFiltered {
+            tags: map(),
+            status: text(),
+            name: text(),
+        },
+        Request::Stream {
+            filter: text(),
+            immediate: false,
+        },
+        Request::Stream {
+            filter: text(),
+            immediate: true,
+        },
         Request::Monitor { log_level: text() },
         Request::Stop { stop: u64::MAX },
         Request::Leave,
@@ -92,7 +124,10 @@ fn every_request() -> Vec<Request> {
         Request::UseKey { key: text() },
         Request::RemoveKey { key: text() },
         Request::ListKeys,
-        Request::Tags { tags: map(), delete: Some(vec![text()]) },
+        Request::Tags {
+            tags: map(),
+            delete: Some(vec![text()]),
+        },
         Request::Query(Query {
             filter_nodes: Some(vec![text()]),
             filter_tags: map(),
@@ -103,13 +138,21 @@ fn every_request() -> Vec<Request> {
             payload: Some(vec![]),
             end_when_answered: true,
         }),
-        Request::Query(Query { name: text(), ..Query::default() }),
-        Request::Respond { id: 300, payload: Some(vec![1]) },
+        Request::Query(Query {
+            name: text(),
+            ..Query::default()
+        }),
+        Request::Respond {
+            id: 300,
+            payload: Some(vec![1]),
+        },
         Request::Stats,
         Request::GetCoordinate { node: text() },
         Request::Explain { node: text() },
         Request::Diagnose,
-        Request::Unknown { command: "later".to_owned() },
+        Request::Unknown {
+            command: "later".to_owned(),
+        },
     ]
 }
 
@@ -128,34 +171,64 @@ fn every_request_is_read_as_written() {
 #[test]
 fn every_response_is_read_as_written() {
     let keys = KeyReply {
-        keys: Some(BTreeMap::from([("a".to_owned(), 2), ("b".to_owned(), 1000)])),
+        keys: Some(BTreeMap::from([
+            ("a".to_owned(), 2),
+            ("b".to_owned(), 1000),
+        ])),
         messages: BTreeMap::from([("n".to_owned(), "m".to_owned())]),
         nodes: 3,
         responses: 2,
         errors: 1,
     };
-    let coordinate = Coordinate { vec: vec![0.5; 8], error: 1.5, adjustment: -0.25, height: 1e-5 };
+    let coordinate = Coordinate {
+        vec: vec![0.5; 8],
+        error: 1.5,
+        adjustment: -0.25,
+        height: 1e-5,
+    };
     let cases = [
         (Command::Join, ResponseBody::Join { contacted: 200 }),
-        (Command::Members, ResponseBody::Members(vec![member("a"), Member::default()])),
+        (
+            Command::Members,
+            ResponseBody::Members(vec![member("a"), Member::default()]),
+        ),
         (Command::MembersFiltered, ResponseBody::Members(vec![])),
         (Command::InstallKey, ResponseBody::Keys(KeyReply::default())),
         (Command::ListKeys, ResponseBody::Keys(keys)),
-        (Command::Stats, ResponseBody::Stats(BTreeMap::from([("agent".to_owned(), BTreeMap::new())]))),
+        (
+            Command::Stats,
+            ResponseBody::Stats(BTreeMap::from([("agent".to_owned(), BTreeMap::new())])),
+        ),
         (Command::GetCoordinate, ResponseBody::Coordinate(None)),
         (Command::Explain, ResponseBody::Explanation(Box::default())),
-        (Command::Explain, ResponseBody::Explanation(Box::new(explanation()))),
-        (Command::Diagnose, ResponseBody::Diagnosis(BTreeMap::from([("keys".to_owned(), BTreeMap::new())]))),
-        (Command::GetCoordinate, ResponseBody::Coordinate(Some(coordinate))),
+        (
+            Command::Explain,
+            ResponseBody::Explanation(Box::new(explanation())),
+        ),
+        (
+            Command::Diagnose,
+            ResponseBody::Diagnosis(BTreeMap::from([("keys".to_owned(), BTreeMap::new())])),
+        ),
+        (
+            Command::GetCoordinate,
+            ResponseBody::Coordinate(Some(coordinate)),
+        ),
     ];
     let mut client = ResponseDecoder::new();
     for (seq, (command, body)) in (5..).zip(cases) {
-        let response = Response { seq, error: String::new(), body: Some(body) };
+        let response = Response {
+            seq,
+            error: String::new(),
+            body: Some(body),
+        };
         let mut bytes = Vec::new();
         response.encode(&mut bytes);
         client.expect(seq, command);
         client.push(&bytes);
-        assert_eq!(client.next_incoming(), Ok(Some(Incoming::Response(response))));
+        assert_eq!(
+            client.next_incoming(),
+            Ok(Some(Incoming::Response(response)))
+        );
         assert_eq!(client.next_incoming(), Ok(None));
     }
 }
@@ -167,22 +240,39 @@ fn records_may_come_before_the_response_that_is_awaited() {
     let mut client = ResponseDecoder::new();
     client.expect(9, Command::Stop);
     client.push(&bytes);
-    let log = Incoming::Record { seq: 3, record: Record::Log("[INFO] x".to_owned()) };
+    let log = Incoming::Record {
+        seq: 3,
+        record: Record::Log("[INFO] x".to_owned()),
+    };
     assert_eq!(client.next_incoming(), Ok(Some(log)));
-    assert_eq!(client.next_incoming(), Ok(Some(Incoming::Response(Response::new(9, "")))));
+    assert_eq!(
+        client.next_incoming(),
+        Ok(Some(Incoming::Response(Response::new(9, ""))))
+    );
 }
 
 #[test]
 fn a_refusal_has_no_body_whatever_was_asked() {
-    for error in [error_text::AUTH_REQUIRED, error_text::HANDSHAKE_REQUIRED, error_text::UNSUPPORTED_COMMAND]
-    {
+    for error in [
+        error_text::AUTH_REQUIRED,
+        error_text::HANDSHAKE_REQUIRED,
+        error_text::UNSUPPORTED_COMMAND,
+    ] {
         let mut bytes = Vec::new();
         Response::new(1, error).encode(&mut bytes);
-        for command in [Command::Join, Command::ListKeys, Command::Members, Command::Stats] {
+        for command in [
+            Command::Join,
+            Command::ListKeys,
+            Command::Members,
+            Command::Stats,
+        ] {
             let mut client = ResponseDecoder::new();
             client.expect(1, command);
             client.push(&bytes);
-            assert_eq!(client.next_incoming(), Ok(Some(Incoming::Response(Response::new(1, error)))));
+            assert_eq!(
+                client.next_incoming(),
+                Ok(Some(Incoming::Response(Response::new(1, error))))
+            );
         }
     }
 }
@@ -197,25 +287,45 @@ fn a_suspicion_names_its_accuser() {
     let bytes = record_bytes(&record);
     let start = b"\x83\xa2By\xa7accuser\xa5Event\xaemember-suspect\xa7Members\x91";
     assert!(bytes.windows(start.len()).any(|part| part == start));
-    assert_eq!(read_record(&bytes), Ok(Some(Incoming::Record { seq: 3, record })));
+    assert_eq!(
+        read_record(&bytes),
+        Ok(Some(Incoming::Record { seq: 3, record }))
+    );
 }
 
 #[test]
 fn records_of_a_later_agent_are_read_as_far_as_possible() {
     let header = b"\x82\xa5Error\xa0\xa3Seq\x03";
-    let bytes = [&header[..], b"\x83\xa5Event\xacmember-moved\xa7Members\x90\xa3New\x91\x01"].concat();
-    let moved = MemberEvent { event: EventName::Other("member-moved".to_owned()), members: vec![], by: None };
+    let bytes = [
+        &header[..],
+        b"\x83\xa5Event\xacmember-moved\xa7Members\x90\xa3New\x91\x01",
+    ]
+    .concat();
+    let moved = MemberEvent {
+        event: EventName::Other("member-moved".to_owned()),
+        members: vec![],
+        by: None,
+    };
     let record = Record::Members(moved);
-    assert_eq!(read_record(&bytes), Ok(Some(Incoming::Record { seq: 3, record })));
+    assert_eq!(
+        read_record(&bytes),
+        Ok(Some(Incoming::Record { seq: 3, record }))
+    );
     let nothing = [&header[..], b"\x81\xa3New\x01"].concat();
-    assert!(matches!(read_record(&nothing), Err(DecodeError::Malformed(_))));
+    assert!(matches!(
+        read_record(&nothing),
+        Err(DecodeError::Malformed(_))
+    ));
 }
 
 #[test]
 fn names_that_are_not_utf8_are_repaired_by_clients_and_refused_by_agents() {
     let bytes = b"\x82\xa5Error\xa0\xa3Seq\x03\x81\xa3Log\xa2x\xff";
     let record = Record::Log("x\u{fffd}".to_owned());
-    assert_eq!(read_record(bytes), Ok(Some(Incoming::Record { seq: 3, record })));
+    assert_eq!(
+        read_record(bytes),
+        Ok(Some(Incoming::Record { seq: 3, record }))
+    );
     assert_eq!(
         Request::decode(&Command::Event, b"\x81\xa4Name\xa1\xff"),
         Err(DecodeError::NotUtf8 { field: "Name" })
@@ -224,10 +334,22 @@ fn names_that_are_not_utf8_are_repaired_by_clients_and_refused_by_agents() {
 
 #[test]
 fn bytes_in_any_form_are_a_payload() {
-    for payload in [&b"\xa2\xc8\x01"[..], b"\xc4\x02\xc8\x01", b"\x92\xcc\xc8\x01", b"\x92\xd1\x00\xc8\x01"] {
+    for payload in [
+        &b"\xa2\xc8\x01"[..],
+        b"\xc4\x02\xc8\x01",
+        b"\x92\xcc\xc8\x01",
+        b"\x92\xd1\x00\xc8\x01",
+    ] {
         let body = [b"\x81\xa7Payload", payload].concat();
-        let expected = Request::Respond { id: 0, payload: Some(vec![200, 1]) };
-        assert_eq!(Request::decode(&Command::Respond, &body), Ok(expected), "{payload:x?}");
+        let expected = Request::Respond {
+            id: 0,
+            payload: Some(vec![200, 1]),
+        };
+        assert_eq!(
+            Request::decode(&Command::Respond, &body),
+            Ok(expected),
+            "{payload:x?}"
+        );
     }
 }
 
@@ -253,7 +375,13 @@ fn a_value_beyond_the_limit_ends_the_stream() {
         values.push(&piece);
     }
     for _time in 0..2 {
-        assert!(matches!(values.next_value(), Err(DecodeError::TooLarge { what: "an RPC value", .. })));
+        assert!(matches!(
+            values.next_value(),
+            Err(DecodeError::TooLarge {
+                what: "an RPC value",
+                ..
+            })
+        ));
         values.push(&[0xc0]);
     }
 }
@@ -292,7 +420,16 @@ fn lists_beyond_their_limit_are_refused() {
     body.extend_from_slice(&u32::try_from(count).unwrap().to_be_bytes());
     body.resize(body.len() + count, 0xc0);
     let refused = Request::decode(&Command::Join, &body);
-    assert!(matches!(refused, Err(DecodeError::TooLarge { what: "Existing", .. })), "{refused:?}");
+    assert!(
+        matches!(
+            refused,
+            Err(DecodeError::TooLarge {
+                what: "Existing",
+                ..
+            })
+        ),
+        "{refused:?}"
+    );
 }
 
 #[test]
@@ -300,7 +437,10 @@ fn an_invalid_value_ends_the_stream() {
     let mut values = ValueDecoder::new();
     values.push(&[0xc1, 0xc0]);
     for _time in 0..2 {
-        assert!(matches!(values.next_value(), Err(DecodeError::Malformed(_))));
+        assert!(matches!(
+            values.next_value(),
+            Err(DecodeError::Malformed(_))
+        ));
     }
 }
 
@@ -318,6 +458,9 @@ fn only_an_unreachable_member_has_an_additional_key() {
         assert_eq!(bytes == serfs, !is_unreachable);
         assert_eq!(bytes.ends_with(b"\xabUnreachable\xc3"), is_unreachable);
         assert_eq!(MemberList::decode(&bytes), Ok(list));
-        assert_eq!(ResponseBody::decode(&Command::Members, &bytes).as_ref(), Ok(&members));
+        assert_eq!(
+            ResponseBody::decode(&Command::Members, &bytes).as_ref(),
+            Ok(&members)
+        );
     }
 }

@@ -1,5 +1,8 @@
 //! Decoding never panics on any input, and anything that decodes survives a round trip.
-#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "tests should panic on unexpected results"
+)]
 
 use proptest::prelude::*;
 use thane_wire::coordinate::Coordinate;
@@ -40,8 +43,17 @@ fn recorded_messages() -> Vec<Vec<u8>> {
     let all: Vec<serde_json::Value> =
         serde_json::from_str(include_str!("vectors/serf/messages.json")).unwrap();
     let hex = |case: &serde_json::Value| {
-        let text = case.get("hex").or(case.get("hex_old")).unwrap().as_str().unwrap().to_owned();
-        (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+        let text = case
+            .get("hex")
+            .or(case.get("hex_old"))
+            .unwrap()
+            .as_str()
+            .unwrap()
+            .to_owned();
+        (0..text.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
+            .collect()
     };
     all.iter().map(hex).collect()
 }
@@ -70,9 +82,15 @@ proptest! {
 
 #[test]
 fn a_message_cut_anywhere_is_truncated() {
-    for message in recorded_messages().into_iter().filter(|message| message[0] != 9 && message.len() < 300) {
+    for message in recorded_messages()
+        .into_iter()
+        .filter(|message| message[0] != 9 && message.len() < 300)
+    {
         for end in 0..message.len() {
-            assert_eq!(SerfMessage::decode(&message[..end]), Err(DecodeError::Truncated));
+            assert_eq!(
+                SerfMessage::decode(&message[..end]),
+                Err(DecodeError::Truncated)
+            );
         }
     }
 }
@@ -88,12 +106,32 @@ fn counts_beyond_their_limits_are_refused_before_anything_is_built() {
     };
     assert!(SerfMessage::decode(&push_pull(b"\xa6Events", EVENTS_MAX)).is_ok());
     let refused = SerfMessage::decode(&push_pull(b"\xa6Events", EVENTS_MAX + 1)).map(|_| ());
-    assert!(matches!(refused, Err(DecodeError::TooLarge { what: "Events", .. })), "{refused:?}");
-    let refused = SerfMessage::decode(&push_pull(b"\xabLeftMembers", LIST_ENTRIES_MAX + 1)).map(|_| ());
-    assert!(matches!(refused, Err(DecodeError::TooLarge { what: "LeftMembers", .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(DecodeError::TooLarge { what: "Events", .. })),
+        "{refused:?}"
+    );
+    let refused =
+        SerfMessage::decode(&push_pull(b"\xabLeftMembers", LIST_ENTRIES_MAX + 1)).map(|_| ());
+    assert!(
+        matches!(
+            refused,
+            Err(DecodeError::TooLarge {
+                what: "LeftMembers",
+                ..
+            })
+        ),
+        "{refused:?}"
+    );
     // The event limit applies to all slots combined.
-    let slot = [&b"\x81\xa6Events\xdd\x00\x00\x80\x01"[..], &vec![0xc0; 0x8001]].concat();
+    let slot = [
+        &b"\x81\xa6Events\xdd\x00\x00\x80\x01"[..],
+        &vec![0xc0; 0x8001],
+    ]
+    .concat();
     let bytes = [b"\x02\x81\xa6Events\x92", &slot[..], &slot[..]].concat();
     let refused = SerfMessage::decode(&bytes).map(|_| ());
-    assert!(matches!(refused, Err(DecodeError::TooLarge { what: "Events", .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(DecodeError::TooLarge { what: "Events", .. })),
+        "{refused:?}"
+    );
 }

@@ -1,5 +1,8 @@
 //! Intact and damaged snapshot files must replay as they do in Serf.
-#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "tests should panic on unexpected results"
+)]
 
 use serde_json::{Value, json};
 use thane_wire::snapshot::{Line, Replay, replay};
@@ -11,15 +14,23 @@ fn cases() -> Vec<(Value, Vec<u8>)> {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/vectors/serf/snapshots/");
     let load = |case: &Value| {
         let file = std::fs::read(format!("{folder}{}", case["file"].as_str().unwrap())).unwrap();
-        assert_eq!(file.len() as u64, case["size"].as_u64().unwrap(), "{}", case["name"]);
+        assert_eq!(
+            file.len() as u64,
+            case["size"].as_u64().unwrap(),
+            "{}",
+            case["name"]
+        );
         (case.clone(), file)
     };
     all["cases"].as_array().unwrap().iter().map(load).collect()
 }
 
 fn replay_json(state: &Replay) -> Value {
-    let alive: Vec<_> =
-        state.alive.iter().map(|(name, addr)| json!({ "name": name, "addr": addr })).collect();
+    let alive: Vec<_> = state
+        .alive
+        .iter()
+        .map(|(name, addr)| json!({ "name": name, "addr": addr }))
+        .collect();
     json!({
         "clock": state.clock, "event_clock": state.event_clock, "query_clock": state.query_clock, "alive": alive,
     })
@@ -41,9 +52,17 @@ fn every_file_is_replayed_as_serf_replays_it() {
             continue;
         }
         assert_eq!(found[0], case["replay"], "{}", case["name"]);
-        assert_eq!(found[1], case["replay_rejoin_after_leave"], "{}", case["name"]);
+        assert_eq!(
+            found[1], case["replay_rejoin_after_leave"],
+            "{}",
+            case["name"]
+        );
     }
-    eprintln!("compat: snapshots | cases={} same={} listed={listed}", all.len(), all.len() - listed);
+    eprintln!(
+        "compat: snapshots | cases={} same={} listed={listed}",
+        all.len(),
+        all.len() - listed
+    );
 }
 
 #[test]
@@ -61,7 +80,9 @@ fn an_unfinished_line_is_found() {
 fn readable_lines_are_written_as_they_were() {
     for (case, file) in cases() {
         for line in file.split_inclusive(|byte| *byte == b'\n') {
-            let Some((b'\n', text)) = line.split_last() else { continue };
+            let Some((b'\n', text)) = line.split_last() else {
+                continue;
+            };
             if let Ok(parsed) = Line::parse(text) {
                 let mut out = Vec::new();
                 parsed.encode(&mut out).unwrap();
@@ -76,7 +97,17 @@ fn a_compacted_file_holds_the_same() {
     for (case, file) in cases() {
         let state = replay(&file, true);
         let mut compacted = Vec::new();
-        assert_eq!(state.encode_compacted(&mut compacted), 0, "{}", case["name"]);
-        assert_eq!(replay_json(&replay(&compacted, true)), replay_json(&state), "{}", case["name"]);
+        assert_eq!(
+            state.encode_compacted(&mut compacted),
+            0,
+            "{}",
+            case["name"]
+        );
+        assert_eq!(
+            replay_json(&replay(&compacted, true)),
+            replay_json(&state),
+            "{}",
+            case["name"]
+        );
     }
 }

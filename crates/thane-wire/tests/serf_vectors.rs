@@ -1,6 +1,9 @@
 //! Checks Serf's messages, tags, filters and coordinates against recordings of Serf 0.9.4 ("old") and its latest source
 //! ("new"). The recordings represent bytes as `{"hex": "..."}`, and nil as null.
-#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "tests should panic on unexpected results"
+)]
 
 use serde_json::{Map, Value, json};
 use thane_wire::coordinate::Coordinate;
@@ -17,7 +20,10 @@ fn vectors(text: &str) -> Value {
 }
 
 fn unhex(text: &str) -> Vec<u8> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+    (0..text.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
+        .collect()
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -72,8 +78,11 @@ fn push_pull_json(state: &PushPullState<'_>) -> Value {
         let event = |(name, payload): &(&str, Option<&[u8]>)| json!({ "Name": name, "Payload": bytes_json(*payload) });
         json!({ "LTime": slot.ltime, "Events": slot.events.iter().map(event).collect::<Vec<_>>() })
     };
-    let times: Map<_, _> =
-        state.status_ltimes.iter().map(|(name, time)| ((*name).to_owned(), json!(time))).collect();
+    let times: Map<_, _> = state
+        .status_ltimes
+        .iter()
+        .map(|(name, time)| ((*name).to_owned(), json!(time)))
+        .collect();
     json!({
         "LTime": state.ltime, "StatusLTimes": times, "LeftMembers": state.left_members,
         "EventLTime": state.event_ltime, "QueryLTime": state.query_ltime,
@@ -84,10 +93,19 @@ fn push_pull_json(state: &PushPullState<'_>) -> Value {
 }
 
 fn member_json(member: &MemberRecord<'_>) -> Value {
-    let [protocol_min, protocol_max, protocol_cur, delegate_min, delegate_max, delegate_cur] =
-        member.versions;
-    let tags =
-        member.tags.as_ref().map(|tags| tags.iter().copied().collect::<std::collections::BTreeMap<_, _>>());
+    let [
+        protocol_min,
+        protocol_max,
+        protocol_cur,
+        delegate_min,
+        delegate_max,
+        delegate_cur,
+    ] = member.versions;
+    let tags = member.tags.as_ref().map(|tags| {
+        tags.iter()
+            .copied()
+            .collect::<std::collections::BTreeMap<_, _>>()
+    });
     json!({
         "Name": member.name, "Addr": bytes_json(Some(member.addr)), "Port": member.port, "Tags": tags,
         "Status": member.status, "ProtocolMin": protocol_min, "ProtocolMax": protocol_max,
@@ -110,8 +128,13 @@ fn relay_json(relay: &Relay<'_>) -> Value {
 
 /// Our types do not distinguish nil from empty for the status time map or a query's address, so normalize nil to empty.
 fn normalised(mut expected: Value) -> Value {
-    let Value::Object(fields) = &mut expected else { return expected };
-    if let Some(times) = fields.get_mut("StatusLTimes").filter(|times| times.is_null()) {
+    let Value::Object(fields) = &mut expected else {
+        return expected;
+    };
+    if let Some(times) = fields
+        .get_mut("StatusLTimes")
+        .filter(|times| times.is_null())
+    {
         *times = json!({});
     }
     for field in ["Addr", "Key"] {
@@ -134,20 +157,41 @@ fn every_message_is_read_and_written_as_serf_does() {
     let all = all.as_array().unwrap();
     for vector in all {
         let name = vector["name"].as_str().unwrap();
-        let old = vector.get("hex").or(vector.get("hex_old")).unwrap().as_str().unwrap();
-        let new = vector.get("hex").or(vector.get("hex_new")).unwrap().as_str().unwrap();
+        let old = vector
+            .get("hex")
+            .or(vector.get("hex_old"))
+            .unwrap()
+            .as_str()
+            .unwrap();
+        let new = vector
+            .get("hex")
+            .or(vector.get("hex_new"))
+            .unwrap()
+            .as_str()
+            .unwrap();
         for hex_text in [old, new] {
             let bytes = unhex(hex_text);
             let message = SerfMessage::decode(&bytes).unwrap();
-            assert_eq!(u64::from(message.kind()), vector["type"].as_u64().unwrap(), "{name}");
-            assert_eq!(message_json(&message), normalised(vector["fields"].clone()), "{name}");
+            assert_eq!(
+                u64::from(message.kind()),
+                vector["type"].as_u64().unwrap(),
+                "{name}"
+            );
+            assert_eq!(
+                message_json(&message),
+                normalised(vector["fields"].clone()),
+                "{name}"
+            );
             // Our encoding matches the old library's. Maps keep their recorded order, because decoding preserves it.
             if name != "push_pull_nil_collections" {
                 assert_eq!(hex(&encoded(&message)), old, "{name}");
             }
         }
     }
-    eprintln!("compat: Serf's messages | cases={0} same={0} listed=0", all.len());
+    eprintln!(
+        "compat: Serf's messages | cases={0} same={0} listed=0",
+        all.len()
+    );
 }
 
 #[test]
@@ -189,8 +233,15 @@ fn odd_encodings_are_taken_as_current_serf_takes_them() {
             }
             "filter_node" => {
                 let body = with_type(0);
-                let Ok(Filter::Nodes(names)) = Filter::decode(&body) else { panic!("{name}") };
-                assert_eq!(json!(names), verdict["value"].as_array().map_or(json!([]), |list| json!(list)));
+                let Ok(Filter::Nodes(names)) = Filter::decode(&body) else {
+                    panic!("{name}")
+                };
+                assert_eq!(
+                    json!(names),
+                    verdict["value"]
+                        .as_array()
+                        .map_or(json!([]), |list| json!(list))
+                );
                 continue;
             }
             "tags" => {
@@ -201,7 +252,11 @@ fn odd_encodings_are_taken_as_current_serf_takes_them() {
                     continue;
                 }
                 let expected = verdict.get("value").or(verdict.get("partial")).unwrap();
-                let expected = if expected.is_null() { json!({}) } else { expected.clone() };
+                let expected = if expected.is_null() {
+                    json!({})
+                } else {
+                    expected.clone()
+                };
                 assert_eq!(json!(tags::decode(&body)), expected, "{name}");
                 continue;
             }
@@ -213,17 +268,26 @@ fn odd_encodings_are_taken_as_current_serf_takes_them() {
         }
     }
     let (cases, same) = (cases.len(), cases.len() - listed);
-    eprintln!("compat: odd encodings of Serf's messages | cases={cases} same={same} listed={listed}");
+    eprintln!(
+        "compat: odd encodings of Serf's messages | cases={cases} same={same} listed={listed}"
+    );
 }
 
 fn check_coordinate(read: &Coordinate, expected: &Value) {
-    let vec: Vec<f64> = expected["Vec"]
-        .as_array()
-        .map_or(vec![], |axes| axes.iter().map(|axis| axis.as_f64().unwrap()).collect());
+    let vec: Vec<f64> = expected["Vec"].as_array().map_or(vec![], |axes| {
+        axes.iter().map(|axis| axis.as_f64().unwrap()).collect()
+    });
     assert_eq!(read.vec, vec);
-    for (read, field) in [(read.error, "Error"), (read.adjustment, "Adjustment"), (read.height, "Height")] {
+    for (read, field) in [
+        (read.error, "Error"),
+        (read.adjustment, "Adjustment"),
+        (read.height, "Height"),
+    ] {
         match expected[field].as_f64() {
-            Some(number) => assert!(read.to_bits() == number.to_bits(), "{field}: {read} for {number}"),
+            Some(number) => assert!(
+                read.to_bits() == number.to_bits(),
+                "{field}: {read} for {number}"
+            ),
             None => assert!(read.is_nan(), "{field}: {read}"),
         }
     }
@@ -231,13 +295,17 @@ fn check_coordinate(read: &Coordinate, expected: &Value) {
 
 fn tags_of(value: &Value) -> Tags {
     value.as_object().map_or_else(Tags::new, |map| {
-        map.iter().map(|(key, value)| (key.clone(), value.as_str().unwrap().to_owned())).collect()
+        map.iter()
+            .map(|(key, value)| (key.clone(), value.as_str().unwrap().to_owned()))
+            .collect()
     })
 }
 
 /// The recorded set that has enough tags to need a longer map header.
 fn sixteen_tags() -> Tags {
-    (0..16).map(|n| (format!("k{n:02}"), "v".to_owned())).collect()
+    (0..16)
+        .map(|n| (format!("k{n:02}"), "v".to_owned()))
+        .collect()
 }
 
 #[test]
@@ -249,22 +317,46 @@ fn tags_are_written_and_read_as_serf_does() {
         // In Serf protocol version 2, the metadata is just the role. Thane only decodes that form.
         if case["protocol_version"] == 2 {
             let meta = unhex(case["hex"].as_str().unwrap());
-            assert_eq!(tags::decode(&meta), tags_of(&case["decoded"]), "{}", case["name"]);
+            assert_eq!(
+                tags::decode(&meta),
+                tags_of(&case["decoded"]),
+                "{}",
+                case["name"]
+            );
             continue;
         }
         // For one case, only the prefix and the length were recorded.
         let beginning = case["hex_prefix"].as_str();
-        let set = if beginning.is_some() { sixteen_tags() } else { tags_of(&case["tags"]) };
+        let set = if beginning.is_some() {
+            sixteen_tags()
+        } else {
+            tags_of(&case["tags"])
+        };
         let meta = tags::encode(&set);
-        assert_eq!(meta.len() as u64, case["len"].as_u64().unwrap(), "{}", case["name"]);
+        assert_eq!(
+            meta.len() as u64,
+            case["len"].as_u64().unwrap(),
+            "{}",
+            case["name"]
+        );
         assert_eq!(tags::decode(&meta), set);
         if let Some(beginning) = beginning {
             assert!(hex(&meta).starts_with(beginning), "{}", case["name"]);
             continue;
         }
         let fits = meta.len() <= limits::META_BYTES_MAX;
-        assert_eq!(fits, case["fits_512"].as_bool().unwrap(), "{}", case["name"]);
-        let recorded = case.get("hex").or(case.get("hex_old")).unwrap().as_str().unwrap();
+        assert_eq!(
+            fits,
+            case["fits_512"].as_bool().unwrap(),
+            "{}",
+            case["name"]
+        );
+        let recorded = case
+            .get("hex")
+            .or(case.get("hex_old"))
+            .unwrap()
+            .as_str()
+            .unwrap();
         assert_eq!(tags::decode(&unhex(recorded)), set, "{}", case["name"]);
         // The recorded order is random, while ours is sorted.
         if set.len() < 2 {
@@ -272,9 +364,16 @@ fn tags_are_written_and_read_as_serf_does() {
         }
     }
     for case in read {
-        assert_eq!(tags::decode(&unhex(case["hex"].as_str().unwrap())), tags_of(&case["decoded"]), "{case}");
+        assert_eq!(
+            tags::decode(&unhex(case["hex"].as_str().unwrap())),
+            tags_of(&case["decoded"]),
+            "{case}"
+        );
     }
-    eprintln!("compat: tags | cases={0} same={0} listed=0", written.len() + read.len());
+    eprintln!(
+        "compat: tags | cases={0} same={0} listed=0",
+        written.len() + read.len()
+    );
 }
 
 #[test]
@@ -288,7 +387,12 @@ fn filters_are_written_and_read_as_serf_does() {
         match &filter {
             Filter::Nodes(names) => assert_eq!(json!(names), case["fields"], "{}", case["name"]),
             Filter::Tag { tag, expr } => {
-                assert_eq!(json!({ "Tag": tag, "Expr": expr }), case["fields"], "{}", case["name"]);
+                assert_eq!(
+                    json!({ "Tag": tag, "Expr": expr }),
+                    case["fields"],
+                    "{}",
+                    case["name"]
+                );
             }
             other => panic!("{other:?}"),
         }
@@ -311,12 +415,18 @@ fn filters_are_written_and_read_as_serf_does() {
             assert_eq!(readable, !undecodable.contains(&name), "{name}");
         }
     }
-    eprintln!("compat: filters, written | cases={0} same={0} listed=0", written.len());
+    eprintln!(
+        "compat: filters, written | cases={0} same={0} listed=0",
+        written.len()
+    );
 }
 
 #[test]
 fn names_that_are_not_utf8_do_not_spoil_a_node_filter() {
-    assert_eq!(Filter::decode(b"\x00\x92\xa1\xff\xa1b"), Ok(Filter::Nodes(vec!["b"])));
+    assert_eq!(
+        Filter::decode(b"\x00\x92\xa1\xff\xa1b"),
+        Ok(Filter::Nodes(vec!["b"]))
+    );
 }
 
 #[test]
@@ -335,14 +445,25 @@ fn coordinates_travel_in_acknowledgements_as_serf_sends_them() {
     for case in read {
         let read = Coordinate::decode_ack(&unhex(case["payload_hex"].as_str().unwrap()));
         // Serf logs an error exactly when it cannot read the payload.
-        assert_eq!(read.is_err(), case["log_level"] == "[ERR]", "{}", case["name"]);
+        assert_eq!(
+            read.is_err(),
+            case["log_level"] == "[ERR]",
+            "{}",
+            case["name"]
+        );
         if case["accepted"] == true {
             assert_eq!(read.unwrap().unwrap().vec.len(), 8, "{}", case["name"]);
         }
     }
-    eprintln!("compat: coordinates in acks | cases={0} same={0} listed=0", written.len() + read.len());
+    eprintln!(
+        "compat: coordinates in acks | cases={0} same={0} listed=0",
+        written.len() + read.len()
+    );
     assert_eq!(Coordinate::decode_ack(&[]), Ok(None));
-    assert_eq!(Coordinate::decode_ack(&[2, 0x80]), Err(DecodeError::UnknownType(2)));
+    assert_eq!(
+        Coordinate::decode_ack(&[2, 0x80]),
+        Err(DecodeError::UnknownType(2))
+    );
 }
 
 #[test]
@@ -384,7 +505,13 @@ fn check_session_fields(message: &SerfMessage<'_>, decoded: &Value) {
         SerfMessage::PushPull(state) => {
             let read = push_pull_json(state);
             let slots = state.events.as_ref().unwrap();
-            for field in ["LTime", "StatusLTimes", "LeftMembers", "EventLTime", "QueryLTime"] {
+            for field in [
+                "LTime",
+                "StatusLTimes",
+                "LeftMembers",
+                "EventLTime",
+                "QueryLTime",
+            ] {
                 assert_eq!(read[field], decoded[field]);
             }
             assert_eq!(
@@ -404,7 +531,9 @@ fn key_lists_have_the_lengths_that_serf_counts() {
     for case in cases {
         let count = |field: &str| usize::try_from(case[field].as_u64().unwrap_or(0)).unwrap();
         // Nothing was sent if not even an empty list fits.
-        let Some(length) = case["encoded_len"].as_u64() else { continue };
+        let Some(length) = case["encoded_len"].as_u64() else {
+            continue;
+        };
         let mut payload = Vec::new();
         SerfMessage::KeyResponse(KeyResponse {
             result: true,
@@ -422,13 +551,20 @@ fn key_lists_have_the_lengths_that_serf_counts() {
         });
         assert_eq!(encoded(&response).len() as u64, length, "{case}");
     }
-    eprintln!("compat: lengths of key lists | cases={0} same={0} listed=0", cases.len());
+    eprintln!(
+        "compat: lengths of key lists | cases={0} same={0} listed=0",
+        cases.len()
+    );
 }
 
 #[test]
 fn a_push_pull_without_empty_slots_is_short() {
-    let state =
-        PushPullState { ltime: 1, events: Some(vec![]), left_members: Some(vec![]), ..Default::default() };
+    let state = PushPullState {
+        ltime: 1,
+        events: Some(vec![]),
+        left_members: Some(vec![]),
+        ..Default::default()
+    };
     assert!(encoded(&SerfMessage::PushPull(state)).len() < 80);
 }
 
@@ -436,12 +572,23 @@ fn a_push_pull_without_empty_slots_is_short() {
 fn entries_that_are_not_utf8_cost_only_themselves_in_a_push_pull() {
     let bytes = b"\x02\x83\xabLeftMembers\x92\xa1\xff\xa1b\xacStatusLTimes\x82\xa1\xff\x01\xa1b\x02\
                   \xa6Events\x91\x82\xa5LTime\x03\xa6Events\x92\x81\xa4Name\xa1\xff\x81\xa4Name\xa1c";
-    let Ok(SerfMessage::PushPull(state)) = SerfMessage::decode(bytes) else { panic!() };
+    let Ok(SerfMessage::PushPull(state)) = SerfMessage::decode(bytes) else {
+        panic!()
+    };
     assert_eq!(state.left_members, Some(vec!["b"]));
     assert_eq!(state.status_ltimes, [("b", 2)]);
-    assert_eq!(state.events, Some(vec![Some(UserEvents { ltime: 3, events: vec![("c", None)] })]));
+    assert_eq!(
+        state.events,
+        Some(vec![Some(UserEvents {
+            ltime: 3,
+            events: vec![("c", None)]
+        })])
+    );
     // In other messages the name is essential, so invalid UTF-8 is an error.
-    assert_eq!(SerfMessage::decode(b"\x01\x81\xa4Node\xa1\xff"), Err(DecodeError::NotUtf8 { field: "Node" }));
+    assert_eq!(
+        SerfMessage::decode(b"\x01\x81\xa4Node\xa1\xff"),
+        Err(DecodeError::NotUtf8 { field: "Node" })
+    );
 }
 
 #[test]
@@ -449,16 +596,37 @@ fn a_relay_with_an_unusable_address_is_decoded() {
     for ip in [&b"\xc0"[..], b"\xa0", b"\xa3abc"] {
         let bytes = [b"\x09\x81\xa8DestAddr\x82\xa2IP", ip, b"\xa4Port\x07rest"].concat();
         let message = SerfMessage::decode(&bytes).unwrap();
-        assert_eq!(message, SerfMessage::Relay(Relay { dest: None, dest_name: "", inner: b"rest" }));
+        assert_eq!(
+            message,
+            SerfMessage::Relay(Relay {
+                dest: None,
+                dest_name: "",
+                inner: b"rest"
+            })
+        );
     }
     let too_high =
-        SerfMessage::decode(b"\x09\x81\xa8DestAddr\x82\xa2IP\xa4abcd\xa4Port\xce\x00\x01\x00\x00").unwrap();
-    assert_eq!(too_high, SerfMessage::Relay(Relay { dest: None, dest_name: "", inner: b"" }));
+        SerfMessage::decode(b"\x09\x81\xa8DestAddr\x82\xa2IP\xa4abcd\xa4Port\xce\x00\x01\x00\x00")
+            .unwrap();
+    assert_eq!(
+        too_high,
+        SerfMessage::Relay(Relay {
+            dest: None,
+            dest_name: "",
+            inner: b""
+        })
+    );
 }
 
 #[test]
 fn acknowledgements_are_marked() {
-    let ack = QueryResponse { ltime: 9, id: 1, from: "b", flags: RESPONSE_FLAG_ACK, payload: None };
+    let ack = QueryResponse {
+        ltime: 9,
+        id: 1,
+        from: "b",
+        flags: RESPONSE_FLAG_ACK,
+        payload: None,
+    };
     assert_eq!(
         encoded(&SerfMessage::QueryResponse(ack)),
         b"\x05\x85\xa5Flags\x01\xa4From\xa1b\xa2ID\x01\xa5LTime\x09\xa7Payload\xc0"
@@ -467,6 +635,9 @@ fn acknowledgements_are_marked() {
 
 #[test]
 fn unknown_types_and_empty_messages_are_refused() {
-    assert_eq!(SerfMessage::decode(&[10, 0x80]), Err(DecodeError::UnknownType(10)));
+    assert_eq!(
+        SerfMessage::decode(&[10, 0x80]),
+        Err(DecodeError::UnknownType(10))
+    );
     assert_eq!(SerfMessage::decode(&[]), Err(DecodeError::Truncated));
 }

@@ -13,8 +13,16 @@ use tokio::runtime::Builder;
 
 fn main() -> Result<(), Box<dyn Error>> {
     // One worker is enough, but there must be one: a runtime without workers makes progress only inside `block_on`.
-    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let started = runtime.block_on(Node::builder().name("plain").bind("127.0.0.1:0").start_with_events());
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()?;
+    let started = runtime.block_on(
+        Node::builder()
+            .name("plain")
+            .bind("127.0.0.1:0")
+            .start_with_events(),
+    );
     let (node, mut events) = started?;
 
     // This thread blocks on events, as it would on lines from a file.
@@ -34,6 +42,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     runtime.block_on(node.leave())?;
     runtime.block_on(node.shutdown());
-    listener.join().map_err(|_panic| "the listener has panicked")?;
+    listener
+        .join()
+        .map_err(|_panic| "the listener has panicked")?;
     Ok(())
 }

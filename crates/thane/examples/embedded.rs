@@ -34,8 +34,13 @@ async fn main() -> ExitCode {
 async fn run() -> Result<(), Box<dyn Error>> {
     let stop = asked_to_stop()?;
     tokio::pin!(stop);
-    let setting = |name: &str, default: &str| env::var(name).unwrap_or_else(|_unset| default.to_owned());
-    let bind = format!("{}:{}", setting("BIND_ADDR", "0.0.0.0"), setting("SERF_PORT", "7946"));
+    let setting =
+        |name: &str, default: &str| env::var(name).unwrap_or_else(|_unset| default.to_owned());
+    let bind = format!(
+        "{}:{}",
+        setting("BIND_ADDR", "0.0.0.0"),
+        setting("SERF_PORT", "7946")
+    );
     let mut builder = Node::builder().bind(bind);
     if let Ok(name) = env::var("NODE_NAME") {
         builder = builder.name(name);

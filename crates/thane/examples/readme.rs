@@ -12,8 +12,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // `docker stop` and systemd send SIGTERM.
     let mut stop = signal(SignalKind::terminate())?;
     // Seeds are retried until one responds, so services can start in any order.
-    let builder =
-        Node::builder().name("web-1").bind("127.0.0.1:7948").tag("role", "web").seeds(["127.0.0.1:7946"]);
+    let builder = Node::builder()
+        .name("web-1")
+        .bind("127.0.0.1:7948")
+        .tag("role", "web")
+        .seeds(["127.0.0.1:7946"]);
     let (node, mut events) = builder.start_with_events().await?;
     // The first node to start has no cluster to greet yet.
     if node.joined(Duration::from_secs(1)).await.is_ok() {

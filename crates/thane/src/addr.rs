@@ -28,10 +28,19 @@ const TIME_FOR_OTHERS: Duration = Duration::from_secs(10);
 /// `/proc`.
 pub(crate) fn host_name() -> Result<String, StartError> {
     #[cfg(unix)]
-    let system = Some(rustix::system::uname().nodename().to_string_lossy().into_owned());
+    let system = Some(
+        rustix::system::uname()
+            .nodename()
+            .to_string_lossy()
+            .into_owned(),
+    );
     #[cfg(not(unix))]
     let system = None;
-    let names = [system, std::env::var("HOSTNAME").ok(), std::env::var("COMPUTERNAME").ok()];
+    let names = [
+        system,
+        std::env::var("HOSTNAME").ok(),
+        std::env::var("COMPUTERNAME").ok(),
+    ];
     names
         .into_iter()
         .flatten()
@@ -51,20 +60,33 @@ pub(crate) async fn resolve_listen(
     text: &str,
     default_port: u16,
 ) -> Result<SocketAddr, StartError> {
-    let wrong = |problem: String| StartError::Address { field, value: text.to_owned(), problem };
-    let (host, port) = split_listen(text.trim(), default_port).map_err(|error| wrong(error.to_string()))?;
+    let wrong = |problem: String| StartError::Address {
+        field,
+        value: text.to_owned(),
+        problem,
+    };
+    let (host, port) =
+        split_listen(text.trim(), default_port).map_err(|error| wrong(error.to_string()))?;
     // Binding to port 0 picks a free port, so advertising port 0 means the port that was picked.
-    let port = if port == 0 && field != BIND { default_port } else { port };
+    let port = if port == 0 && field != BIND {
+        default_port
+    } else {
+        port
+    };
     if let Some(ip) = advertise::machine_ip(&host).map_err(wrong)? {
         return Ok(SocketAddr::new(ip, port));
     }
     if host.is_empty() {
         return Ok(SocketAddr::from(([0, 0, 0, 0], port)));
     }
-    let found = resolve::system(&host, port).await.map_err(|problem| wrong(problem.to_string()))?;
+    let found = resolve::system(&host, port)
+        .await
+        .map_err(|problem| wrong(problem.to_string()))?;
     let addrs: Vec<SocketAddr> = found.into_iter().map(sockets::canonical).collect();
     let ipv4 = addrs.iter().find(|addr| addr.is_ipv4());
-    ipv4.or(addrs.first()).copied().ok_or_else(|| wrong(format!("the name {host} has no address")))
+    ipv4.or(addrs.first())
+        .copied()
+        .ok_or_else(|| wrong(format!("the name {host} has no address")))
 }
 
 /// Returns the interface or network that an address of this machine names, if it names one.
@@ -74,7 +96,8 @@ pub(crate) fn selector_in(text: &str) -> Option<String> {
 }
 
 fn split_listen(text: &str, default_port: u16) -> Result<(String, u16), Error> {
-    if !text.starts_with('[') && text.matches(':').count() > 1 && text.parse::<Ipv6Addr>().is_err() {
+    if !text.starts_with('[') && text.matches(':').count() > 1 && text.parse::<Ipv6Addr>().is_err()
+    {
         return Err(Error::invalid(format!(
             "address {text}: too many colons in address; write IPv6 addresses in brackets: [{text}]"
         )));
@@ -87,7 +110,9 @@ fn split_listen(text: &str, default_port: u16) -> Result<(String, u16), Error> {
 /// Any other string has a port if it contains exactly one colon. (memberlist: `util.go`, hasPort and ensurePort.)
 fn split_port(text: &str) -> Result<(String, Option<u16>), Error> {
     let colon = match text.strip_prefix('[') {
-        Some(_) => text.rfind(']').and_then(|end| text[end..].find(':').map(|colon| end + colon)),
+        Some(_) => text
+            .rfind(']')
+            .and_then(|end| text[end..].find(':').map(|colon| end + colon)),
         None if text.matches(':').count() == 1 => text.find(':'),
         None => None,
     };
@@ -95,11 +120,15 @@ fn split_port(text: &str) -> Result<(String, Option<u16>), Error> {
         None => (text, None),
         Some(colon) => {
             let port = &text[colon + 1..];
-            let invalid = |_no_port| Error::invalid(format!("invalid port {port:?}; it must be 0 to 65535"));
+            let invalid =
+                |_no_port| Error::invalid(format!("invalid port {port:?}; it must be 0 to 65535"));
             (&text[..colon], Some(port.parse().map_err(invalid)?))
         }
     };
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let host = host
+        .strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'))
+        .unwrap_or(host);
     if host.contains(['[', ']']) {
         return Err(Error::invalid(format!(
             "address {text}: brackets are only allowed around an IPv6 address"
@@ -123,7 +152,10 @@ impl JoinTarget {
         let mut blamed = Vec::with_capacity(failures.len());
         for failure in failures {
             let at = left.iter().position(|target| target.addr == failure.addr);
-            let given = at.map_or_else(|| failure.addr.to_string(), |at| left.remove(at).given.clone());
+            let given = at.map_or_else(
+                || failure.addr.to_string(),
+                |at| left.remove(at).given.clone(),
+            );
             blamed.push((given, failure.to_string()));
         }
         blamed
@@ -148,7 +180,10 @@ pub(crate) async fn resolve_join(
             let resolver = resolver.clone();
             lookups.spawn(async move {
                 let found = match place {
-                    Ok(place) => resolver.addresses(&place).await.map_err(|problem| problem.to_string()),
+                    Ok(place) => resolver
+                        .addresses(&place)
+                        .await
+                        .map_err(|problem| problem.to_string()),
                     Err(problem) => Err(problem.to_string()),
                 };
                 (i, found)
@@ -180,9 +215,15 @@ pub(crate) async fn resolve_join(
         for (given, found) in some.iter().zip(found) {
             match found {
                 Ok(addrs) => {
-                    targets.extend(addrs.into_iter().map(|addr| JoinTarget { addr, given: given.clone() }));
+                    targets.extend(addrs.into_iter().map(|addr| JoinTarget {
+                        addr,
+                        given: given.clone(),
+                    }));
                 }
-                Err(problem) => failed.push((given.clone(), format!("Failed to resolve {given}: {problem}"))),
+                Err(problem) => failed.push((
+                    given.clone(),
+                    format!("Failed to resolve {given}: {problem}"),
+                )),
             }
         }
     }
@@ -194,10 +235,14 @@ pub(crate) async fn resolve_join(
 fn split_join(text: &str, default_port: u16) -> Result<Place, Error> {
     let text = text.trim();
     if text.contains("://") {
-        return Err(Error::invalid("a member's address must not include a scheme; use HOST or HOST:PORT"));
+        return Err(Error::invalid(
+            "a member's address must not include a scheme; use HOST or HOST:PORT",
+        ));
     }
     if text.contains(|character: char| character == ',' || character.is_whitespace()) {
-        return Err(Error::invalid("this looks like several addresses; pass each one separately"));
+        return Err(Error::invalid(
+            "this looks like several addresses; pass each one separately",
+        ));
     }
     let host_port = match text.split_once('/') {
         Some(("", _)) => return Err(Error::invalid("the node name before the slash is empty")),
@@ -206,12 +251,19 @@ fn split_join(text: &str, default_port: u16) -> Result<Place, Error> {
     };
     let (host, port) = split_port(host_port)?;
     if host.is_empty() {
-        return Err(Error::invalid("the host is empty; give an address or a name"));
+        return Err(Error::invalid(
+            "the host is empty; give an address or a name",
+        ));
     }
     if port == Some(0) {
-        return Err(Error::invalid("port 0 is not valid here; give the port that the member listens on"));
+        return Err(Error::invalid(
+            "port 0 is not valid here; give the port that the member listens on",
+        ));
     }
-    if host.parse::<Ipv6Addr>().is_ok_and(|ip| ip.is_unicast_link_local()) {
+    if host
+        .parse::<Ipv6Addr>()
+        .is_ok_and(|ip| ip.is_unicast_link_local())
+    {
         return Err(Error::invalid(format!(
             "{host} is link-local; add its interface, as in [{host}%eth0]:7946"
         )));

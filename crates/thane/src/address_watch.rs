@@ -74,22 +74,39 @@ impl AddressWatch {
     ) -> Self {
         let mut used = match advertise_choice {
             Some(choice) => {
-                vec![(local.ip(), bind_choice, Usage::Bind), (advertised.ip(), choice, Usage::Advertise)]
+                vec![
+                    (local.ip(), bind_choice, Usage::Bind),
+                    (advertised.ip(), choice, Usage::Advertise),
+                ]
             }
-            None if local.ip().is_unspecified() => vec![(advertised.ip(), Choice::Private, Usage::Advertise)],
+            None if local.ip().is_unspecified() => {
+                vec![(advertised.ip(), Choice::Private, Usage::Advertise)]
+            }
             None => vec![(local.ip(), bind_choice, Usage::Both)],
         };
         used.retain(|(ip, ..)| !ip.is_loopback() && !ip.is_unspecified());
-        let interfaces =
-            if used.is_empty() { Vec::new() } else { if_addrs::get_if_addrs().unwrap_or_default() };
+        let interfaces = if used.is_empty() {
+            Vec::new()
+        } else {
+            if_addrs::get_if_addrs().unwrap_or_default()
+        };
         // An address behind NAT is on no interface, and cannot be watched.
         let watched = used.into_iter().filter_map(|(ip, choice, usage)| {
-            Some(Watched { ip, device: device_with(&interfaces, ip)?.to_owned(), choice, usage })
+            Some(Watched {
+                ip,
+                device: device_with(&interfaces, ip)?.to_owned(),
+                choice,
+                usage,
+            })
         });
         Self {
             watched: watched.collect(),
             next_check: Instant::now() + CHECK_INTERVAL,
-            addresses: watch::Sender::new(Addresses { local, advertised, lost: None }),
+            addresses: watch::Sender::new(Addresses {
+                local,
+                advertised,
+                lost: None,
+            }),
         }
     }
 
@@ -112,32 +129,45 @@ impl AddressWatch {
         // A failure to list the interfaces says nothing about the addresses.
         let interfaces = if_addrs::get_if_addrs().ok()?;
         let before = *self.addresses.borrow();
-        let mut after = Addresses { lost: None, ..before };
-        for watched in self.watched.iter_mut().filter(|it| device_with(&interfaces, it.ip).is_none()) {
+        let mut after = Addresses {
+            lost: None,
+            ..before
+        };
+        for watched in self
+            .watched
+            .iter_mut()
+            .filter(|it| device_with(&interfaces, it.ip).is_none())
+        {
             let replacement = watched.replacement(&interfaces, advertise::default_route_ip());
-            let Some(ip) = replacement.filter(|ip| watched.usage == Usage::Advertise || rebind(sockets, *ip))
+            let Some(ip) =
+                replacement.filter(|ip| watched.usage == Usage::Advertise || rebind(sockets, *ip))
             else {
                 after.lost = Some(watched.ip);
                 continue;
             };
             tracing::warn!(target: "thane::serf", kind = "address_changed", "this machine's address changed from {} to {ip}", watched.ip);
             watched.ip = ip;
-            device_with(&interfaces, ip).unwrap_or_default().clone_into(&mut watched.device);
+            device_with(&interfaces, ip)
+                .unwrap_or_default()
+                .clone_into(&mut watched.device);
             if watched.usage != Usage::Bind {
                 after.advertised.set_ip(ip);
             }
         }
         after.local = sockets.addr;
         self.log_loss(before.lost, after.lost, &interfaces);
-        self.addresses.send_if_modified(|addresses| std::mem::replace(addresses, after) != after);
+        self.addresses
+            .send_if_modified(|addresses| std::mem::replace(addresses, after) != after);
         (after.advertised != before.advertised).then_some(after.advertised)
     }
 
     fn log_loss(&self, before: Option<IpAddr>, after: Option<IpAddr>, interfaces: &[Interface]) {
         match (before, after) {
             (_, Some(ip)) if before != after => {
-                let is_fixed =
-                    self.watched.iter().any(|it| it.ip == ip && matches!(it.choice, Choice::Fixed));
+                let is_fixed = self
+                    .watched
+                    .iter()
+                    .any(|it| it.ip == ip && matches!(it.choice, Choice::Fixed));
                 let remedy = if is_fixed {
                     "restore the address, or configure the new one and restart"
                 } else {
@@ -156,12 +186,21 @@ impl AddressWatch {
 
 impl Watched {
     /// Selects the address to use instead, from the same address family.
-    fn replacement(&self, interfaces: &[Interface], default_route: Option<Ipv4Addr>) -> Option<IpAddr> {
-        let mut candidates: Vec<Interface> =
-            interfaces.iter().filter(|it| it.ip().is_ipv4() == self.ip.is_ipv4()).cloned().collect();
+    fn replacement(
+        &self,
+        interfaces: &[Interface],
+        default_route: Option<Ipv4Addr>,
+    ) -> Option<IpAddr> {
+        let mut candidates: Vec<Interface> = interfaces
+            .iter()
+            .filter(|it| it.ip().is_ipv4() == self.ip.is_ipv4())
+            .cloned()
+            .collect();
         match &self.choice {
             Choice::Fixed => None,
-            Choice::Selector(text) => advertise::choose_of_machine(&candidates, text).ok().flatten(),
+            Choice::Selector(text) => advertise::choose_of_machine(&candidates, text)
+                .ok()
+                .flatten(),
             Choice::Private if self.ip.is_ipv6() => {
                 let routed = advertise::default_ipv6_route_ip();
                 candidates.retain(|it| device(it) == self.device || Some(it.ip()) == routed);
@@ -178,15 +217,18 @@ impl Watched {
 }
 
 fn device_with(interfaces: &[Interface], ip: IpAddr) -> Option<&str> {
-    interfaces.iter().find(|interface| interface.ip() == ip).map(device)
+    interfaces
+        .iter()
+        .find(|interface| interface.ip() == ip)
+        .map(device)
 }
 
 /// Moves the sockets to another address, with the same port. Returns false if that fails, as it does while an IPv6 address
 /// is still tentative.
 fn rebind(sockets: &mut Sockets, ip: IpAddr) -> bool {
     let opened = sockets::listen(SocketAddr::new(ip, sockets.addr.port()));
-    let opened =
-        opened.inspect_err(|error| tracing::debug!(target: "thane::driver", kind = "rebind", "{error}"));
+    let opened = opened
+        .inspect_err(|error| tracing::debug!(target: "thane::driver", kind = "rebind", "{error}"));
     opened.map(|opened| *sockets = opened).is_ok()
 }
 
@@ -203,8 +245,20 @@ mod tests {
         let wifi = interface("wlan0", "192.168.1.9");
         let selector = |text: &str| Choice::Selector(text.to_owned());
         for (case, choice, interfaces, route, expected) in [
-            ("a new lease", Choice::Private, vec![&bridge, &eth], None, Some("10.0.0.6")),
-            ("between two leases", Choice::Private, vec![&bridge, &v6], None, None),
+            (
+                "a new lease",
+                Choice::Private,
+                vec![&bridge, &eth],
+                None,
+                Some("10.0.0.6"),
+            ),
+            (
+                "between two leases",
+                Choice::Private,
+                vec![&bridge, &v6],
+                None,
+                None,
+            ),
             (
                 "another uplink",
                 Choice::Private,
@@ -212,13 +266,41 @@ mod tests {
                 Some("192.168.1.9"),
                 Some("192.168.1.9"),
             ),
-            ("an interface", selector("eth0"), vec![&wifi, &v6, &eth], None, Some("10.0.0.6")),
-            ("an interface with only IPv6", selector("eth0"), vec![&wifi, &v6], None, None),
-            ("a network", selector("10.0.0.0/8"), vec![&wifi, &eth], Some("192.168.1.9"), Some("10.0.0.6")),
-            ("a configured address", Choice::Fixed, vec![&eth], Some("10.0.0.6"), None),
+            (
+                "an interface",
+                selector("eth0"),
+                vec![&wifi, &v6, &eth],
+                None,
+                Some("10.0.0.6"),
+            ),
+            (
+                "an interface with only IPv6",
+                selector("eth0"),
+                vec![&wifi, &v6],
+                None,
+                None,
+            ),
+            (
+                "a network",
+                selector("10.0.0.0/8"),
+                vec![&wifi, &eth],
+                Some("192.168.1.9"),
+                Some("10.0.0.6"),
+            ),
+            (
+                "a configured address",
+                Choice::Fixed,
+                vec![&eth],
+                Some("10.0.0.6"),
+                None,
+            ),
         ] {
-            let lost =
-                Watched { ip: [10, 0, 0, 5].into(), device: "eth0".to_owned(), choice, usage: Usage::Both };
+            let lost = Watched {
+                ip: [10, 0, 0, 5].into(),
+                device: "eth0".to_owned(),
+                choice,
+                usage: Usage::Both,
+            };
             let interfaces: Vec<Interface> = interfaces.into_iter().cloned().collect();
             let found = lost.replacement(&interfaces, route.map(|ip| ip.parse().unwrap()));
             assert_eq!(found, expected.map(|ip| ip.parse().unwrap()), "{case}");

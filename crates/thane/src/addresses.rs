@@ -106,7 +106,15 @@ macro_rules! texts {
         }
     )*};
 }
-texts!(&str, String, &String, &&str, Box<str>, Arc<str>, Cow<'_, str>);
+texts!(
+    &str,
+    String,
+    &String,
+    &&str,
+    Box<str>,
+    Arc<str>,
+    Cow<'_, str>
+);
 
 macro_rules! numeric {
     ($($type:ty => |$it:ident| $text:expr;)*) => {$(

@@ -14,19 +14,25 @@ pub(crate) fn ip_for(listening: IpAddr) -> Result<IpAddr, StartError> {
     if !listening.is_unspecified() {
         return Ok(listening);
     }
-    let no_address = |problem| StartError::NoAdvertiseAddress { bind: listening, problem };
+    let no_address = |problem| StartError::NoAdvertiseAddress {
+        bind: listening,
+        problem,
+    };
     let interfaces = if_addrs::get_if_addrs()
         .map_err(|error| no_address(format!("the network interfaces cannot be read ({error})")))?;
     private_ip(&interfaces, default_route_ip())
         .map(IpAddr::V4)
         .or_else(|| ipv6_only_ip(&interfaces, default_ipv6_route_ip()))
-        .ok_or_else(|| no_address("No private IP address found, and explicit IP not provided".to_owned()))
+        .ok_or_else(|| {
+            no_address("No private IP address found, and explicit IP not provided".to_owned())
+        })
 }
 
 /// Returns the wildcard address to listen on. `0.0.0.0` would not receive what is sent to an advertised IPv6 address, while
 /// `::` receives both families.
 pub(crate) fn wildcard_for(advertised: IpAddr) -> IpAddr {
-    let has_ipv6 = || if_addrs::get_if_addrs().is_ok_and(|all| all.iter().any(|it| it.ip().is_ipv6()));
+    let has_ipv6 =
+        || if_addrs::get_if_addrs().is_ok_and(|all| all.iter().any(|it| it.ip().is_ipv6()));
     if advertised.is_ipv6() && has_ipv6() {
         Ipv6Addr::UNSPECIFIED.into()
     } else {
@@ -54,31 +60,53 @@ pub fn machine_ip(text: &str) -> Result<Option<IpAddr>, String> {
 
 /// Returns the private address that a node advertises by default, if this machine has one.
 pub fn machine_private_ip() -> Option<IpAddr> {
-    ip_for(Ipv4Addr::UNSPECIFIED.into()).ok().filter(|ip| !is_public(*ip))
+    ip_for(Ipv4Addr::UNSPECIFIED.into())
+        .ok()
+        .filter(|ip| !is_public(*ip))
 }
 
 /// Returns the first address of this machine that is reachable from the internet, if it has one.
 pub fn machine_public_ip() -> Option<IpAddr> {
-    if_addrs::get_if_addrs().ok()?.iter().map(Interface::ip).find(|ip| is_public(*ip))
+    if_addrs::get_if_addrs()
+        .ok()?
+        .iter()
+        .map(Interface::ip)
+        .find(|ip| is_public(*ip))
 }
 
-pub(crate) fn choose_of_machine(interfaces: &[Interface], text: &str) -> Result<Option<IpAddr>, Error> {
+pub(crate) fn choose_of_machine(
+    interfaces: &[Interface],
+    text: &str,
+) -> Result<Option<IpAddr>, Error> {
     if let Some((network, prefix)) = text.split_once('/') {
         let advice = "use CIDR notation, such as 10.0.0.0/8 or fd00::/8";
         let wrong = || Error::invalid(format!("{text} is not a valid network; {advice}"));
         let network: IpAddr = network.parse().map_err(|_no_ip| wrong())?;
         let bits = if network.is_ipv4() { 32 } else { 128 };
-        let prefix: u32 = prefix.parse().ok().filter(|prefix| *prefix <= bits).ok_or_else(wrong)?;
+        let prefix: u32 = prefix
+            .parse()
+            .ok()
+            .filter(|prefix| *prefix <= bits)
+            .ok_or_else(wrong)?;
         let own = || interfaces.iter().map(Interface::ip);
-        return own().find(|ip| is_within(*ip, network, prefix)).map(Some).ok_or_else(|| {
-            let list = own().map(|ip| ip.to_string()).collect::<Vec<_>>().join(", ");
-            Error::not_found(format!("this machine has no address in {text}; its addresses are {list}"))
-        });
+        return own()
+            .find(|ip| is_within(*ip, network, prefix))
+            .map(Some)
+            .ok_or_else(|| {
+                let list = own()
+                    .map(|ip| ip.to_string())
+                    .collect::<Vec<_>>()
+                    .join(", ");
+                Error::not_found(format!(
+                    "this machine has no address in {text}; its addresses are {list}"
+                ))
+            });
     }
     if !interfaces.iter().any(|interface| is_on(interface, text)) {
         return Ok(None);
     }
-    choose_on_interface(interfaces, text, (Ipv4Addr::UNSPECIFIED, 0).into()).map(|addr| Some(addr.ip()))
+    choose_on_interface(interfaces, text, (Ipv4Addr::UNSPECIFIED, 0).into())
+        .map(|addr| Some(addr.ip()))
 }
 
 /// The device name of an interface. The system may report an address label instead, such as `eth0:1`.
@@ -106,19 +134,27 @@ fn is_within(ip: IpAddr, network: IpAddr, prefix: u32) -> bool {
     }
 }
 
-pub(crate) fn private_ip(interfaces: &[Interface], default_route: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
+pub(crate) fn private_ip(
+    interfaces: &[Interface],
+    default_route: Option<Ipv4Addr>,
+) -> Option<Ipv4Addr> {
     let candidates = || {
-        interfaces.iter().filter(|interface| !interface.is_loopback()).filter_map(|interface| match interface
-            .ip()
-        {
-            IpAddr::V4(ip) if is_private(ip) => Some((interface, ip)),
-            _ => None,
-        })
+        interfaces
+            .iter()
+            .filter(|interface| !interface.is_loopback())
+            .filter_map(|interface| match interface.ip() {
+                IpAddr::V4(ip) if is_private(ip) => Some((interface, ip)),
+                _ => None,
+            })
     };
     // Prefer the default route's source address. That may be public, so fall back to another address on the same
     // interface.
     let interface = default_route
-        .and_then(|route| interfaces.iter().find(|interface| interface.ip() == IpAddr::V4(route)))
+        .and_then(|route| {
+            interfaces
+                .iter()
+                .find(|interface| interface.ip() == IpAddr::V4(route))
+        })
         .map(device);
     candidates()
         .find(|(_, ip)| Some(*ip) == default_route)
@@ -130,22 +166,33 @@ pub(crate) fn private_ip(interfaces: &[Interface], default_route: Option<Ipv4Add
 
 /// Whether this interface is a bridge for local containers or virtual machines. It has the same address on every host.
 fn is_bridge(interface: &Interface) -> bool {
-    const PREFIXES: [&str; 9] =
-        ["docker", "br-", "podman", "cni", "virbr", "lxcbr", "lxdbr", "incusbr", "vboxnet"];
-    PREFIXES.iter().any(|prefix| interface.name.starts_with(prefix))
+    const PREFIXES: [&str; 9] = [
+        "docker", "br-", "podman", "cni", "virbr", "lxcbr", "lxdbr", "incusbr", "vboxnet",
+    ];
+    PREFIXES
+        .iter()
+        .any(|prefix| interface.name.starts_with(prefix))
 }
 
 /// Returns the name of the bridge that has this address, unless the machine's default route uses it.
 pub(crate) fn bridge_with(ip: IpAddr) -> Option<String> {
     let interfaces = if_addrs::get_if_addrs().ok()?;
-    let bridge = interfaces.into_iter().find(|interface| interface.ip() == ip && is_bridge(interface))?;
+    let bridge = interfaces
+        .into_iter()
+        .find(|interface| interface.ip() == ip && is_bridge(interface))?;
     (default_route_ip().map(IpAddr::V4) != Some(ip)).then_some(bridge.name)
 }
 
 /// Returns the address to advertise in place of a bridge's, given the source address for each seed on another machine.
 /// Returns an error if the seeds are reached only from a public address.
-pub(crate) fn instead_of_bridge(bridge: &str, ip: IpAddr, sources: &[IpAddr]) -> Result<IpAddr, String> {
-    let private = sources.iter().find(|source| matches!(source, IpAddr::V4(source) if is_private(*source)));
+pub(crate) fn instead_of_bridge(
+    bridge: &str,
+    ip: IpAddr,
+    sources: &[IpAddr],
+) -> Result<IpAddr, String> {
+    let private = sources
+        .iter()
+        .find(|source| matches!(source, IpAddr::V4(source) if is_private(*source)));
     match (private, sources.first()) {
         (Some(source), _) => Ok(*source),
         (None, Some(source)) => Err(format!(
@@ -160,21 +207,33 @@ pub(crate) fn instead_of_bridge(bridge: &str, ip: IpAddr, sources: &[IpAddr]) ->
 
 /// The source address of the route to a destination. Nothing is sent: connecting a UDP socket only consults the routing table.
 pub(crate) fn source_for(destination: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr =
-        if destination.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let any: IpAddr = if destination.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(destination).ok()?;
     Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
 }
 
 /// Selects the address of a machine that can be reached only over IPv6. It may be global, as it is for most pods.
-pub(crate) fn ipv6_only_ip(interfaces: &[Interface], default_route: Option<IpAddr>) -> Option<IpAddr> {
-    let usable =
-        || interfaces.iter().map(Interface::ip).filter(|ip| !ip.is_loopback() && !is_link_local(*ip));
+pub(crate) fn ipv6_only_ip(
+    interfaces: &[Interface],
+    default_route: Option<IpAddr>,
+) -> Option<IpAddr> {
+    let usable = || {
+        interfaces
+            .iter()
+            .map(Interface::ip)
+            .filter(|ip| !ip.is_loopback() && !is_link_local(*ip))
+    };
     if usable().any(|ip| ip.is_ipv4()) {
         return None;
     }
-    usable().find(|ip| Some(*ip) == default_route).or_else(|| usable().next())
+    usable()
+        .find(|ip| Some(*ip) == default_route)
+        .or_else(|| usable().next())
 }
 
 fn is_link_local(ip: IpAddr) -> bool {
@@ -201,7 +260,10 @@ pub(crate) fn is_public(ip: IpAddr) -> bool {
                 || ip.is_unspecified())
         }
         IpAddr::V6(ip) => {
-            !(ip.is_loopback() || ip.is_unicast_link_local() || ip.is_unique_local() || ip.is_unspecified())
+            !(ip.is_loopback()
+                || ip.is_unicast_link_local()
+                || ip.is_unique_local()
+                || ip.is_unspecified())
         }
     }
 }
@@ -223,15 +285,25 @@ pub(crate) fn default_ipv6_route_ip() -> Option<IpAddr> {
 /// Returns the address to bind to on the named interface. For `0.0.0.0` this is the interface's first usable address.
 /// Otherwise it is `bind`, which must belong to the interface. (Serf: `agent/command.go`, setupAgent.)
 pub(crate) fn on_interface(name: &str, bind: SocketAddr) -> Result<SocketAddr, StartError> {
-    let failed = |problem| StartError::Interface { interface: name.to_owned(), problem };
+    let failed = |problem| StartError::Interface {
+        interface: name.to_owned(),
+        problem,
+    };
     let interfaces = if_addrs::get_if_addrs()
         .map_err(|error| failed(format!("the network interfaces cannot be read: {error}")))?;
     choose_on_interface(&interfaces, name, bind).map_err(|error| failed(error.to_string()))
 }
 
-fn choose_on_interface(interfaces: &[Interface], name: &str, bind: SocketAddr) -> Result<SocketAddr, Error> {
-    let own: Vec<IpAddr> =
-        interfaces.iter().filter(|interface| is_on(interface, name)).map(Interface::ip).collect();
+fn choose_on_interface(
+    interfaces: &[Interface],
+    name: &str,
+    bind: SocketAddr,
+) -> Result<SocketAddr, Error> {
+    let own: Vec<IpAddr> = interfaces
+        .iter()
+        .filter(|interface| is_on(interface, name))
+        .map(Interface::ip)
+        .collect();
     if own.is_empty() {
         let mut names: Vec<&str> = interfaces.iter().map(device).collect();
         names.sort_unstable();
@@ -245,8 +317,15 @@ fn choose_on_interface(interfaces: &[Interface], name: &str, bind: SocketAddr) -
         return if own.contains(&bind.ip()) {
             Ok(bind)
         } else {
-            let list = own.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-            Err(Error::invalid(format!("Interface '{name}' has no '{}' address; it has {list}", bind.ip())))
+            let list = own
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(", ");
+            Err(Error::invalid(format!(
+                "Interface '{name}' has no '{}' address; it has {list}",
+                bind.ip()
+            )))
         };
     }
     let usable = own.iter().find(|ip| !is_link_local(**ip));
@@ -295,16 +374,36 @@ pub(crate) mod tests {
         let v6 = interface("eth0", "2001:db8::1");
         let ip = |text: &str| Some(text.parse::<Ipv4Addr>().unwrap());
         for (case, interfaces, route, chosen) in [
-            ("the default route takes precedence", vec![&lo, &docker, &eth], ip("10.1.2.3"), ip("10.1.2.3")),
-            ("without a default route, a bridge comes last", vec![&lo, &docker, &eth], None, ip("10.1.2.3")),
-            ("only a bridge", vec![&lo, &docker, &public], ip("203.0.113.9"), ip("172.17.0.1")),
+            (
+                "the default route takes precedence",
+                vec![&lo, &docker, &eth],
+                ip("10.1.2.3"),
+                ip("10.1.2.3"),
+            ),
+            (
+                "without a default route, a bridge comes last",
+                vec![&lo, &docker, &eth],
+                None,
+                ip("10.1.2.3"),
+            ),
+            (
+                "only a bridge",
+                vec![&lo, &docker, &public],
+                ip("203.0.113.9"),
+                ip("172.17.0.1"),
+            ),
             (
                 "public route, private on the same interface",
                 vec![&docker, &public, &eth],
                 ip("203.0.113.9"),
                 ip("10.1.2.3"),
             ),
-            ("only public", vec![&lo, &public, &v6], ip("203.0.113.9"), None),
+            (
+                "only public",
+                vec![&lo, &public, &v6],
+                ip("203.0.113.9"),
+                None,
+            ),
             ("only loopback", vec![&lo], None, None),
         ] {
             let interfaces: Vec<Interface> = interfaces.into_iter().cloned().collect();
@@ -317,9 +416,15 @@ pub(crate) mod tests {
         let [bridge, other_bridge, public] =
             ["172.17.0.1", "172.18.0.1", "203.0.113.9"].map(|ip| ip.parse().unwrap());
         assert_eq!(instead_of_bridge("docker0", bridge, &[]), Ok(bridge));
-        assert_eq!(instead_of_bridge("docker0", bridge, &[public, other_bridge]), Ok(other_bridge));
+        assert_eq!(
+            instead_of_bridge("docker0", bridge, &[public, other_bridge]),
+            Ok(other_bridge)
+        );
         let problem = instead_of_bridge("docker0", bridge, &[public]).unwrap_err();
-        assert!(problem.contains("docker0") && problem.contains("203.0.113.9"), "{problem}");
+        assert!(
+            problem.contains("docker0") && problem.contains("203.0.113.9"),
+            "{problem}"
+        );
     }
 
     #[test]
@@ -367,23 +472,47 @@ pub(crate) mod tests {
             interface("eth2:1", "10.7.0.1"),
             interface("eth2:2", "10.7.0.2"),
         ];
-        let choose = |name: &str, bind: &str| choose_on_interface(&interfaces, name, bind.parse().unwrap());
-        assert_eq!(choose("eth0", "0.0.0.0:7"), Ok("10.1.2.3:7".parse().unwrap()));
-        assert_eq!(choose("lo", "127.0.0.1:7"), Ok("127.0.0.1:7".parse().unwrap()));
+        let choose =
+            |name: &str, bind: &str| choose_on_interface(&interfaces, name, bind.parse().unwrap());
+        assert_eq!(
+            choose("eth0", "0.0.0.0:7"),
+            Ok("10.1.2.3:7".parse().unwrap())
+        );
+        assert_eq!(
+            choose("lo", "127.0.0.1:7"),
+            Ok("127.0.0.1:7".parse().unwrap())
+        );
         assert_eq!(
             choose("eth2", "0.0.0.0:7"),
             Ok("10.7.0.1:7".parse().unwrap()),
             "a label is not an interface name"
         );
-        assert_eq!(choose("eth2:2", "0.0.0.0:7"), Ok("10.7.0.2:7".parse().unwrap()));
+        assert_eq!(
+            choose("eth2:2", "0.0.0.0:7"),
+            Ok("10.7.0.2:7".parse().unwrap())
+        );
         for (name, bind, part) in [
-            ("eth0", "127.0.0.1:7", "Interface 'eth0' has no '127.0.0.1' address"),
-            ("bad0", "0.0.0.0:7", "Failed to find usable address for interface 'bad0'"),
-            ("eth9", "0.0.0.0:7", "available interfaces: bad0, eth0, eth2, lo"),
+            (
+                "eth0",
+                "127.0.0.1:7",
+                "Interface 'eth0' has no '127.0.0.1' address",
+            ),
+            (
+                "bad0",
+                "0.0.0.0:7",
+                "Failed to find usable address for interface 'bad0'",
+            ),
+            (
+                "eth9",
+                "0.0.0.0:7",
+                "available interfaces: bad0, eth0, eth2, lo",
+            ),
         ] {
             let problem = choose(name, bind);
             assert!(
-                problem.as_ref().is_err_and(|problem| problem.message().contains(part)),
+                problem
+                    .as_ref()
+                    .is_err_and(|problem| problem.message().contains(part)),
                 "{name}: {problem:?}"
             );
         }
@@ -418,18 +547,27 @@ pub(crate) mod tests {
                 "192.168.8.0/24",
                 "this machine has no address in 192.168.8.0/24; its addresses are 127.0.0.1, fe80::1",
             ),
-            ("10.0.0.0/33", "is not a valid network; use CIDR notation, such as 10.0.0.0/8"),
+            (
+                "10.0.0.0/33",
+                "is not a valid network; use CIDR notation, such as 10.0.0.0/8",
+            ),
             ("fd00::/129", "is not a valid network"),
             ("web/8", "is not a valid network"),
             ("10.0.0.0/", "is not a valid network"),
         ] {
             let problem = choose_of_machine(&interfaces, text);
             assert!(
-                problem.as_ref().is_err_and(|problem| problem.message().contains(part)),
+                problem
+                    .as_ref()
+                    .is_err_and(|problem| problem.message().contains(part)),
                 "{text}: {problem:?}"
             );
         }
-        assert_eq!(machine_ip("10.0.0.1"), Ok(None), "an IP address does not select an interface");
+        assert_eq!(
+            machine_ip("10.0.0.1"),
+            Ok(None),
+            "an IP address does not select an interface"
+        );
     }
 
     #[test]
@@ -441,13 +579,31 @@ pub(crate) mod tests {
     #[test]
     fn an_ipv6_address_is_chosen_only_on_a_machine_without_ipv4() {
         for (case, addresses, route, chosen) in [
-            ("unique local", "127.0.0.1 ::1 fe80::1 fd00::5", None, Some("fd00::5")),
-            ("global, with IPv4 for egress", "169.254.172.2 2001:db8::5", None, Some("2001:db8::5")),
-            ("the default route", "fd00::1 2001:db8::5", Some("2001:db8::5"), Some("2001:db8::5")),
+            (
+                "unique local",
+                "127.0.0.1 ::1 fe80::1 fd00::5",
+                None,
+                Some("fd00::5"),
+            ),
+            (
+                "global, with IPv4 for egress",
+                "169.254.172.2 2001:db8::5",
+                None,
+                Some("2001:db8::5"),
+            ),
+            (
+                "the default route",
+                "fd00::1 2001:db8::5",
+                Some("2001:db8::5"),
+                Some("2001:db8::5"),
+            ),
             ("public IPv4", "203.0.113.9 2001:db8::5", None, None),
             ("only link-local", "::1 fe80::1", Some("fe80::1"), None),
         ] {
-            let interfaces: Vec<_> = addresses.split(' ').map(|ip| interface("eth0", ip)).collect();
+            let interfaces: Vec<_> = addresses
+                .split(' ')
+                .map(|ip| interface("eth0", ip))
+                .collect();
             let [route, chosen] = [route, chosen].map(|ip| ip.map(|ip| ip.parse().unwrap()));
             assert_eq!(ipv6_only_ip(&interfaces, route), chosen, "{case}");
         }

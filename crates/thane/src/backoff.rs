@@ -13,7 +13,11 @@ pub struct Backoff {
 impl Backoff {
     /// Creates a backoff whose first delay is `min`.
     pub const fn new(min: Duration, max: Duration) -> Self {
-        Self { delay: min, min, max }
+        Self {
+            delay: min,
+            min,
+            max,
+        }
     }
 
     /// The current delay.

@@ -14,7 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane_core::cells::Cell;
-use thane_core::{Capabilities, Config, ConfigError, Delegate, Error, Key, Keyring, Network, Seed, Tags};
+use thane_core::{
+    Capabilities, Config, ConfigError, Delegate, Error, Key, Keyring, Network, Seed, Tags,
+};
 use tokio::runtime::Handle;
 
 use self::restore::{Layers, restore};
@@ -65,7 +67,10 @@ pub enum Profile {
 /// ```
 #[derive(Default)]
 #[must_use = "a builder does nothing until it is started"]
-#[expect(clippy::struct_excessive_bools, reason = "each bool is a separate setting")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each bool is a separate setting"
+)]
 pub struct Builder {
     name: Option<String>,
     bind: Option<String>,
@@ -501,7 +506,9 @@ impl Builder {
         mut self,
         mut store: impl FnMut(&[Record]) -> Result<(), String> + Send + 'static,
     ) -> Self {
-        self.layers.keep = Some(Box::new(move |records| store(records).map_err(Error::internal)));
+        self.layers.keep = Some(Box::new(move |records| {
+            store(records).map_err(Error::internal)
+        }));
         self
     }
 
@@ -553,7 +560,11 @@ impl Builder {
         if let Some(network) = self.test_network.clone() {
             return self.start_on(&network).await;
         }
-        if self.own_thread { own_thread::start(self).await } else { self.start_here().await }
+        if self.own_thread {
+            own_thread::start(self).await
+        } else {
+            self.start_here().await
+        }
     }
 
     /// Starts the node on the current runtime.
@@ -564,9 +575,12 @@ impl Builder {
             Some(name) => name,
             None => addr::host_name()?,
         };
-        let bind =
-            addr::resolve_listen(addr::BIND, self.bind.as_deref().unwrap_or("0.0.0.0"), addr::DEFAULT_PORT)
-                .await?;
+        let bind = addr::resolve_listen(
+            addr::BIND,
+            self.bind.as_deref().unwrap_or("0.0.0.0"),
+            addr::DEFAULT_PORT,
+        )
+        .await?;
         let bind_selector = match &self.interface {
             Some(interface) if bind.ip().is_unspecified() => Some(interface.clone()),
             _ => self.bind.as_deref().and_then(addr::selector_in),
@@ -576,26 +590,42 @@ impl Builder {
             None => bind,
         };
         if bind.is_ipv4() && bind.ip().is_unspecified() {
-            bind.set_ip(advertise::wildcard_for(self.advertise_addr(bind).await?.ip()));
+            bind.set_ip(advertise::wildcard_for(
+                self.advertise_addr(bind).await?.ip(),
+            ));
         }
         let resolver = Resolver::new(host.clone(), &self.dns_servers)?;
         let keyring_age = self.load_keyring().await?;
         let sockets = with_drivers(|| host.listen(bind))??;
         let mut advertise = self.advertise_addr(sockets.addr).await?;
         if self.advertise.is_none() && sockets.addr.ip().is_unspecified() {
-            advertise.set_ip(self.avoid_bridge(advertise, sockets.addr.ip(), &resolver).await?);
+            advertise.set_ip(
+                self.avoid_bridge(advertise, sockets.addr.ip(), &resolver)
+                    .await?,
+            );
         }
-        let advertise_choice = self.advertise.as_deref().map(|text| Choice::from(addr::selector_in(text)));
-        let watch = AddressWatch::new((sockets.addr, bind_selector.into()), (advertise, advertise_choice));
-        let networks = self.resolve_networks(advertise, sockets.addr.port()).await?;
+        let advertise_choice = self
+            .advertise
+            .as_deref()
+            .map(|text| Choice::from(addr::selector_in(text)));
+        let watch = AddressWatch::new(
+            (sockets.addr, bind_selector.into()),
+            (advertise, advertise_choice),
+        );
+        let networks = self
+            .resolve_networks(advertise, sockets.addr.port())
+            .await?;
         let snapshot = self.open_snapshot().await?;
         let keyring = self.keyring_file.take();
         let record = self.record.take();
         let record_limit = self.record_limit;
         let seeds = std::mem::take(&mut self.seeds);
         let mut layers = std::mem::take(&mut self.layers);
-        let cell = self.assign_cell(&name).map_err(|wrong| StartError::Config(vec![wrong]))?;
-        self.configure.insert(0, Box::new(|config| config.cell = cell));
+        let cell = self
+            .assign_cell(&name)
+            .map_err(|wrong| StartError::Config(vec![wrong]))?;
+        self.configure
+            .insert(0, Box::new(|config| config.cell = cell));
         let mut config = self.config(name, advertise, networks, sockets.addr.port());
         config.persist_keyring |= keyring.is_some();
         // Validate first, so that a failed start does not rename an earlier recording.
@@ -604,29 +634,56 @@ impl Builder {
             recorder::check(path, &config)?;
         }
         let recording = open_recording(&host, record, record_limit).await?;
-        let files = Files { keyring, keyring_age, snapshot, records: layers.keep.take() };
-        let seed = Seed(host.random().map_err(|_unavailable| StartError::NoRandomness)?);
+        let files = Files {
+            keyring,
+            keyring_age,
+            snapshot,
+            records: layers.keep.take(),
+        };
+        let seed = Seed(
+            host.random()
+                .map_err(|_unavailable| StartError::NoRandomness)?,
+        );
         // Restoring persisted state may take a while. A node without files skips the blocking thread, because that
         // thread's stack and allocator arena would stay resident after it has exited.
-        let uses_disk = layers.storage.is_some() || recording.is_some() || layers.identity.mode != Mode::Off;
+        let uses_disk =
+            layers.storage.is_some() || recording.is_some() || layers.identity.mode != Mode::Off;
         let restore = {
             let host = host.clone();
             move || restore(host, config, seed, layers, recording)
         };
-        let restored = if uses_disk { host.offload(restore).await } else { restore() }?;
-        let transport =
-            Transport { sockets, address_watch: watch, names: Names { resolver, seeds, source: None } };
+        let restored = if uses_disk {
+            host.offload(restore).await
+        } else {
+            restore()
+        }?;
+        let transport = Transport {
+            sockets,
+            address_watch: watch,
+            names: Names {
+                resolver,
+                seeds,
+                source: None,
+            },
+        };
         assemble::start(restored, transport, files)
     }
 
     fn assign_cell(&self, member: &str) -> Result<Option<Cell>, ConfigError> {
-        let wrong = |value, rule| ConfigError { field: "cell", value, rule };
+        let wrong = |value, rule| ConfigError {
+            field: "cell",
+            value,
+            rule,
+        };
         match &self.cell {
             None if self.fleet.is_empty() && !self.cell_gateway => Ok(None),
-            None => Err(wrong("not set".to_owned(), "must be set for a fleet or a gateway")),
+            None => Err(wrong(
+                "not set".to_owned(),
+                "must be set for a fleet or a gateway",
+            )),
             Some(spec) => {
-                let mut cell =
-                    Cell::assign(spec, member).map_err(|error| wrong(format!("{spec:?}"), error.rule))?;
+                let mut cell = Cell::assign(spec, member)
+                    .map_err(|error| wrong(format!("{spec:?}"), error.rule))?;
                 cell.fleet = self.fleet.clone();
                 cell.is_gateway = self.cell_gateway;
                 Ok(Some(cell))
@@ -636,7 +693,9 @@ impl Builder {
 
     /// Loads the keyring file, if one is configured. Returns the age of the file.
     async fn load_keyring(&mut self) -> Result<Duration, StartError> {
-        let Some(path) = self.keyring_file.clone() else { return Ok(Duration::ZERO) };
+        let Some(path) = self.keyring_file.clone() else {
+            return Ok(Duration::ZERO);
+        };
         if !self.keyring.is_empty() {
             let problem = "Encryption key not allowed while using a keyring".to_owned();
             return Err(StartError::KeyringFile { path, problem });
@@ -645,7 +704,10 @@ impl Builder {
             .host
             .offload(move || {
                 let written = std::fs::metadata(&path).and_then(|it| it.modified());
-                let age = written.ok().and_then(|at| at.elapsed().ok()).unwrap_or_default();
+                let age = written
+                    .ok()
+                    .and_then(|at| at.elapsed().ok())
+                    .unwrap_or_default();
                 (keyring_file::load(&path), age)
             })
             .await;
@@ -656,10 +718,18 @@ impl Builder {
     async fn open_snapshot(&mut self) -> Result<Option<snapshot::Opened>, StartError> {
         let is_required = self.snapshot_path.is_some();
         let rejoin_after_leave = self.rejoin_after_leave;
-        let Some(path) = self.snapshot_path.take().or(self.fallback_snapshot_path.take()) else {
+        let Some(path) = self
+            .snapshot_path
+            .take()
+            .or(self.fallback_snapshot_path.take())
+        else {
             return Ok(None);
         };
-        match self.host.offload(move || snapshot::open(path, rejoin_after_leave)).await {
+        match self
+            .host
+            .offload(move || snapshot::open(path, rejoin_after_leave))
+            .await
+        {
             Err(error) if !is_required => {
                 tracing::error!(target: "thane::serf", kind = "snapshot_error", "{error}; until that is fixed, this node does \
                      not remember its cluster across restarts");
@@ -673,7 +743,10 @@ impl Builder {
     async fn advertise_addr(&self, listening: SocketAddr) -> Result<SocketAddr, StartError> {
         match &self.advertise {
             Some(text) => addr::resolve_listen("advertise", text, listening.port()).await,
-            None => Ok(SocketAddr::new(advertise::ip_for(listening.ip())?, listening.port())),
+            None => Ok(SocketAddr::new(
+                advertise::ip_for(listening.ip())?,
+                listening.port(),
+            )),
         }
     }
 
@@ -684,10 +757,15 @@ impl Builder {
         bind: IpAddr,
         resolver: &Resolver,
     ) -> Result<IpAddr, StartError> {
-        let Some(bridge) = advertise::bridge_with(chosen.ip()) else { return Ok(chosen.ip()) };
+        let Some(bridge) = advertise::bridge_with(chosen.ip()) else {
+            return Ok(chosen.ip());
+        };
         let names = [&self.seeds[..], &self.expected_seeds].concat();
         let (seeds, _unresolved) = addr::resolve_join(resolver, &names, chosen.port()).await;
-        let remote = seeds.iter().map(|seed| seed.addr).filter(|seed| !seed.ip().is_loopback());
+        let remote = seeds
+            .iter()
+            .map(|seed| seed.addr)
+            .filter(|seed| !seed.ip().is_loopback());
         let mut sources: Vec<_> = remote
             .filter_map(|seed| advertise::source_for(seed).filter(|source| *source != seed.ip()))
             .collect();
@@ -699,19 +777,32 @@ impl Builder {
             .map_err(|problem| StartError::NoAdvertiseAddress { bind, problem })
     }
 
-    async fn resolve_networks(&self, advertise: SocketAddr, port: u16) -> Result<Vec<Network>, StartError> {
+    async fn resolve_networks(
+        &self,
+        advertise: SocketAddr,
+        port: u16,
+    ) -> Result<Vec<Network>, StartError> {
         let mut networks = Vec::with_capacity(self.networks.len());
         for (name, addr) in &self.networks {
             let addr = match addr {
                 Some(text) => addr::resolve_listen("network", text, port).await?,
                 None => advertise,
             };
-            networks.push(Network { name: name.clone(), addr });
+            networks.push(Network {
+                name: name.clone(),
+                addr,
+            });
         }
         Ok(networks)
     }
 
-    fn config(self, name: String, advertise: SocketAddr, networks: Vec<Network>, bind_port: u16) -> Config {
+    fn config(
+        self,
+        name: String,
+        advertise: SocketAddr,
+        networks: Vec<Network>,
+        bind_port: u16,
+    ) -> Config {
         let preset = match self.profile {
             Profile::Lan => Config::lan,
             Profile::Wan => Config::wan,
@@ -742,9 +833,10 @@ impl Builder {
 /// Checks that the current runtime can run a node.
 fn check_runtime() -> Result<(), StartError> {
     if Handle::try_current().is_err() {
-        let problem =
-            "no tokio runtime is running; await this under #[tokio::main], or inside a runtime's block_on";
-        return Err(StartError::Runtime { problem: problem.to_owned() });
+        let problem = "no tokio runtime is running; await this under #[tokio::main], or inside a runtime's block_on";
+        return Err(StartError::Runtime {
+            problem: problem.to_owned(),
+        });
     }
     with_drivers(|| drop(tokio::time::sleep(Duration::ZERO)))
 }
@@ -766,7 +858,9 @@ async fn open_recording(
 ) -> Result<Option<recorder::Opened>, StartError> {
     let Some(path) = path else { return Ok(None) };
     let limit = limit.unwrap_or(recorder::LIMIT_DEFAULT);
-    host.offload(move || recorder::open(path, limit)).await.map(Some)
+    host.offload(move || recorder::open(path, limit))
+        .await
+        .map(Some)
 }
 
 impl fmt::Debug for Builder {

@@ -165,12 +165,20 @@ impl Call {
             Some(Back::Own(reply)) => drop(reply.send((status, body))),
             Some(Back::Member { node, stream, id }) => {
                 let Some(node) = node.upgrade() else { return };
-                let input = Input::Call(Command::Answer { stream, id, status, body });
+                let input = Input::Call(Command::Answer {
+                    stream,
+                    id,
+                    status,
+                    body,
+                });
                 let (reply, _unused) = oneshot::channel();
                 let command = driver::Command::Submit { input, reply };
-                if let Err(mpsc::error::TrySendError::Full(command)) = node.commands.try_send(command) {
+                if let Err(mpsc::error::TrySendError::Full(command)) =
+                    node.commands.try_send(command)
+                {
                     let commands = node.commands.clone();
-                    node.runtime.spawn(async move { drop(commands.send(command).await) });
+                    node.runtime
+                        .spawn(async move { drop(commands.send(command).await) });
                 }
             }
             None => {}
@@ -228,13 +236,21 @@ impl PendingCalls {
 
     fn ask_service(&self, service: u8, mut call: Call) {
         if service == named::SERVICE
-            && let Ok(Envelope { name, body, timeout_ms }) = wire::decode(&call.body)
+            && let Ok(Envelope {
+                name,
+                body,
+                timeout_ms,
+            }) = wire::decode(&call.body)
             && let Some(Handler(start)) = self.handler(&name)
         {
             call.body = body;
             return start(call, Duration::from_millis(timeout_ms));
         }
-        let service = self.state().services.get(&addressee(service, &call.body)).cloned();
+        let service = self
+            .state()
+            .services
+            .get(&addressee(service, &call.body))
+            .cloned();
         let refused: Result<(), (Status, Call)> = match service {
             None => Err((Status::NoService, call)),
             Some(service) => service.try_send(call).map_err(|refused| match refused {
@@ -252,13 +268,35 @@ impl LayerHandle for PendingCalls {
     fn notify(&self, what: &Bytes, node: &Weak<Inner>) {
         match Notification::decode_with_role(what) {
             Ok((Notification::Ended { id, status, body }, _)) => {
-                let waiting: Option<oneshot::Sender<(Status, Bytes)>> = self.state().waiting.remove(&id);
+                let waiting: Option<oneshot::Sender<(Status, Bytes)>> =
+                    self.state().waiting.remove(&id);
                 // The send fails if the caller has given up.
                 waiting.map(|reply| reply.send((status, body)));
             }
-            Ok((Notification::Called { stream, id, service, by, body }, role)) => {
-                let back: Back = Back::Member { node: Weak::clone(node), stream, id };
-                self.ask_service(service, Call { by, body, role, back: Some(back) });
+            Ok((
+                Notification::Called {
+                    stream,
+                    id,
+                    service,
+                    by,
+                    body,
+                },
+                role,
+            )) => {
+                let back: Back = Back::Member {
+                    node: Weak::clone(node),
+                    stream,
+                    id,
+                };
+                self.ask_service(
+                    service,
+                    Call {
+                        by,
+                        body,
+                        role,
+                        back: Some(back),
+                    },
+                );
             }
             Err(error) => {
                 tracing::error!(target: "thane::driver", kind = "call_unread", %error, "cannot decode a call; this is a bug in thane, please report it");
@@ -280,7 +318,9 @@ impl LayerHandle for PendingCalls {
 /// starts that way: a Raft request with the same first byte continues with a msgpack string or array.
 fn addressee(service: u8, body: &[u8]) -> u8 {
     match (service, body) {
-        (FORMER_CATALOG_SERVICE, [1 | 2, b'{' | b' ' | b'\t' | b'\r' | b'\n', ..]) => CATALOG_SERVICE,
+        (FORMER_CATALOG_SERVICE, [1 | 2, b'{' | b' ' | b'\t' | b'\r' | b'\n', ..]) => {
+            CATALOG_SERVICE
+        }
         _ => service,
     }
 }
@@ -306,7 +346,8 @@ impl Node {
         request: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.call_on(service, member, service, request.into(), timeout).await
+        self.call_on(service, member, service, request.into(), timeout)
+            .await
     }
 
     /// Like [`Node::call`], but uses a second connection, so that large requests do not delay small ones. Requests sent
@@ -321,7 +362,8 @@ impl Node {
         request: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.call_on(!service, member, service, request.into(), timeout).await
+        self.call_on(!service, member, service, request.into(), timeout)
+            .await
     }
 
     #[doc(hidden)]
@@ -333,7 +375,8 @@ impl Node {
         request: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.call_out_of_band(member, service, request, timeout).await
+        self.call_out_of_band(member, service, request, timeout)
+            .await
     }
 
     async fn call_on(
@@ -362,11 +405,25 @@ impl Node {
             let by: String = member.to_owned();
             let role = self.enforced_role();
             let back = Some(Back::Own(reply));
-            calls.ask_service(service, Call { by, body, role, back });
+            calls.ask_service(
+                service,
+                Call {
+                    by,
+                    body,
+                    role,
+                    back,
+                },
+            );
             Waits { calls, id: 0 }
         } else {
             let waits: Waits<'_> = calls.wait(reply);
-            let call = Command::Call { member: member.to_owned(), line, service, id: waits.id, body };
+            let call = Command::Call {
+                member: member.to_owned(),
+                line,
+                service,
+                id: waits.id,
+                body,
+            };
             let sent = match self.submit(Input::Call(call)).await {
                 Some(Response::Answer(Answer::Call(sent))) => sent,
                 Some(other) => Err(other.unexpected()),
@@ -374,11 +431,14 @@ impl Node {
             };
             match sent {
                 Ok(()) => waits,
-                Err(CommandError::NoLayer { .. }) => return Err(CallError::NotSent(DISABLED.to_owned())),
+                Err(CommandError::NoLayer { .. }) => {
+                    return Err(CallError::NotSent(DISABLED.to_owned()));
+                }
                 Err(error) => return Err(CallError::NotSent(error.to_string())),
             }
         };
-        let answered: Option<(Status, Bytes)> = self.within(timeout, answer).await.and_then(Result::ok);
+        let answered: Option<(Status, Bytes)> =
+            self.within(timeout, answer).await.and_then(Result::ok);
         drop(waits);
         let member: String = member.to_owned();
         match answered {
@@ -389,7 +449,9 @@ impl Node {
                 String::from_utf8_lossy(&why[..why.len().min(REASON_BYTES_MAX)]).into(),
             )),
             Some((Status::NoService, _)) => Err(CallError::NoService(member)),
-            Some((Status::Unreached, _)) => Err(CallError::NotSent(format!("{member} cannot be reached"))),
+            Some((Status::Unreached, _)) => {
+                Err(CallError::NotSent(format!("{member} cannot be reached")))
+            }
             Some((Status::Broken, _)) | None => Err(CallError::NoAnswer(member)),
         }
     }
@@ -397,13 +459,18 @@ impl Node {
     /// Starts to rejoin one of these members, at most once per second.
     pub(crate) async fn reconnect(&self, members: Vec<String>) {
         // This fails only if the node has stopped, which the caller's next call reports.
-        _ = self.command_layer(thane_core::calls::NUMBER, Reconnect { members }.encode()).await;
+        _ = self
+            .command_layer(thane_core::calls::NUMBER, Reconnect { members }.encode())
+            .await;
     }
 
     /// Starts handling calls to the service with this number, replacing any previous handler.
     pub fn answer_calls(&self, service: u8) -> IncomingCalls {
         let (calls, incoming) = mpsc::channel(QUEUE_MAX);
-        self.feature::<PendingCalls>().state().services.insert(service, calls);
+        self.feature::<PendingCalls>()
+            .state()
+            .services
+            .insert(service, calls);
         IncomingCalls(incoming)
     }
 }
@@ -446,10 +513,22 @@ mod tests {
         }
         // A length byte could be mistaken for a JSON character.
         for length in 0..=128 {
-            let sender = Sender { member: "{".repeat(length).into(), life: 123 };
-            let publish = Question::Publish { sender, number: 123, is_again: false, items: Vec::new() };
+            let sender = Sender {
+                member: "{".repeat(length).into(),
+                life: 123,
+            };
+            let publish = Question::Publish {
+                sender,
+                number: 123,
+                is_again: false,
+                items: Vec::new(),
+            };
             for question in [publish, Question::Ends(vec![123; length]), Question::Status] {
-                assert_eq!(addressee(last_group, &question.encode()), last_group, "{question:?}");
+                assert_eq!(
+                    addressee(last_group, &question.encode()),
+                    last_group,
+                    "{question:?}"
+                );
             }
         }
     }

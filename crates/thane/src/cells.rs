@@ -31,8 +31,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use thane_core::cells::{
-    BODY_BYTES_MAX, CELL_TAG, CELLS_MAX, CallError, Cell, CellError, Distance, GATEWAY_TAG, Links, Listing,
-    Pong, RESPONSE_BYTES_MAX, Summary,
+    BODY_BYTES_MAX, CELL_TAG, CELLS_MAX, CallError, Cell, CellError, Distance, GATEWAY_TAG, Links,
+    Listing, Pong, RESPONSE_BYTES_MAX, Summary,
 };
 use thane_core::cells::{Directory, PING, Request};
 use thane_core::identity::Role;
@@ -145,7 +145,10 @@ impl Cells {
     /// Whether a seed or a join has reached a different cell of the fleet. Such a join is rejected, and the node then
     /// finds its own cell automatically.
     pub async fn has_met_other_cell(&self) -> bool {
-        self.node.read(thane_core::Node::has_met_other_cell).await.unwrap_or_default()
+        self.node
+            .read(thane_core::Node::has_met_other_cell)
+            .await
+            .unwrap_or_default()
     }
 
     /// Returns the names of all cells, sorted. A new member first waits for the directory, so that it does not return
@@ -156,7 +159,11 @@ impl Cells {
     pub async fn all(&self) -> Result<Vec<String>, FleetError> {
         let own = self.own().ok_or(FleetError::NoCell)?;
         self.loaded().await?;
-        let others = self.list().into_iter().map(|listing| listing.name).filter(|name| *name != own.name);
+        let others = self
+            .list()
+            .into_iter()
+            .map(|listing| listing.name)
+            .filter(|name| *name != own.name);
         let mut names: Vec<_> = others.chain([own.name.clone()]).collect();
         names.sort_unstable();
         Ok(names)
@@ -165,7 +172,9 @@ impl Cells {
     /// Returns whether the directory is loading, current or stale. While it is loading, [`Cells::list`] and
     /// [`Cells::get`] may be missing cells. A node without a cell has nothing to load.
     pub fn freshness(&self) -> Freshness {
-        self.own().map_or(Freshness::Current, |own| self.directory().freshness(&own.name, self.node.now()))
+        self.own().map_or(Freshness::Current, |own| {
+            self.directory().freshness(&own.name, self.node.now())
+        })
     }
 
     /// Waits until the directory lists the whole fleet.
@@ -181,8 +190,14 @@ impl Cells {
     /// # Errors
     /// [`FleetError::NotFound`] if the directory is still loading after that time, or the node has stopped.
     pub async fn loaded_within(&self, limit: Duration) -> Result<(), FleetError> {
-        let waited = loading::wait(limit, || Ok(self.ensure_loaded()?), |until| self.node.pause_until(until));
-        waited.await.map_err(|_loading_or_stopped| FleetError::NotFound)
+        let waited = loading::wait(
+            limit,
+            || Ok(self.ensure_loaded()?),
+            |until| self.node.pause_until(until),
+        );
+        waited
+            .await
+            .map_err(|_loading_or_stopped| FleetError::NotFound)
     }
 
     /// Like [`Cells::loaded`], but does not wait.
@@ -190,7 +205,11 @@ impl Cells {
     /// # Errors
     /// [`FleetError::NotFound`] while the directory is loading.
     pub fn ensure_loaded(&self) -> Result<(), FleetError> {
-        if self.own().is_none() || self.directory().is_loaded() { Ok(()) } else { Err(FleetError::NotFound) }
+        if self.own().is_none() || self.directory().is_loaded() {
+            Ok(())
+        } else {
+            Err(FleetError::NotFound)
+        }
     }
 
     /// Removes a cell that is permanently gone from the directory of the whole fleet. A cell whose members have all left
@@ -200,9 +219,17 @@ impl Cells {
     /// If the directory is loading, there is no such cell, or the cell is this node's own or still responds.
     pub async fn remove(&self, cell: &str) -> Result<(), crate::Error> {
         if !self.all().await?.iter().any(|name| name == cell) {
-            return Err(crate::Error::coded(ErrorCode::UnknownCell, format!("no cell is named {cell:?}")));
+            return Err(crate::Error::coded(
+                ErrorCode::UnknownCell,
+                format!("no cell is named {cell:?}"),
+            ));
         }
-        let responds = async { matches!(self.ping([cell], REMOVAL_PING_MAX).next().await, Some((_, Ok(_)))) };
+        let responds = async {
+            matches!(
+                self.ping([cell], REMOVAL_PING_MAX).next().await,
+                Some((_, Ok(_)))
+            )
+        };
         if self.is_own(cell) || responds.await {
             return Err(crate::Error::conflict(format!(
                 "cell {cell} is still running; to close it, run 'thane leave' on each of its members"
@@ -222,7 +249,8 @@ impl Cells {
         body: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.execute(Execution::AT_MOST_ONCE, cell, service, body.into(), timeout).await
+        self.execute(Execution::AT_MOST_ONCE, cell, service, body.into(), timeout)
+            .await
     }
 
     /// Like [`Cells::call`], but for a request that is harmless to execute more than once, such as a lookup.
@@ -239,7 +267,8 @@ impl Cells {
         body: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.execute(Execution::REPEATABLE, cell, service, body.into(), timeout).await
+        self.execute(Execution::REPEATABLE, cell, service, body.into(), timeout)
+            .await
     }
 
     pub(crate) async fn execute(
@@ -250,7 +279,12 @@ impl Cells {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        let request = Request { cell: cell.to_owned(), service, body, retry_for: Duration::ZERO };
+        let request = Request {
+            cell: cell.to_owned(),
+            service,
+            body,
+            retry_for: Duration::ZERO,
+        };
         Ok(self.send_as(execution, request, timeout).await?.0)
     }
 
@@ -275,7 +309,11 @@ impl Cells {
     ///
     /// # Panics
     /// Outside a tokio runtime.
-    pub fn serve<F>(&self, service: u8, execute: impl Fn(Bytes) -> F + Send + Sync + 'static) -> Serving
+    pub fn serve<F>(
+        &self,
+        service: u8,
+        execute: impl Fn(Bytes) -> F + Send + Sync + 'static,
+    ) -> Serving
     where
         F: Future<Output = Result<Bytes, String>> + Send + 'static,
     {
@@ -318,7 +356,9 @@ impl Cells {
             let executed = execute(body, role);
             Box::pin(async { executed.await.map_err(call_error) })
         });
-        self.node.feature::<Switchboard>().register(service, execute)
+        self.node
+            .feature::<Switchboard>()
+            .register(service, execute)
     }
 
     /// Measures the round-trip time to each of these remote cells, and fetches its current size.
@@ -328,21 +368,36 @@ impl Cells {
         timeout: Duration,
     ) -> Answers<(Duration, Pong)> {
         self.for_each(cells, |cells, cell| async move {
-            let request = Request { cell, service: PING, body: Bytes::new(), retry_for: Duration::ZERO };
+            let request = Request {
+                cell,
+                service: PING,
+                body: Bytes::new(),
+                retry_for: Duration::ZERO,
+            };
             let (pong, round_trip) = cells.send(request, timeout).await?;
             Ok((round_trip, decode(&pong)?))
         })
     }
 
-    pub(crate) fn for_each<T: Send + 'static, F: Future<Output = Result<T, CallError>> + Send + 'static>(
+    pub(crate) fn for_each<
+        T: Send + 'static,
+        F: Future<Output = Result<T, CallError>> + Send + 'static,
+    >(
         &self,
         cells: impl IntoIterator<Item = impl Into<String>>,
         call: impl Fn(Self, String) -> F,
     ) -> Answers<T> {
         let mut calls = JoinSet::new();
-        for cell in cells.into_iter().map(Into::into).collect::<std::collections::BTreeSet<_>>() {
+        for cell in cells
+            .into_iter()
+            .map(Into::into)
+            .collect::<std::collections::BTreeSet<_>>()
+        {
             let answer = call(self.clone(), cell.clone());
-            calls.spawn_on(async move { (cell, answer.await) }, &self.node.inner.runtime);
+            calls.spawn_on(
+                async move { (cell, answer.await) },
+                &self.node.inner.runtime,
+            );
         }
         Answers(calls)
     }
@@ -354,13 +409,20 @@ impl Cells {
         service: u8,
         request: &(impl Wire + Sync),
     ) -> Result<A, CallError> {
-        decode(&self.call(cell, service, wire::encode(request), CALL_TIMEOUT).await?)
+        decode(
+            &self
+                .call(cell, service, wire::encode(request), CALL_TIMEOUT)
+                .await?,
+        )
     }
 }
 
 fn decode<T: Wire>(body: &Bytes) -> Result<T, CallError> {
-    wire::decode(body)
-        .map_err(|error| failed(format_args!("a message between cells cannot be read: {error}")))
+    wire::decode(body).map_err(|error| {
+        failed(format_args!(
+            "a message between cells cannot be read: {error}"
+        ))
+    })
 }
 
 fn failed(reason: impl Display) -> CallError {

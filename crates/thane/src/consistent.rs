@@ -45,8 +45,8 @@ mod view;
 use std::time::Duration;
 
 pub use thane_core::consistent::{
-    Check, Command, ConsistentStore, Holder, LockDelay, NoSessionId, OnEnd, Outcome, Pair, Position, Refusal,
-    Session, SessionId, SnapshotError, Step, Why, limits,
+    Check, Command, ConsistentStore, Holder, LockDelay, NoSessionId, OnEnd, Outcome, Pair,
+    Position, Refusal, Session, SessionId, SnapshotError, Step, Why, limits,
 };
 #[doc(hidden)]
 pub use thane_core::consistent::{Epoch, KeysBackup};

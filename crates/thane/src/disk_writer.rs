@@ -41,8 +41,18 @@ pub(crate) struct Persisted {
 }
 
 impl From<Persisted> for Input {
-    fn from(Persisted { layer, record, result }: Persisted) -> Self {
-        Self::Kept { layer, record, result: result.map_err(|error| error.to_string()) }
+    fn from(
+        Persisted {
+            layer,
+            record,
+            result,
+        }: Persisted,
+    ) -> Self {
+        Self::Kept {
+            layer,
+            record,
+            result: result.map_err(|error| error.to_string()),
+        }
     }
 }
 
@@ -65,14 +75,24 @@ impl WriteTimer {
         let began = Instant::now();
         lock(&self.0).running_since = Some(began);
         write();
-        *lock(&self.0) = Timing { running_since: None, previous: Some((Instant::now(), began.elapsed())) };
+        *lock(&self.0) = Timing {
+            running_since: None,
+            previous: Some((Instant::now(), began.elapsed())),
+        };
     }
 
     pub(crate) fn latest(&self) -> Duration {
-        let Timing { running_since, previous } = *lock(&self.0);
-        let previous =
-            previous.filter(|(finished, _)| finished.elapsed() < Self::RECENT).map(|(_, took)| took);
-        running_since.map(|since| since.elapsed()).max(previous).unwrap_or_default()
+        let Timing {
+            running_since,
+            previous,
+        } = *lock(&self.0);
+        let previous = previous
+            .filter(|(finished, _)| finished.elapsed() < Self::RECENT)
+            .map(|(_, took)| took);
+        running_since
+            .map(|since| since.elapsed())
+            .max(previous)
+            .unwrap_or_default()
     }
 }
 
@@ -94,7 +114,9 @@ pub(crate) struct DiskWriter {
 
 impl fmt::Debug for DiskWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DiskWriter").field("lost", &self.lost).finish_non_exhaustive()
+        f.debug_struct("DiskWriter")
+            .field("lost", &self.lost)
+            .finish_non_exhaustive()
     }
 }
 
@@ -135,7 +157,9 @@ impl DiskWriter {
     pub(crate) fn keep(&mut self, layer: u8, record: u64, bytes: Bytes) -> Result<(), Persisted> {
         let refused: &str = match &self.waiting {
             Some(waiting) => {
-                if self.unanswered < WAITING_MAX && waiting.send((record, Record { layer, bytes })).is_ok() {
+                if self.unanswered < WAITING_MAX
+                    && waiting.send((record, Record { layer, bytes })).is_ok()
+                {
                     self.unanswered += 1;
                     return Ok(());
                 }
@@ -147,7 +171,11 @@ impl DiskWriter {
         if !std::mem::replace(&mut self.has_refused, true) {
             tracing::error!(target: "thane::driver", kind = "record_refused", "layer {layer} cannot save a record: {refused}");
         }
-        Err(Persisted { layer, record, result: Err(Error::unavailable(refused)) })
+        Err(Persisted {
+            layer,
+            record,
+            result: Err(Error::unavailable(refused)),
+        })
     }
 
     /// Waits for the next record's result. Cancel-safe. Never completes if there is no store.
@@ -172,7 +200,8 @@ impl DiskWriter {
         } else {
             self.behind.insert(persisted.layer);
         }
-        self.is_behind.store(!self.behind.is_empty(), Ordering::Relaxed);
+        self.is_behind
+            .store(!self.behind.is_empty(), Ordering::Relaxed);
         persisted
     }
 
@@ -197,13 +226,21 @@ impl DiskWriter {
 }
 
 /// Passes a batch of records to the store, and reports the result of each.
-fn write(keep: &mut Keep, batch: &mut Vec<(u64, Record)>, results: &mpsc::UnboundedSender<Persisted>) {
+fn write(
+    keep: &mut Keep,
+    batch: &mut Vec<(u64, Record)>,
+    results: &mpsc::UnboundedSender<Persisted>,
+) {
     let (numbers, records): (Vec<u64>, Vec<Record>) = batch.drain(..).unzip();
     let result = panic::catch_unwind(AssertUnwindSafe(|| keep(&records)))
         .unwrap_or_else(|_panic| Err(Error::internal("the record store panicked")));
     for (record, Record { layer, .. }) in numbers.into_iter().zip(records) {
         // Once the node has stopped, the result is not needed.
-        _ = results.send(Persisted { layer, record, result: result.clone() });
+        _ = results.send(Persisted {
+            layer,
+            record,
+            result: result.clone(),
+        });
     }
 }
 
@@ -228,12 +265,20 @@ mod tests {
             }
             Ok(())
         };
-        let mut writer: DiskWriter = DiskWriter::start(&Host::default(), Some(Box::new(keep))).unwrap();
+        let mut writer: DiskWriter =
+            DiskWriter::start(&Host::default(), Some(Box::new(keep))).unwrap();
         writer.keep(40, 0, "a".into()).unwrap();
         assert_eq!(answer(&mut writer).await, (0, Ok(())));
         writer.keep(40, 1, "panic".into()).unwrap();
         let (record, result) = answer(&mut writer).await;
-        assert_eq!((record, result.unwrap_err().message().contains("panicked"), writer.lost), (1, true, 1));
+        assert_eq!(
+            (
+                record,
+                result.unwrap_err().message().contains("panicked"),
+                writer.lost
+            ),
+            (1, true, 1)
+        );
         writer.keep(40, 2, "b".into()).unwrap();
         writer.keep(41, 0, "c".into()).unwrap();
         assert_eq!(writer.finish().await, 1);
@@ -255,9 +300,18 @@ mod tests {
     #[tokio::test]
     async fn without_a_store_a_record_is_rejected_with_a_fix() {
         let mut writer: DiskWriter = DiskWriter::start(&Host::default(), None).unwrap();
-        let Persisted { layer, record, result } = writer.keep(40, 7, "a".into()).unwrap_err();
+        let Persisted {
+            layer,
+            record,
+            result,
+        } = writer.keep(40, 7, "a".into()).unwrap_err();
         assert_eq!((layer, record, writer.lost), (40, 7, 1));
-        assert!(result.unwrap_err().message().contains("Builder::keep_records"));
+        assert!(
+            result
+                .unwrap_err()
+                .message()
+                .contains("Builder::keep_records")
+        );
         assert_eq!(writer.finish().await, 1);
     }
 }

@@ -242,7 +242,13 @@ impl Driver {
         self.finish_storage().await;
         self.io.records_lost = self.writer.finish().await + self.storage.finish().await;
         self.io.inputs_unrecorded = self.core.unrecorded();
-        (stopped, Last { core: self.core.finish().await, io: self.io })
+        (
+            stopped,
+            Last {
+                core: self.core.finish().await,
+                io: self.io,
+            },
+        )
     }
 
     /// Flushes the remaining topic records to disk, within a time limit.
@@ -306,7 +312,8 @@ impl Driver {
                 tokio::task::yield_now().await;
             }
             self.receive_disk_results();
-            let busy = self.receive_packets() | self.receive_stream_events() | self.receive_commands();
+            let busy =
+                self.receive_packets() | self.receive_stream_events() | self.receive_commands();
             let now = self.now();
             if self.core.poll_timeout() <= now {
                 self.timeout(now);
@@ -366,7 +373,9 @@ impl Driver {
         let now = Instant::now();
         let core = now + self.core.poll_timeout().since(self.now()).min(SLEEP_MAX);
         // An expired backoff needs no wakeup. It is reset once the socket works again.
-        let pauses = [self.receive_pause.until, self.accept_pause.until].into_iter().flatten();
+        let pauses = [self.receive_pause.until, self.accept_pause.until]
+            .into_iter()
+            .flatten();
         pauses.filter(|until| *until > now).fold(core, Instant::min)
     }
 }
@@ -384,7 +393,10 @@ struct Pause {
 }
 
 impl Pause {
-    const NONE: Self = Self { until: None, backoff: SOCKET_BACKOFF };
+    const NONE: Self = Self {
+        until: None,
+        backoff: SOCKET_BACKOFF,
+    };
 
     fn begin(&mut self) {
         self.until = Some(Instant::now() + self.backoff.advance());

@@ -142,8 +142,15 @@ shown_as_sentences!(
 /// Flattens a message to one line, removing the header and bullets of Serf's list format ([`MultiError`]).
 fn on_one_line(text: &str) -> String {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-    let items: Vec<&str> = lines.clone().filter_map(|line| line.strip_prefix("* ")).collect();
-    if items.is_empty() { lines.collect::<Vec<_>>().join(" ") } else { items.join("; ") }
+    let items: Vec<&str> = lines
+        .clone()
+        .filter_map(|line| line.strip_prefix("* "))
+        .collect();
+    if items.is_empty() {
+        lines.collect::<Vec<_>>().join(" ")
+    } else {
+        items.join("; ")
+    }
 }
 
 fn bind_remedy(error: &io::Error, addr: SocketAddr) -> String {
@@ -155,17 +162,27 @@ fn bind_remedy(error: &io::Error, addr: SocketAddr) -> String {
             )
         }
         io::ErrorKind::AddrNotAvailable => {
-            format!("; {} is not an address of this machine: choose one with Builder::bind", addr.ip())
+            format!(
+                "; {} is not an address of this machine: choose one with Builder::bind",
+                addr.ip()
+            )
         }
         io::ErrorKind::PermissionDenied => {
-            format!("; port {} needs privileges: choose one from 1024 up with Builder::bind", addr.port())
+            format!(
+                "; port {} needs privileges: choose one from 1024 up with Builder::bind",
+                addr.port()
+            )
         }
         _ => String::new(),
     }
 }
 
 fn join_lines(errors: &[ConfigError]) -> String {
-    errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+    errors
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join("; ")
 }
 
 /// Why a join failed. The node keeps running as before, alone or in its cluster.
@@ -336,7 +353,9 @@ impl From<ForceLeaveError> for Error {
     fn from(error: ForceLeaveError) -> Self {
         match error {
             ForceLeaveError::Refused(error) => error.into(),
-            ForceLeaveError::NotSpread(timeout) => Self::coded(ErrorCode::NotBroadcast, timeout.to_string()),
+            ForceLeaveError::NotSpread(timeout) => {
+                Self::coded(ErrorCode::NotBroadcast, timeout.to_string())
+            }
         }
     }
 }
@@ -345,7 +364,9 @@ impl From<SetTagsError> for Error {
     fn from(error: SetTagsError) -> Self {
         match error {
             SetTagsError::Refused(error) => error.into(),
-            SetTagsError::NotSpread(timeout) => Self::coded(ErrorCode::NotBroadcast, timeout.to_string()),
+            SetTagsError::NotSpread(timeout) => {
+                Self::coded(ErrorCode::NotBroadcast, timeout.to_string())
+            }
         }
     }
 }
@@ -424,8 +445,14 @@ mod tests {
             "1 error occurred:\n\t* Failed to join 127.0.0.1:1: dial tcp 127.0.0.1:1: connect: connection refused\n\n"
         );
         let two = JoinError::NoneContacted(vec![refused(1), refused(2)]).to_string();
-        assert!(two.starts_with("2 errors occurred:\n\t* Failed to join 127.0.0.1:1: "), "{two:?}");
-        assert!(two.ends_with("127.0.0.1:2: connect: connection refused\n\n"), "{two:?}");
+        assert!(
+            two.starts_with("2 errors occurred:\n\t* Failed to join 127.0.0.1:1: "),
+            "{two:?}"
+        );
+        assert!(
+            two.ends_with("127.0.0.1:2: connect: connection refused\n\n"),
+            "{two:?}"
+        );
     }
 
     #[test]
@@ -437,6 +464,9 @@ mod tests {
         };
         let text = error.to_string();
         assert!(text.contains("127.0.0.1:7946 (TCP)"), "{text}");
-        assert!(text.contains("another node: choose another port with Builder::bind"), "{text}");
+        assert!(
+            text.contains("another node: choose another port with Builder::bind"),
+            "{text}"
+        );
     }
 }

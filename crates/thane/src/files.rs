@@ -38,16 +38,26 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let path = target(path);
     // The rename would replace a device or pipe with a regular file.
     if fs::metadata(&path).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "it is not a regular file",
+        ));
     }
     // Only Thane uses this name, so an existing file can be removed.
     let temporary = with_suffix(&path, ".thane.tmp");
-    match write_temporary(&temporary, &path, content, 0o600).and_then(|()| rename(&temporary, &path)) {
+    match write_temporary(&temporary, &path, content, 0o600)
+        .and_then(|()| rename(&temporary, &path))
+    {
         Err(error) if is_about_the_directory(&error) => {
             drop(fs::remove_file(&temporary));
             // If there is nothing to overwrite, the directory is the problem.
-            overwrite(&path, content)
-                .map_err(|later| if later.kind() == io::ErrorKind::NotFound { error } else { later })
+            overwrite(&path, content).map_err(|later| {
+                if later.kind() == io::ErrorKind::NotFound {
+                    error
+                } else {
+                    later
+                }
+            })
         }
         Err(error) => {
             // The file may be incomplete. The next attempt would remove it too.
@@ -63,7 +73,9 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().read(true).write(true).open(path)?;
     let mut old = Vec::new();
-    (&mut file).take(OVERWRITTEN_BYTES_MAX).read_to_end(&mut old)?;
+    (&mut file)
+        .take(OVERWRITTEN_BYTES_MAX)
+        .read_to_end(&mut old)?;
     let mut put = |content: &[u8]| {
         file.rewind()?;
         file.write_all(content)?;
@@ -77,7 +89,12 @@ fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 /// Creates `temporary` and syncs it to disk. It gets the mode and owner of `model`, if that file exists.
-pub(crate) fn write_temporary(temporary: &Path, model: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+pub(crate) fn write_temporary(
+    temporary: &Path,
+    model: &Path,
+    content: &[u8],
+    mode: u32,
+) -> io::Result<()> {
     match fs::remove_file(temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -105,7 +122,9 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
 pub(crate) fn target(path: &Path) -> PathBuf {
     let mut path = path.to_owned();
     for _link in 0..LINKS_MAX {
-        let Ok(next) = fs::read_link(&path) else { break };
+        let Ok(next) = fs::read_link(&path) else {
+            break;
+        };
         path = path.parent().unwrap_or(Path::new("")).join(next);
     }
     path
@@ -121,7 +140,10 @@ pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 /// Syncs the parent directory. Errors are only logged, because not all file systems support this and the rename has
 /// already happened.
 fn sync_directory(path: &Path) {
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
     if let Err(error) = File::open(directory).and_then(|directory| directory.sync_all()) {
         tracing::debug!(target: "thane::driver", kind = "sync_directory", %error, "cannot sync {}", directory.display());
     }
@@ -129,7 +151,10 @@ fn sync_directory(path: &Path) {
 
 fn is_about_the_directory(error: &io::Error) -> bool {
     use io::ErrorKind::{CrossesDevices, PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
-    matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | ResourceBusy | CrossesDevices)
+    matches!(
+        error.kind(),
+        PermissionDenied | ReadOnlyFilesystem | ResourceBusy | CrossesDevices
+    )
 }
 
 /// Gives a new file the owner and group of `model`, as far as permitted. Returns the mode to use: `model`'s mode,
@@ -147,7 +172,11 @@ fn with_owner(file: &File, model: &fs::Metadata) -> io::Result<fs::Permissions> 
     if new.uid() != model.uid() {
         drop(fchown(file, Some(model.uid()), None));
     }
-    let mask = if file.metadata()?.gid() == model.gid() { 0o7777 } else { 0o7707 };
+    let mask = if file.metadata()?.gid() == model.gid() {
+        0o7777
+    } else {
+        0o7707
+    };
     Ok(fs::Permissions::from_mode(model.mode() & mask))
 }
 
@@ -194,7 +223,9 @@ mod tests {
     /// Runs only in the other test's child process, where files are limited to 1 KiB.
     #[test]
     fn on_a_full_disk() {
-        let Some(path) = std::env::var_os(OVERWRITTEN) else { return };
+        let Some(path) = std::env::var_os(OVERWRITTEN) else {
+            return;
+        };
         let error = overwrite(Path::new(&path), &[b'n'; 5000]).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::FileTooLarge, "{error}");
     }
@@ -213,7 +244,10 @@ mod tests {
             .output()
             .unwrap();
         let said = String::from_utf8_lossy(&child.stdout);
-        assert!(child.status.success() && said.contains("1 passed"), "{said}");
+        assert!(
+            child.status.success() && said.contains("1 passed"),
+            "{said}"
+        );
         assert_eq!(fs::read(&path).unwrap(), old);
         fs::remove_file(&path).unwrap();
     }
@@ -226,7 +260,10 @@ mod tests {
         std::os::unix::fs::symlink("real/file", &link).unwrap();
         for content in ["first", "second"] {
             replace(&link, content.as_bytes()).unwrap();
-            assert_eq!(fs::read_to_string(directory.join("real/file")).unwrap(), content);
+            assert_eq!(
+                fs::read_to_string(directory.join("real/file")).unwrap(),
+                content
+            );
             assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
         }
         fs::remove_dir_all(&directory).unwrap();
@@ -235,7 +272,9 @@ mod tests {
     #[test]
     fn a_device_is_left_alone() {
         assert_eq!(
-            replace(Path::new("/dev/null"), b"x").unwrap_err().to_string(),
+            replace(Path::new("/dev/null"), b"x")
+                .unwrap_err()
+                .to_string(),
             "it is not a regular file"
         );
     }
@@ -253,7 +292,11 @@ mod tests {
         fs::set_permissions(&directory, fs::Permissions::from_mode(0o755)).unwrap();
         replaced.unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "after");
-        assert_eq!(fs::read_dir(&directory).unwrap().count(), 1, "no temporary file is left behind");
+        assert_eq!(
+            fs::read_dir(&directory).unwrap().count(),
+            1,
+            "no temporary file is left behind"
+        );
         fs::remove_dir_all(&directory).unwrap();
     }
 }

@@ -1,6 +1,9 @@
 //! The machine that a node runs on: its wall clock, randomness, threads and sockets.
 
-#![cfg_attr(not(feature = "testing"), allow(clippy::unused_self, reason = "only the real machine exists"))]
+#![cfg_attr(
+    not(feature = "testing"),
+    allow(clippy::unused_self, reason = "only the real machine exists")
+)]
 
 use std::io;
 use std::net::SocketAddr;
@@ -59,7 +62,10 @@ impl Host {
         if self.is_simulated() {
             return work();
         }
-        match tokio::task::spawn_blocking(work).await.map_err(JoinError::try_into_panic) {
+        match tokio::task::spawn_blocking(work)
+            .await
+            .map_err(JoinError::try_into_panic)
+        {
             Ok(result) => result,
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
             // The runtime is shutting down, and is about to drop the caller.
@@ -92,21 +98,26 @@ impl Host {
             });
             return Ok(sender);
         }
-        thread::Builder::new().name(name.to_owned()).spawn(move || {
-            while queue.blocking_recv_many(&mut batch, batch_max) > 0 {
-                write(&mut batch);
-                batch.clear();
-            }
-            drop((write, open));
-        })?;
+        thread::Builder::new()
+            .name(name.to_owned())
+            .spawn(move || {
+                while queue.blocking_recv_many(&mut batch, batch_max) > 0 {
+                    write(&mut batch);
+                    batch.clear();
+                }
+                drop((write, open));
+            })?;
         Ok(sender)
     }
 
     pub(crate) fn listen(&self, addr: SocketAddr) -> Result<Sockets, StartError> {
         #[cfg(feature = "testing")]
         if let Some(machine) = &self.machine {
-            let (udp, tcp) =
-                machine.listen().map_err(|error| StartError::Listen { addr, protocol: "TCP", error })?;
+            let (udp, tcp) = machine.listen().map_err(|error| StartError::Listen {
+                addr,
+                protocol: "TCP",
+                error,
+            })?;
             return Ok(Sockets { udp, tcp, addr });
         }
         sockets::listen(addr)

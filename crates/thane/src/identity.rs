@@ -39,8 +39,9 @@ mod signing;
 mod token;
 
 pub use thane_core::identity::{
-    Admitted, Bans, Credential, Grant, IdentityCounters, IdentityReport, LastRefusal, MemberIdentity, Mode,
-    PublicKey, Refusal, RefusedPeer, Revocation, Role, Standing, TokenInfo, is_listed,
+    Admitted, Bans, Credential, Grant, IdentityCounters, IdentityReport, LastRefusal,
+    MemberIdentity, Mode, PublicKey, Refusal, RefusedPeer, Revocation, Role, Standing, TokenInfo,
+    is_listed,
 };
 
 pub(crate) use self::file::Settings;

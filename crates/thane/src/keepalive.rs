@@ -31,7 +31,12 @@ pub fn enable<'a>(socket: impl Into<SockRef<'a>>, idle: Duration) {
 
 fn configure(socket: &SockRef<'_>, idle: Duration) -> io::Result<()> {
     let keepalive = TcpKeepalive::new().with_time(idle);
-    #[cfg(any(target_os = "linux", target_os = "macos", target_os = "freebsd", windows))]
+    #[cfg(any(
+        target_os = "linux",
+        target_os = "macos",
+        target_os = "freebsd",
+        windows
+    ))]
     let keepalive = keepalive.with_retries(PROBES).with_interval(PROBE_INTERVAL);
     socket.set_tcp_keepalive(&keepalive)?;
     // No probes are sent while data is unacknowledged, and Linux would retransmit it for 15 minutes.
@@ -56,9 +61,16 @@ mod tests {
         assert!(!socket.keepalive().unwrap(), "loopback needs no probes");
 
         configure(&socket, CLIENT_IDLE).unwrap();
-        let probing = socket.tcp_keepalive_interval().unwrap() * socket.tcp_keepalive_retries().unwrap();
+        let probing =
+            socket.tcp_keepalive_interval().unwrap() * socket.tcp_keepalive_retries().unwrap();
         assert!(socket.keepalive().unwrap());
-        assert_eq!(socket.tcp_keepalive_time().unwrap() + probing, Duration::from_secs(30));
-        assert_eq!(socket.tcp_user_timeout().unwrap(), Some(Duration::from_secs(30)));
+        assert_eq!(
+            socket.tcp_keepalive_time().unwrap() + probing,
+            Duration::from_secs(30)
+        );
+        assert_eq!(
+            socket.tcp_user_timeout().unwrap(),
+            Some(Duration::from_secs(30))
+        );
     }
 }

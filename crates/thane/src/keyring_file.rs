@@ -20,10 +20,21 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 
 /// Reads the file, which must exist and have at least one key.
 pub(crate) fn load(path: &Path) -> Result<Keyring, StartError> {
-    let failed = |problem: String| StartError::KeyringFile { path: path.to_owned(), problem };
+    let failed = |problem: String| StartError::KeyringFile {
+        path: path.to_owned(),
+        problem,
+    };
     let content = fs::read(path).map_err(|error| {
-        let action = if error.kind() == std::io::ErrorKind::NotFound { "stat" } else { "open" };
-        failed(format!("{action} {}: {}", path.display(), file_error(&error)))
+        let action = if error.kind() == std::io::ErrorKind::NotFound {
+            "stat"
+        } else {
+            "open"
+        };
+        failed(format!(
+            "{action} {}: {}",
+            path.display(),
+            file_error(&error)
+        ))
     })?;
     keyring_file::parse(&content).map_err(|error| failed(error.to_string()))
 }
@@ -50,8 +61,17 @@ impl KeyringWriter {
             .ok();
         let (to_write, waiting) = mpsc::channel(WAITING_MAX);
         let (done, written) = mpsc::channel(WAITING_MAX);
-        let writer = Writer { path, unwritten: None, retry: RETRY, _claim: claim };
-        Self { to_write, written, task: tokio::spawn(writer.run(waiting, done)) }
+        let writer = Writer {
+            path,
+            unwritten: None,
+            retry: RETRY,
+            _claim: claim,
+        };
+        Self {
+            to_write,
+            written,
+            task: tokio::spawn(writer.run(waiting, done)),
+        }
     }
 
     /// Queues a keyring for writing. Fails immediately if the queue is full, which the core prevents.
@@ -77,7 +97,10 @@ impl KeyringWriter {
 
 /// The input that reports the result of a write to the core.
 pub(crate) fn persisted(token: u64, result: Result<(), Error>) -> Input {
-    Input::KeyringPersisted { token, result: result.map_err(|error| error.to_string()) }
+    Input::KeyringPersisted {
+        token,
+        result: result.map_err(|error| error.to_string()),
+    }
 }
 
 /// The state of the writer task.
@@ -121,7 +144,10 @@ impl Writer {
         let (result, ring) = match writing {
             Ok((result, ring)) => (result, Some(ring)),
             // A bug, or runtime shutdown.
-            Err(error) => (Err(Error::internal(error.to_string())), self.unwritten.clone()),
+            Err(error) => (
+                Err(Error::internal(error.to_string())),
+                self.unwritten.clone(),
+            ),
         };
         match &result {
             Ok(()) => {
@@ -147,8 +173,9 @@ impl Writer {
 }
 
 fn write(path: &Path, ring: &Keyring) -> Result<(), Error> {
-    files::replace(path, keyring_file::encode(ring).as_bytes())
-        .map_err(|error| Error::internal(format!("open {}: {}", path.display(), file_error(&error))))
+    files::replace(path, keyring_file::encode(ring).as_bytes()).map_err(|error| {
+        Error::internal(format!("open {}: {}", path.display(), file_error(&error)))
+    })
 }
 
 #[cfg(test)]
@@ -190,7 +217,8 @@ mod tests {
     /// No matter when a node is killed, its file holds a complete keyring: the last one confirmed, or the next.
     #[test]
     fn a_keyring_is_replaced_atomically_even_if_the_node_is_killed() {
-        let path = std::env::temp_dir().join(format!("thane-keyring-killed-{}", std::process::id()));
+        let path =
+            std::env::temp_dir().join(format!("thane-keyring-killed-{}", std::process::id()));
         let mut last = 0;
         for wait in moments(12, Duration::from_millis(200)) {
             let victim = Victim::start("keyring_file::tests::victim", &path, last + 1);
@@ -203,7 +231,9 @@ mod tests {
             let found = step_of(&load(&path).unwrap()).expect("the file holds a complete keyring");
             // `first_step` consumed the first step, which is no later than any other.
             assert!(
-                found == reported || found == reported + 1 || (output.steps.is_empty() && found > last),
+                found == reported
+                    || found == reported + 1
+                    || (output.steps.is_empty() && found > last),
                 "{found}, told {reported}"
             );
             last = found;

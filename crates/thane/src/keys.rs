@@ -77,7 +77,9 @@ impl Node {
     /// The cluster as a whole should encrypt no more than 2³² packets with one key, because nonces are random and may
     /// repeat beyond that. A member sends about two packets per second, so 1,000 members reach the limit in 25 days.
     pub async fn key_uses(&self) -> Vec<KeyUse> {
-        self.read(|core| core.key_uses().to_vec()).await.unwrap_or_default()
+        self.read(|core| core.key_uses().to_vec())
+            .await
+            .unwrap_or_default()
     }
 
     /// Returns a lower bound on how long the current key has been in use: the time since the keyring file was written
@@ -87,7 +89,11 @@ impl Node {
         let uses = self.key_uses().await;
         let here = self.now().since(uses.last()?.since);
         // Only the first key can predate this run of the node.
-        Some(if uses.len() == 1 { here + self.inner.keyring_age } else { here })
+        Some(if uses.len() == 1 {
+            here + self.inner.keyring_age
+        } else {
+            here
+        })
     }
 
     /// Runs any of the four key commands. Each response is also relayed through up to `relay_factor` members, to guard
@@ -98,11 +104,21 @@ impl Node {
     /// # Errors
     /// If the query could not be sent: this node has too many queries running, the query is too large, or the node has
     /// stopped.
-    pub async fn keys(&self, command: KeyCommand, relay_factor: u8) -> Result<KeyReport, KeysError> {
-        let report = self.carry_out(Input::Keys { command, relay_factor }, |outcome| match outcome {
-            Outcome::Keys(report) => Ok(report),
-            other => Err(other),
-        });
+    pub async fn keys(
+        &self,
+        command: KeyCommand,
+        relay_factor: u8,
+    ) -> Result<KeyReport, KeysError> {
+        let report = self.carry_out(
+            Input::Keys {
+                command,
+                relay_factor,
+            },
+            |outcome| match outcome {
+                Outcome::Keys(report) => Ok(report),
+                other => Err(other),
+            },
+        );
         report.await.map_err(|refused| match refused {
             CommandError::Stopped => KeysError::Stopped,
             refused => KeysError::Refused(refused),

@@ -62,7 +62,9 @@ impl Victim {
 
     /// Waits for the victim's first step.
     pub(crate) fn first_step(&self) -> (u64, Instant) {
-        self.steps.recv_timeout(Duration::from_secs(60)).expect("the victim starts working")
+        self.steps
+            .recv_timeout(Duration::from_secs(60))
+            .expect("the victim starts working")
     }
 
     /// Kills the victim. Returns its output and the time of the kill.
@@ -71,7 +73,12 @@ impl Victim {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
         // The sender is dropped when the pipe closes.
-        (Progress { steps: self.steps.iter().collect() }, end)
+        (
+            Progress {
+                steps: self.steps.iter().collect(),
+            },
+            end,
+        )
     }
 }
 
@@ -85,22 +92,34 @@ impl Drop for Victim {
 
 /// Returns the victim's path and first step, or `None` if this process is not a victim.
 pub(crate) fn orders() -> Option<(PathBuf, u64)> {
-    Some((std::env::var_os(PATH)?.into(), std::env::var(FROM).ok()?.parse().ok()?))
+    Some((
+        std::env::var_os(PATH)?.into(),
+        std::env::var(FROM).ok()?.parse().ok()?,
+    ))
 }
 
 /// Prints a completed step from the victim.
 pub(crate) fn report_step(step: u64) {
     let mut stdout = std::io::stdout().lock();
     // Exit if the parent has stopped reading.
-    if writeln!(stdout, "{MARK}{step}").and_then(|()| stdout.flush()).is_err() {
+    if writeln!(stdout, "{MARK}{step}")
+        .and_then(|()| stdout.flush())
+        .is_err()
+    {
         std::process::exit(0);
     }
 }
 
 /// Returns random delays between starting a victim and killing it. Prints the seed.
 pub(crate) fn moments(count: usize, longest: Duration) -> Vec<Duration> {
-    let seed = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().subsec_nanos();
-    let seed = std::env::var("THANE_TEST_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(seed);
+    let seed = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .unwrap()
+        .subsec_nanos();
+    let seed = std::env::var("THANE_TEST_SEED")
+        .ok()
+        .and_then(|seed| seed.parse().ok())
+        .unwrap_or(seed);
     println!("kill moments of THANE_TEST_SEED={seed}");
     let mut state = seed;
     let draws = std::iter::repeat_with(|| {

@@ -66,8 +66,15 @@ struct Store {
 
 /// Takes the views of the node's own store, the shared store and the system store.
 pub(crate) fn register(registry: &mut Registry, [own, shared, system]: [View; 3]) {
-    let stores = [(NUMBER, own), (SHARED_NUMBER, shared), (SYSTEM_NUMBER, system)]
-        .map(|(layer, view)| Store { persisted: registry.replica(layer, view.clone(), View::close), view });
+    let stores = [
+        (NUMBER, own),
+        (SHARED_NUMBER, shared),
+        (SYSTEM_NUMBER, system),
+    ]
+    .map(|(layer, view)| Store {
+        persisted: registry.replica(layer, view.clone(), View::close),
+        view,
+    });
     registry.state(Stores(stores));
 }
 
@@ -124,13 +131,19 @@ impl Node {
     /// Returns the key-value store. On a node without [`Builder::kv`](crate::Builder::kv), it is empty and rejects
     /// writes.
     pub fn kv(&self) -> Kv {
-        Kv { node: self.clone(), which: Which::Own }
+        Kv {
+            node: self.clone(),
+            which: Which::Own,
+        }
     }
 
     /// Returns the small store shared by all [cells](crate::cells) of the fleet. On a node without a cell, it is empty
     /// and rejects writes.
     pub fn shared(&self) -> Kv {
-        Kv { node: self.clone(), which: Which::Shared }
+        Kv {
+            node: self.clone(),
+            which: Which::Shared,
+        }
     }
 
     /// The records that Thane keeps for the whole cluster, such as [external services](crate::services::external).
@@ -139,7 +152,10 @@ impl Node {
     /// This handle is for backups. Each prefix belongs to one feature, which defines the format of its values.
     #[doc(hidden)]
     pub fn system(&self) -> Kv {
-        Kv { node: self.clone(), which: Which::System }
+        Kv {
+            node: self.clone(),
+            which: Which::System,
+        }
     }
 }
 
@@ -156,7 +172,10 @@ impl Kv {
     /// compare-and-set act only on values that this replica has, so on [`Node::kv`] they first wait up to [`LOADING_WAIT_MAX`] for it to load.
     pub fn freshness(&self) -> Freshness {
         let now = self.node.now();
-        self.node.inner.admission.limit(self.view().freshness(now), now)
+        self.node
+            .inner
+            .admission
+            .limit(self.view().freshness(now), now)
     }
 
     /// Waits up to [`LOADING_WAIT_MAX`] for the local replica to finish loading.
@@ -165,7 +184,12 @@ impl Kv {
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if it is still loading, or the node has stopped.
     pub async fn loaded(&self) -> Result<(), Error> {
         self.node.ensure_running()?;
-        loading::wait(LOADING_WAIT_MAX, || self.ensure_loaded(), |until| self.node.pause_until(until)).await
+        loading::wait(
+            LOADING_WAIT_MAX,
+            || self.ensure_loaded(),
+            |until| self.node.pause_until(until),
+        )
+        .await
     }
 
     /// Like [`Kv::loaded`], but does not wait.
@@ -173,7 +197,11 @@ impl Kv {
     /// # Errors
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) while the local replica is loading.
     pub fn ensure_loaded(&self) -> Result<(), Error> {
-        if self.freshness().is_loaded() { Ok(()) } else { Err(self.still_loading()) }
+        if self.freshness().is_loaded() {
+            Ok(())
+        } else {
+            Err(self.still_loading())
+        }
     }
 
     fn still_loading(&self) -> Error {
@@ -242,9 +270,14 @@ impl Kv {
         lasts: Duration,
     ) -> Result<(), WriteError> {
         let action = Action::Put(value.into());
-        self.write(vec![Edit { key: key.to_owned(), action, expects: None, lasts: Some(lasts) }])
-            .await
-            .map(drop)
+        self.write(vec![Edit {
+            key: key.to_owned(),
+            action,
+            expects: None,
+            lasts: Some(lasts),
+        }])
+        .await
+        .map(drop)
     }
 
     /// Compare-and-set: sets the value only if the key still has this [version](Entry::version). Pass 0 to require that
@@ -253,11 +286,21 @@ impl Kv {
     ///
     /// # Errors
     /// [`WriteError::Differs`] if the version differs. See also [`Kv::put`].
-    pub async fn put_if(&self, key: &str, value: impl Into<Bytes>, version: u64) -> Result<(), WriteError> {
+    pub async fn put_if(
+        &self,
+        key: &str,
+        value: impl Into<Bytes>,
+        version: u64,
+    ) -> Result<(), WriteError> {
         let action = Action::Put(value.into());
-        self.write(vec![Edit { key: key.to_owned(), action, expects: Some(version), lasts: None }])
-            .await
-            .map(drop)
+        self.write(vec![Edit {
+            key: key.to_owned(),
+            action,
+            expects: Some(version),
+            lasts: None,
+        }])
+        .await
+        .map(drop)
     }
 
     /// Deletes a key. Deleting a key that does not exist is not an error.
@@ -282,7 +325,9 @@ impl Kv {
     /// # Errors
     /// See [`Kv::count`].
     pub async fn insert(&self, key: &str, element: &str) -> Result<(), WriteError> {
-        self.edit(key, Action::Insert(element.to_owned())).await.map(drop)
+        self.edit(key, Action::Insert(element.to_owned()))
+            .await
+            .map(drop)
     }
 
     /// Removes an element from a set.
@@ -290,15 +335,24 @@ impl Kv {
     /// # Errors
     /// See [`Kv::count`].
     pub async fn remove(&self, key: &str, element: &str) -> Result<(), WriteError> {
-        self.edit(key, Action::Remove(element.to_owned())).await.map(drop)
+        self.edit(key, Action::Remove(element.to_owned()))
+            .await
+            .map(drop)
     }
 
     /// Sets a field of a map. Members can write different fields at the same time.
     ///
     /// # Errors
     /// See [`Kv::count`].
-    pub async fn put_field(&self, key: &str, field: &str, value: impl Into<Bytes>) -> Result<(), WriteError> {
-        self.edit(key, Action::PutField(field.to_owned(), value.into())).await.map(drop)
+    pub async fn put_field(
+        &self,
+        key: &str,
+        field: &str,
+        value: impl Into<Bytes>,
+    ) -> Result<(), WriteError> {
+        self.edit(key, Action::PutField(field.to_owned(), value.into()))
+            .await
+            .map(drop)
     }
 
     /// Removes a field from a map.
@@ -306,7 +360,9 @@ impl Kv {
     /// # Errors
     /// See [`Kv::count`].
     pub async fn remove_field(&self, key: &str, field: &str) -> Result<(), WriteError> {
-        self.edit(key, Action::RemoveField(field.to_owned())).await.map(drop)
+        self.edit(key, Action::RemoveField(field.to_owned()))
+            .await
+            .map(drop)
     }
 
     /// Applies up to [`limits::EDITS_MAX`] edits, atomically on this replica. Other replicas may apply them one by one.
@@ -317,7 +373,10 @@ impl Kv {
     pub async fn write(&self, edits: Vec<Edit>) -> Result<Vec<i64>, WriteError> {
         let needs_entry = |edit: &Edit| {
             edit.expects.is_some()
-                || matches!(edit.action, Action::Delete | Action::Remove(_) | Action::RemoveField(_))
+                || matches!(
+                    edit.action,
+                    Action::Delete | Action::Remove(_) | Action::RemoveField(_)
+                )
         };
         if matches!(self.which, Which::Own) && edits.iter().any(needs_entry) {
             // The store stays writable even if loading takes too long.
@@ -329,14 +388,23 @@ impl Kv {
     }
 
     /// Like [`Kv::write`], but does not wait for the disk. Also returns the number to pass to [`Kv::persisted`].
-    pub(crate) async fn write_to_memory(&self, edits: Vec<Edit>) -> Result<(u64, Vec<i64>), WriteError> {
+    pub(crate) async fn write_to_memory(
+        &self,
+        edits: Vec<Edit>,
+    ) -> Result<(u64, Vec<i64>), WriteError> {
         self.node.ensure_admitted()?;
         let keys: Vec<String> = edits.iter().map(|edit: &Edit| edit.key.clone()).collect();
-        match self.ask(KvCommand::Write { now: self.node.host().unix_ms(), edits }).await? {
+        match self
+            .ask(KvCommand::Write {
+                now: self.node.host().unix_ms(),
+                edits,
+            })
+            .await?
+        {
             KvAnswer::Written { number, sums } => Ok((number, sums)),
-            KvAnswer::Differs { edit } => {
-                Err(WriteError::Differs { key: keys.into_iter().nth(edit as usize).unwrap_or_default() })
-            }
+            KvAnswer::Differs { edit } => Err(WriteError::Differs {
+                key: keys.into_iter().nth(edit as usize).unwrap_or_default(),
+            }),
             other => Err(unexpected(&other).into()),
         }
     }
@@ -370,22 +438,42 @@ impl Kv {
     }
 
     async fn edit(&self, key: &str, action: Action) -> Result<Vec<i64>, WriteError> {
-        self.write(vec![Edit { key: key.to_owned(), action, expects: None, lasts: None }]).await
+        self.write(vec![Edit {
+            key: key.to_owned(),
+            action,
+            expects: None,
+            lasts: None,
+        }])
+        .await
     }
 
     async fn ask(&self, command: KvCommand) -> Result<KvAnswer, CommandError> {
         let (layer, if_missing) = match self.which {
-            Which::Shared => (SHARED_NUMBER, "this member has no cell, so it has no shared keys"),
-            Which::System => (SYSTEM_NUMBER, "this member runs without services, so it has no system store"),
+            Which::Shared => (
+                SHARED_NUMBER,
+                "this member has no cell, so it has no shared keys",
+            ),
+            Which::System => (
+                SYSTEM_NUMBER,
+                "this member runs without services, so it has no system store",
+            ),
             Which::Own => {
-                return match self.node.submit(Input::Kv(command)).await.ok_or(CommandError::Stopped)? {
+                return match self
+                    .node
+                    .submit(Input::Kv(command))
+                    .await
+                    .ok_or(CommandError::Stopped)?
+                {
                     Response::Answer(Answer::Kv(answer)) => answer,
                     other => Err(other.unexpected()),
                 };
             }
         };
-        let answer =
-            self.node.command_layer(layer, command.encode()).await.map_err(|refused| match refused {
+        let answer = self
+            .node
+            .command_layer(layer, command.encode())
+            .await
+            .map_err(|refused| match refused {
                 CommandError::NoLayer { .. } => self.node.layer_error(Error::disabled(if_missing)),
                 other => other,
             })?;
@@ -401,10 +489,18 @@ pub(crate) async fn wait_for_disk(
 ) -> Result<(), WriteError> {
     let answered = |progress: &OnDisk| progress.number >= number || !progress.reason.is_empty();
     let Ok(progress) = tokio::time::timeout(DISK_MAX, progress.wait_for(answered)).await else {
-        return Err(WriteError::NotKept { reason: format!("the disk did not respond within {DISK_MAX:?}") });
+        return Err(WriteError::NotKept {
+            reason: format!("the disk did not respond within {DISK_MAX:?}"),
+        });
     };
     let progress = progress.map_err(|_stopped| CommandError::Stopped)?.clone();
-    if number > progress.number { Err(WriteError::NotKept { reason: progress.reason }) } else { Ok(()) }
+    if number > progress.number {
+        Err(WriteError::NotKept {
+            reason: progress.reason,
+        })
+    } else {
+        Ok(())
+    }
 }
 
 fn begun(kv: &Kv, watch: Option<thane_core::kv::Watch>) -> Result<Watch, CommandError> {
@@ -446,12 +542,14 @@ pub enum KvEvent {
 impl Watch {
     /// Waits for the next event. Returns `None` once the node has stopped. Cancel-safe: dropping the future loses no event.
     pub async fn next_event(&mut self) -> Option<KvEvent> {
-        Some(match std::future::poll_fn(|context| self.0.poll(context)).await? {
-            Update::Is(entry) => KvEvent::Put(entry),
-            Update::Gone(key) => KvEvent::Deleted(key),
-            Update::Complete => KvEvent::Synced,
-            Update::Again => KvEvent::Reset,
-        })
+        Some(
+            match std::future::poll_fn(|context| self.0.poll(context)).await? {
+                Update::Is(entry) => KvEvent::Put(entry),
+                Update::Gone(key) => KvEvent::Deleted(key),
+                Update::Complete => KvEvent::Synced,
+                Update::Again => KvEvent::Reset,
+            },
+        )
     }
 
     #[doc(hidden)]

@@ -149,18 +149,20 @@ pub use driver::events::{EVENT_QUEUE_MAX, Event, Events, Missed};
 pub use driver::query::{IncomingQuery, Query, QueryReplies, REPLY_QUEUE_MAX, Reply};
 pub use driver::{IoCounters, Stopped};
 pub use error::{
-    ForceLeaveError, JoinError, KeysError, LeaveError, QueryError, RespondError, SetTagsError, StartError,
+    ForceLeaveError, JoinError, KeysError, LeaveError, QueryError, RespondError, SetTagsError,
+    StartError,
 };
 #[doc(hidden)]
 pub use host::Host;
 pub use member_watch::MemberWatch;
 pub use node::{Coalesce, JoinReport, Node};
 pub use thane_core::{
-    AnswerWay, BroadcastTimeout, Candidate, Cause, Change, CommandError, Config, ConfigError, Coordinate,
-    Counters, Delegate, Detector, Error, ErrorCode, ErrorKind, Evidence, Freshness, Key, KeyCommand,
-    KeyError, KeyReport, KeyUse, Keyring, LastAnswer, LifeState, Measure, Measurement, Measurements, Member,
-    NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG, Network, Path, ProbeFailure, Prune, Relay, Replay, State,
-    Stats, Status, Tags, TcpProbe, Time, USER_EVENT_BYTES_MAX, UserEvent, Versions, Veto,
+    AnswerWay, BroadcastTimeout, Candidate, Cause, Change, CommandError, Config, ConfigError,
+    Coordinate, Counters, Delegate, Detector, Error, ErrorCode, ErrorKind, Evidence, Freshness,
+    Key, KeyCommand, KeyError, KeyReport, KeyUse, Keyring, LastAnswer, LifeState, Measure,
+    Measurement, Measurements, Member, NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG, Network, Path,
+    ProbeFailure, Prune, Relay, Replay, State, Stats, Status, Tags, TcpProbe, Time,
+    USER_EVENT_BYTES_MAX, UserEvent, Versions, Veto,
 };
 
 // These items exist for the agent.
@@ -177,11 +179,14 @@ pub use resolve::{look_up, parse_ip};
 #[doc(hidden)]
 pub use secure::fuzz_datagram;
 #[doc(hidden)]
-#[allow(deprecated, reason = "code that uses the former names must still compile")]
+#[allow(
+    deprecated,
+    reason = "code that uses the former names must still compile"
+)]
 pub use thane_core::{
-    CoalesceConfig, Comparison, DroppedPacket, ExchangeError, JoinFailure, Layer, Level, MemberEventKind,
-    Notice, Pattern, PatternError, Periods, StopReason, Subsystem, UnknownDetector, announced_tags,
-    shared_network,
+    CoalesceConfig, Comparison, DroppedPacket, ExchangeError, JoinFailure, Layer, Level,
+    MemberEventKind, Notice, Pattern, PatternError, Periods, StopReason, Subsystem,
+    UnknownDetector, announced_tags, shared_network,
 };
 
 /// Human-readable descriptions of the causes of events.

@@ -24,7 +24,9 @@ pub(crate) async fn wait<Pause: Future<Output = Option<()>>>(
         if now - *begun.get_or_insert(now) >= limit {
             return Err(loading);
         }
-        pause_until(now + intervals.advance()).await.ok_or(CommandError::Stopped)?;
+        pause_until(now + intervals.advance())
+            .await
+            .ok_or(CommandError::Stopped)?;
     }
     Ok(())
 }

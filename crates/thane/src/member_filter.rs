@@ -26,14 +26,21 @@ impl MemberFilter {
             Pattern::anchored(expression)
                 .map_err(|error| format!("Failed to compile regex: {expression:?}: {error}"))
         };
-        let unless_empty =
-            |expression: &str| (!expression.is_empty()).then(|| compile(expression)).transpose();
+        let unless_empty = |expression: &str| {
+            (!expression.is_empty())
+                .then(|| compile(expression))
+                .transpose()
+        };
         let name = unless_empty(&self.name)?;
         let status = unless_empty(&self.status)?;
-        let tags = self.tags.iter().map(|(key, expression)| compile(expression).map(|it| (key.clone(), it)));
+        let tags = self
+            .tags
+            .iter()
+            .map(|(key, expression)| compile(expression).map(|it| (key.clone(), it)));
         let tags = tags.collect::<Result<Vec<_>, _>>()?;
         Ok(move |member: &Member| {
-            name.as_ref().is_none_or(|pattern| pattern.is_match(member.name.as_bytes()))
+            name.as_ref()
+                .is_none_or(|pattern| pattern.is_match(member.name.as_bytes()))
                 && status
                     .as_ref()
                     .is_none_or(|pattern| pattern.is_match(member.status.to_string().as_bytes()))
@@ -52,7 +59,10 @@ pub(crate) mod tests {
 
     pub(crate) fn member(name: &str, tags: &[(&str, &str)]) -> Member {
         let mut config = Config::lan(name, ([127, 0, 0, 1], 7946).into());
-        config.tags = tags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        config.tags = tags
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+            .collect();
         Node::new(config, 0.into(), Time::ZERO).unwrap().local()
     }
 
@@ -71,16 +81,32 @@ pub(crate) mod tests {
             (&[], "alive|left", "", true),
             (&[], "failed", "", false),
         ] {
-            let tags = tags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-            let filter = MemberFilter { tags, status: status.into(), name: name.into() };
+            let tags = tags
+                .iter()
+                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+                .collect();
+            let filter = MemberFilter {
+                tags,
+                status: status.into(),
+                name: name.into(),
+            };
             assert_eq!(filter.compile().unwrap()(&web), expected, "{filter:?}");
         }
     }
 
     #[test]
     fn a_bad_expression_is_named_in_one_line() {
-        let error = MemberFilter { name: "we**b".into(), ..MemberFilter::default() }.compile().err().unwrap();
-        assert!(error.starts_with(r#"Failed to compile regex: "we**b": character 3, `**`: "#), "{error}");
+        let error = MemberFilter {
+            name: "we**b".into(),
+            ..MemberFilter::default()
+        }
+        .compile()
+        .err()
+        .unwrap();
+        assert!(
+            error.starts_with(r#"Failed to compile regex: "we**b": character 3, `**`: "#),
+            "{error}"
+        );
         assert!(!error.contains('\n'), "{error}");
     }
 }

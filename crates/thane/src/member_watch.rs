@@ -47,7 +47,10 @@ impl Node {
     /// # }
     /// ```
     pub fn watch_members(&self, tags: &[(&str, &str)]) -> MemberWatch {
-        let tags = tags.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let tags = tags
+            .iter()
+            .map(|&(key, value)| (key.to_owned(), value.to_owned()))
+            .collect();
         let (list, receiver) = watch::channel(None);
         let node = Arc::downgrade(&self.inner);
         self.inner.runtime.spawn(async move {
@@ -62,9 +65,13 @@ impl Node {
 
     /// Whether this node has seeds, but has no member list from a peer. A node that is cut off still knows its failed peers.
     pub(crate) async fn awaits_first_join(&self) -> bool {
-        matches!(self.ask(|reply| Command::Search { reply }).await, Some(Search::Alone { .. }))
-            && self.read(|core| core.counters().push_pulls == 0 || core.members().nth(1).is_none()).await
-                == Some(true)
+        matches!(
+            self.ask(|reply| Command::Search { reply }).await,
+            Some(Search::Alone { .. })
+        ) && self
+            .read(|core| core.counters().push_pulls == 0 || core.members().nth(1).is_none())
+            .await
+            == Some(true)
     }
 }
 
@@ -75,9 +82,13 @@ impl MemberWatch {
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if the list is not known yet, or the node has stopped. Use
     /// [`MemberWatch::changed`] to wait for the first list, which takes a moment even on a node that has joined.
     pub fn current(&self) -> Result<Arc<[Member]>, Error> {
-        self.0.has_changed().map_err(|_closed| CommandError::Stopped)?;
+        self.0
+            .has_changed()
+            .map_err(|_closed| CommandError::Stopped)?;
         self.0.borrow().clone().ok_or_else(|| {
-            Error::unavailable("the members are not known yet; await MemberWatch::changed for the first list")
+            Error::unavailable(
+                "the members are not known yet; await MemberWatch::changed for the first list",
+            )
         })
     }
 
@@ -87,7 +98,10 @@ impl MemberWatch {
     /// # Errors
     /// If the node has stopped.
     pub async fn changed(&mut self) -> Result<Arc<[Member]>, Error> {
-        self.0.changed().await.map_err(|_closed| CommandError::Stopped)?;
+        self.0
+            .changed()
+            .await
+            .map_err(|_closed| CommandError::Stopped)?;
         self.wait_for(|_| true).await
     }
 
@@ -99,23 +113,41 @@ impl MemberWatch {
         &mut self,
         mut condition: impl FnMut(&[Member]) -> bool,
     ) -> Result<Arc<[Member]>, Error> {
-        self.0.has_changed().map_err(|_closed| CommandError::Stopped)?;
-        let list = self.0.wait_for(|list| list.as_deref().is_some_and(&mut condition)).await;
-        Ok(list.ok().and_then(|list| list.clone()).ok_or(CommandError::Stopped)?)
+        self.0
+            .has_changed()
+            .map_err(|_closed| CommandError::Stopped)?;
+        let list = self
+            .0
+            .wait_for(|list| list.as_deref().is_some_and(&mut condition))
+            .await;
+        Ok(list
+            .ok()
+            .and_then(|list| list.clone())
+            .ok_or(CommandError::Stopped)?)
     }
 }
 
 /// Keeps `list` up to date until the node stops. Events only trigger a new read, so missing some does no harm.
-async fn follow(node: Weak<Inner>, tags: Vec<(String, String)>, list: &watch::Sender<List>) -> Option<()> {
+async fn follow(
+    node: Weak<Inner>,
+    tags: Vec<(String, String)>,
+    list: &watch::Sender<List>,
+) -> Option<()> {
     while Node::upgrade(&node)?.awaits_first_join().await {
         tokio::time::sleep(REFRESH_INTERVAL).await;
     }
     loop {
         // Subscribe before reading, so that no change falls in between.
         let events = Node::upgrade(&node)?.events();
-        let mut members: Vec<Member> = Node::upgrade(&node)?.read(|core| core.members().collect()).await?;
+        let mut members: Vec<Member> = Node::upgrade(&node)?
+            .read(|core| core.members().collect())
+            .await?;
         members.retain(|member| is_selected(member, &tags));
-        if !list.borrow().as_deref().is_some_and(|known| identities(known).eq(identities(&members))) {
+        if !list
+            .borrow()
+            .as_deref()
+            .is_some_and(|known| identities(known).eq(identities(&members)))
+        {
             list.send_replace(Some(members.into()));
         }
         next_change(events).await?;
@@ -125,19 +157,23 @@ async fn follow(node: Weak<Inner>, tags: Vec<(String, String)>, list: &watch::Se
 
 fn is_selected(member: &Member, wanted: &[(String, String)]) -> bool {
     matches!(member.status, Status::Alive | Status::Leaving)
-        && wanted.iter().all(|(key, value)| member.tags().get(key) == Some(value))
+        && wanted
+            .iter()
+            .all(|(key, value)| member.tags().get(key) == Some(value))
 }
 
 /// The fields whose change makes a new list.
 fn identities(members: &[Member]) -> impl Iterator<Item = impl PartialEq> {
-    members.iter().map(|member| (&member.name, member.addr, &member.meta))
+    members
+        .iter()
+        .map(|member| (&member.name, member.addr, &member.meta))
 }
 
 /// Waits until the list may have changed. Returns `None` if the node has stopped.
 async fn next_change(mut events: Events) -> Option<()> {
     use Event::{Query, Reachable, Refuted, Suspected, Told, Unreachable, User};
-    while let User(_) | Query(_) | Told(_) | Suspected(_) | Refuted(_) | Unreachable(_) | Reachable(_) =
-        events.next().await?
+    while let User(_) | Query(_) | Told(_) | Suspected(_) | Refuted(_) | Unreachable(_)
+    | Reachable(_) = events.next().await?
     {}
     Some(())
 }
@@ -150,11 +186,22 @@ mod tests {
 
     #[tokio::test]
     async fn missed_events_count_as_a_change() {
-        let node = Node::builder().name("a").bind("127.0.0.1:0").start().await.unwrap();
+        let node = Node::builder()
+            .name("a")
+            .bind("127.0.0.1:0")
+            .start()
+            .await
+            .unwrap();
         let events = node.events();
         for _ in 0..=EVENT_QUEUE_MAX {
-            node.inner.hub.publish(Event::Told(Notification { layer: 40, what: "unrelated".into() }));
+            node.inner.hub.publish(Event::Told(Notification {
+                layer: 40,
+                what: "unrelated".into(),
+            }));
         }
-        assert_eq!(tokio::time::timeout(Duration::from_secs(60), next_change(events)).await, Ok(Some(())));
+        assert_eq!(
+            tokio::time::timeout(Duration::from_secs(60), next_change(events)).await,
+            Ok(Some(()))
+        );
     }
 }

@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::{
-    Answer, CommandError, Comparison, Config, Coordinate, Counters, DroppedPacket, Error, Evidence, Input,
-    LastAnswer, LifeState, Measurements, Member, Network, Node as Core, Outcome, Prune, Replay, State, Stats,
-    Tags, Time, vivaldi,
+    Answer, CommandError, Comparison, Config, Coordinate, Counters, DroppedPacket, Error, Evidence,
+    Input, LastAnswer, LifeState, Measurements, Member, Network, Node as Core, Outcome, Prune,
+    Replay, State, Stats, Tags, Time, vivaldi,
 };
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot};
@@ -102,7 +102,11 @@ impl Node {
     #[doc(hidden)]
     pub async fn advertise_addr_changed(&self, known: SocketAddr) -> Option<SocketAddr> {
         let mut addresses = self.inner.addresses.clone();
-        addresses.wait_for(|now| now.advertised != known).await.ok().map(|now| now.advertised)
+        addresses
+            .wait_for(|now| now.advertised != known)
+            .await
+            .ok()
+            .map(|now| now.advertised)
     }
 
     /// An address that the node listens on or advertises, but that this machine no longer has.
@@ -153,20 +157,32 @@ impl Node {
     ///
     /// # Errors
     /// See [`Node::join`].
-    pub async fn join_with<I, Kind>(&self, addrs: I, replay: Replay) -> Result<JoinReport, JoinError>
+    pub async fn join_with<I, Kind>(
+        &self,
+        addrs: I,
+        replay: Replay,
+    ) -> Result<JoinReport, JoinError>
     where
         I: PeerAddresses<Kind>,
     {
         self.join_given(addrs.into_texts(), replay).await
     }
 
-    async fn join_given(&self, given: Vec<String>, replay: Replay) -> Result<JoinReport, JoinError> {
+    async fn join_given(
+        &self,
+        given: Vec<String>,
+        replay: Replay,
+    ) -> Result<JoinReport, JoinError> {
         // Resolve on the node's runtime, because the caller may have a different runtime or none.
         let resolver = self.inner.resolver.clone();
         let port = self.local_addr().port();
         let resolved = async move { addr::resolve_join(&resolver, &given, port).await };
-        let (targets, mut failed) =
-            self.inner.runtime.spawn(resolved).await.map_err(|_ended| JoinError::Stopped)?;
+        let (targets, mut failed) = self
+            .inner
+            .runtime
+            .spawn(resolved)
+            .await
+            .map_err(|_ended| JoinError::Stopped)?;
         let mut addrs: Vec<_> = targets.iter().map(|target| target.addr).collect();
         let mut withheld = 0;
         if !failed.is_empty() {
@@ -218,7 +234,10 @@ impl Node {
     pub async fn joined(&self, timeout: Duration) -> Result<(), JoinError> {
         let begun = Instant::now();
         loop {
-            let search = self.ask(|reply| Command::Search { reply }).await.ok_or(JoinError::Stopped)?;
+            let search = self
+                .ask(|reply| Command::Search { reply })
+                .await
+                .ok_or(JoinError::Stopped)?;
             let left = timeout.saturating_sub(begun.elapsed());
             let is_late = left.is_zero();
             match search {
@@ -226,16 +245,24 @@ impl Node {
                 Search::Exchanging if is_late => return Ok(()),
                 Search::Left => return Err(JoinError::AfterLeave),
                 Search::Alone { seeds, failed } if is_late => {
-                    return Err(JoinError::NoneContacted(with_the_silent(seeds, failed, timeout)));
+                    return Err(JoinError::NoneContacted(with_the_silent(
+                        seeds, failed, timeout,
+                    )));
                 }
                 Search::Exchanging | Search::Alone { .. } => {}
             }
-            self.pause_until(Instant::now() + left.min(SEARCH_CHECK)).await.ok_or(JoinError::Stopped)?;
+            self.pause_until(Instant::now() + left.min(SEARCH_CHECK))
+                .await
+                .ok_or(JoinError::Stopped)?;
         }
     }
 
     pub(crate) fn ensure_running(&self) -> Result<(), CommandError> {
-        if self.inner.stopped.borrow().is_some() { Err(CommandError::Stopped) } else { Ok(()) }
+        if self.inner.stopped.borrow().is_some() {
+            Err(CommandError::Stopped)
+        } else {
+            Ok(())
+        }
     }
 
     /// Replaces the seeds that [`Builder::seeds`](crate::Builder::seeds) set at startup. An empty list disables discovery. Discovery starts
@@ -248,20 +275,35 @@ impl Node {
     {
         let names = names.into_texts();
         // There is nothing to do if the node has stopped.
-        _ = self.ask(|reply| Command::SetSeeds { names, source: None, reply }).await;
+        _ = self
+            .ask(|reply| Command::SetSeeds {
+                names,
+                source: None,
+                reply,
+            })
+            .await;
     }
 
     /// Like [`Node::set_seeds`], but each lookup also calls `source` for more addresses, for example from a cloud's API. The
     /// members of a cluster take turns, so the total rate of calls does not grow with the cluster. A node that is alone calls
     /// it with a backoff. `source` runs on the node's runtime, and must end within a bounded time.
-    pub async fn set_seeds_with<I, Kind, F>(&self, names: I, source: impl Fn() -> F + Send + Sync + 'static)
-    where
+    pub async fn set_seeds_with<I, Kind, F>(
+        &self,
+        names: I,
+        source: impl Fn() -> F + Send + Sync + 'static,
+    ) where
         I: PeerAddresses<Kind>,
         F: Future<Output = Vec<String>> + Send + 'static,
     {
         let names = names.into_texts();
         let source = Some(SeedSource(Arc::new(move || Box::pin(source()))));
-        _ = self.ask(|reply| Command::SetSeeds { names, source, reply }).await;
+        _ = self
+            .ask(|reply| Command::SetSeeds {
+                names,
+                source,
+                reply,
+            })
+            .await;
     }
 
     /// The seeds that respond but belong to another cluster, each with the evidence. If this node has not tried its seeds
@@ -272,7 +314,8 @@ impl Node {
             self.submit(Input::VisitSeeds).await;
         }
         while Instant::now() < deadline && self.read(Core::is_visiting_seeds).await == Some(true) {
-            self.pause_until(deadline.min(Instant::now() + SEARCH_CHECK)).await;
+            self.pause_until(deadline.min(Instant::now() + SEARCH_CHECK))
+                .await;
         }
         self.read(Core::foreign_seeds).await.unwrap_or_default()
     }
@@ -310,11 +353,16 @@ impl Node {
     /// If the request is rejected, or could not be broadcast in time.
     pub async fn force_leave(&self, name: &str, prune: Prune) -> Result<(), ForceLeaveError> {
         self.ensure_admitted()?;
-        let spread =
-            self.carry_out(Input::ForceLeave { name: name.to_owned(), prune }, |outcome| match outcome {
+        let spread = self.carry_out(
+            Input::ForceLeave {
+                name: name.to_owned(),
+                prune,
+            },
+            |outcome| match outcome {
                 Outcome::ForceLeave(spread) => Ok(spread),
                 other => Err(other),
-            });
+            },
+        );
         Ok(spread.await??)
     }
 
@@ -338,13 +386,19 @@ impl Node {
         let payload: Bytes = payload.into();
         let coalesce: bool = coalesce == Coalesce::Yes;
         let send = async || {
-            let event = Input::UserEvent { name: name.to_owned(), payload: payload.clone(), coalesce };
+            let event = Input::UserEvent {
+                name: name.to_owned(),
+                payload: payload.clone(),
+                coalesce,
+            };
             Some(match self.submit(event).await? {
                 Response::Answer(Answer::UserEvent(sent)) => sent,
                 other => Err(other.unexpected()),
             })
         };
-        self.in_turn(&self.inner.user_event_turn, send).await.unwrap_or(Err(CommandError::Stopped))
+        self.in_turn(&self.inner.user_event_turn, send)
+            .await
+            .unwrap_or(Err(CommandError::Stopped))
     }
 
     /// Sends a query to some or all members, including this node. It reaches the others through gossip, in about a
@@ -381,14 +435,30 @@ impl Node {
     pub async fn query(&self, query: Query) -> Result<QueryReplies, QueryError> {
         self.ensure_admitted()?;
         let send = async || {
-            let Query { name, payload, params } = query.clone();
-            Some(match self.submit(Input::Query { name, payload, params }).await? {
-                Response::Replies(replies) => Ok(replies),
-                Response::Answer(Answer::Query(Err(refused))) => Err(refused),
-                other => Err(other.unexpected()),
-            })
+            let Query {
+                name,
+                payload,
+                params,
+            } = query.clone();
+            Some(
+                match self
+                    .submit(Input::Query {
+                        name,
+                        payload,
+                        params,
+                    })
+                    .await?
+                {
+                    Response::Replies(replies) => Ok(replies),
+                    Response::Answer(Answer::Query(Err(refused))) => Err(refused),
+                    other => Err(other.unexpected()),
+                },
+            )
         };
-        Ok(self.in_turn(&self.inner.query_turn, send).await.ok_or(QueryError::Stopped)??)
+        Ok(self
+            .in_turn(&self.inner.query_turn, send)
+            .await
+            .ok_or(QueryError::Stopped)??)
     }
 
     /// Sends a command to a layer and returns its response. See [`Builder::layer`](crate::Builder::layer).
@@ -397,8 +467,15 @@ impl Node {
     ///
     /// # Errors
     /// [`CommandError::Layer`] with the layer's error message, [`CommandError::NoLayer`] or [`CommandError::Stopped`].
-    pub async fn command_layer(&self, layer: u8, command: impl Into<Bytes>) -> Result<Bytes, CommandError> {
-        let input = Input::Layer { layer, command: command.into() };
+    pub async fn command_layer(
+        &self,
+        layer: u8,
+        command: impl Into<Bytes>,
+    ) -> Result<Bytes, CommandError> {
+        let input = Input::Layer {
+            layer,
+            command: command.into(),
+        };
         match self.submit(input).await.ok_or(CommandError::Stopped)? {
             Response::Answer(Answer::Layer(answer)) => answer,
             other => Err(other.unexpected()),
@@ -424,12 +501,16 @@ impl Node {
     /// Once the node has stopped, this method and the accessors below return its last known state. Dropping their
     /// futures has no effect.
     pub async fn tags(&self) -> Tags {
-        self.read(|core| core.config().tags.clone()).await.unwrap_or_else(|| self.inner.first_self.tags())
+        self.read(|core| core.config().tags.clone())
+            .await
+            .unwrap_or_else(|| self.inner.first_self.tags())
     }
 
     /// All known members in any status, including this node, ordered by name.
     pub async fn members(&self) -> Vec<Member> {
-        self.read(|core| core.members().collect()).await.unwrap_or_default()
+        self.read(|core| core.members().collect())
+            .await
+            .unwrap_or_default()
     }
 
     /// A counter that increases whenever this node receives or does anything. As long as the counter is unchanged,
@@ -451,7 +532,9 @@ impl Node {
 
     /// The names of the members that are marked as [unreachable](crate::Event::Unreachable), in order.
     pub async fn unreachable_members(&self) -> Vec<Arc<str>> {
-        self.read(Core::unreachable_members).await.unwrap_or_default()
+        self.read(Core::unreachable_members)
+            .await
+            .unwrap_or_default()
     }
 
     /// The names of the members that observe this node, and so notice first if it crashes.
@@ -461,7 +544,9 @@ impl Node {
 
     /// This node's own entry in the member list.
     pub async fn local_member(&self) -> Member {
-        self.read(Core::local).await.unwrap_or_else(|| self.inner.first_self.clone())
+        self.read(Core::local)
+            .await
+            .unwrap_or_else(|| self.inner.first_self.clone())
     }
 
     /// The node's current statistics.
@@ -492,7 +577,12 @@ impl Node {
     pub async fn io_counters(&self) -> IoCounters {
         match self.ask(|reply| Command::ReadIo { reply }).await {
             Some(counters) => counters,
-            None => self.inner.last.get().map(|last| last.io).unwrap_or_default(),
+            None => self
+                .inner
+                .last
+                .get()
+                .map(|last| last.io)
+                .unwrap_or_default(),
         }
     }
 
@@ -502,7 +592,9 @@ impl Node {
     /// Each call removes the measurements that it returns, so there should be only one reader. If the future is
     /// dropped, they may be lost.
     pub async fn take_measurements(&self) -> Measurements {
-        self.ask(|reply| Command::TakeMeasurements { reply }).await.unwrap_or_default()
+        self.ask(|reply| Command::TakeMeasurements { reply })
+            .await
+            .unwrap_or_default()
     }
 
     /// Explains a member's current state with its most recent state changes, as this node observed them, oldest first.
@@ -520,7 +612,8 @@ impl Node {
     #[doc(hidden)]
     pub async fn last_answers(&self) -> BTreeMap<Arc<str>, LastAnswer> {
         let all = self.read(|core| {
-            let of = |member: Member| Some((Arc::clone(&member.name), core.last_answer(&member.name)?));
+            let of =
+                |member: Member| Some((Arc::clone(&member.name), core.last_answer(&member.name)?));
             core.members().filter_map(of).collect()
         });
         all.await.unwrap_or_default()
@@ -554,7 +647,9 @@ impl Node {
     /// something other than gossip.
     #[doc(hidden)]
     pub async fn last_dropped_packet(&self) -> Option<DroppedPacket> {
-        self.read(|core| core.last_dropped_packet().cloned()).await.flatten()
+        self.read(|core| core.last_dropped_packet().cloned())
+            .await
+            .flatten()
     }
 
     /// The current configuration, including the current tags and keys. `None` if the node failed without preserving it.
@@ -581,7 +676,8 @@ impl Node {
     pub async fn rtt(&self, a: &str, b: &str) -> Option<Duration> {
         let a = a.to_owned();
         let b = b.to_owned();
-        let both = self.read(move |core| Some((core.cached_coordinate(&a)?, core.cached_coordinate(&b)?)));
+        let both =
+            self.read(move |core| Some((core.cached_coordinate(&a)?, core.cached_coordinate(&b)?)));
         let (a, b) = both.await.flatten()?;
         vivaldi::distance(&a, &b)
     }
@@ -589,7 +685,12 @@ impl Node {
     /// The coordinates of all members that have one, this node included.
     pub async fn coordinates(&self) -> BTreeMap<Arc<str>, Coordinate> {
         let all = self.read(|core| {
-            let of = |member: Member| Some((Arc::clone(&member.name), core.cached_coordinate(&member.name)?));
+            let of = |member: Member| {
+                Some((
+                    Arc::clone(&member.name),
+                    core.cached_coordinate(&member.name)?,
+                ))
+            };
             core.members().filter_map(of).collect()
         });
         all.await.unwrap_or_default()
@@ -600,12 +701,18 @@ impl Node {
     pub async fn round_trips(&self, from: &str) -> BTreeMap<Arc<str>, Duration> {
         let from = from.to_owned();
         let all = self.read(move |core| {
-            let Some(origin) = core.cached_coordinate(&from) else { return BTreeMap::new() };
+            let Some(origin) = core.cached_coordinate(&from) else {
+                return BTreeMap::new();
+            };
             let to = |member: Member| {
                 let distance = vivaldi::distance(&origin, &core.cached_coordinate(&member.name)?)?;
                 Some((
                     Arc::clone(&member.name),
-                    if *member.name == *from { Duration::ZERO } else { distance },
+                    if *member.name == *from {
+                        Duration::ZERO
+                    } else {
+                        distance
+                    },
                 ))
             };
             core.members().filter_map(to).collect()
@@ -615,7 +722,9 @@ impl Node {
 
     /// Whether the node is alive, leaving or has left.
     pub async fn life_state(&self) -> LifeState {
-        self.read(Core::life_state).await.unwrap_or(LifeState::Alive)
+        self.read(Core::life_state)
+            .await
+            .unwrap_or(LifeState::Alive)
     }
 
     /// Subscribes to future events. To get the current state as well, call [`Node::members`] after subscribing. To
@@ -643,7 +752,11 @@ impl Node {
     pub(crate) fn watch_stopped(&self) -> impl Future<Output = Stopped> + use<> {
         let mut stopped = self.inner.stopped.clone();
         async move {
-            match stopped.wait_for(Option::is_some).await.map(|stopped| stopped.clone()) {
+            match stopped
+                .wait_for(Option::is_some)
+                .await
+                .map(|stopped| stopped.clone())
+            {
                 Ok(Some(stopped)) => stopped,
                 Ok(None) | Err(_) => {
                     Stopped::Failed("the tokio runtime that ran the node has shut down".to_owned())
@@ -659,13 +772,19 @@ impl Node {
 
     /// The state of a feature that every node [registers](crate::driver::Registry::state).
     pub(crate) fn feature<T: Any>(&self) -> &T {
-        let state = self.inner.features.get(&TypeId::of::<T>()).and_then(|state| state.downcast_ref());
+        let state = self
+            .inner
+            .features
+            .get(&TypeId::of::<T>())
+            .and_then(|state| state.downcast_ref());
         state.unwrap_or_else(|| unreachable!("the builder has not registered {}", type_name::<T>()))
     }
 
     /// Like [`Node::feature`], but for a feature that may be turned off.
     pub(crate) fn optional_feature<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
-        Arc::clone(self.inner.features.get(&TypeId::of::<T>())?).downcast().ok()
+        Arc::clone(self.inner.features.get(&TypeId::of::<T>())?)
+            .downcast()
+            .ok()
     }
 
     /// Wraps an error from one of Thane's own layers in the variant that the application has chosen.
@@ -690,14 +809,19 @@ impl Node {
         read: impl FnOnce(Outcome) -> Result<T, Outcome>,
     ) -> Result<T, CommandError> {
         match self.submit(command).await.ok_or(CommandError::Stopped)? {
-            Response::Done(outcome) => read(outcome).map_err(|other| Response::Done(other).unexpected()),
+            Response::Done(outcome) => {
+                read(outcome).map_err(|other| Response::Done(other).unexpected())
+            }
             Response::Answer(Answer::Op(Err(refused))) => Err(refused),
             other => Err(other.unexpected()),
         }
     }
 
     /// Sends a command and waits for its response. Returns `None` if the node has stopped.
-    pub(crate) async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Option<T> {
+    pub(crate) async fn ask<T>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<T>) -> Command,
+    ) -> Option<T> {
         let (reply, answer) = oneshot::channel();
         self.inner.commands.send(command(reply)).await.ok()?;
         answer.await.ok()
@@ -748,8 +872,14 @@ impl Node {
     }
 
     /// Awaits a future with a timeout, which runs on the node's runtime.
-    pub(crate) async fn within<T>(&self, timeout: Duration, what: impl Future<Output = T>) -> Option<T> {
-        let Some(deadline) = Instant::now().checked_add(timeout) else { return Some(what.await) };
+    pub(crate) async fn within<T>(
+        &self,
+        timeout: Duration,
+        what: impl Future<Output = T>,
+    ) -> Option<T> {
+        let Some(deadline) = Instant::now().checked_add(timeout) else {
+            return Some(what.await);
+        };
         tokio::pin!(what);
         tokio::select! {
             // Poll the future first, because the timer may have to spawn a task.
@@ -767,14 +897,21 @@ impl Node {
         }
         // Dropping the set aborts the task.
         let mut timer = JoinSet::new();
-        timer.spawn_on(async move { sleep_until(moment).await }, &self.inner.runtime);
+        timer.spawn_on(
+            async move { sleep_until(moment).await },
+            &self.inner.runtime,
+        );
         timer.join_next().await?.ok()
     }
 
     /// Sends the driver a command constructed by a test.
     #[cfg(test)]
     pub(crate) async fn inject(&self, command: Command) {
-        self.inner.commands.send(command).await.unwrap_or_else(|_stopped| panic!("the node has stopped"));
+        self.inner
+            .commands
+            .send(command)
+            .await
+            .unwrap_or_else(|_stopped| panic!("the node has stopped"));
     }
 
     /// Like [`Node::read`], but for a fact about one member. Returns the default value if there is no core to read.
@@ -784,7 +921,9 @@ impl Node {
         read: fn(&Core, &str) -> T,
     ) -> T {
         let name = name.to_owned();
-        self.read(move |core| read(core, &name)).await.unwrap_or_default()
+        self.read(move |core| read(core, &name))
+            .await
+            .unwrap_or_default()
     }
 
     /// Reads from the core, or from its final state if the node has stopped. Returns `None` if neither is available.

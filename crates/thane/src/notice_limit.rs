@@ -14,7 +14,9 @@ pub struct NoticeLimit {
 impl NoticeLimit {
     /// Whether a line may be written at `now`; if so, it counts as written.
     pub fn is_due(&mut self, now: Instant) -> bool {
-        let is_due = self.last.is_none_or(|last| now.saturating_duration_since(last) >= NOTICE_INTERVAL);
+        let is_due = self
+            .last
+            .is_none_or(|last| now.saturating_duration_since(last) >= NOTICE_INTERVAL);
         if is_due {
             self.last = Some(now);
         }
@@ -30,7 +32,8 @@ mod tests {
     fn an_hour_of_losses_costs_sixty_lines() {
         let mut limit = NoticeLimit::default();
         let start = Instant::now();
-        let lines = (0..360_000).filter(|&tick| limit.is_due(start + Duration::from_millis(10) * tick));
+        let lines =
+            (0..360_000).filter(|&tick| limit.is_due(start + Duration::from_millis(10) * tick));
         assert_eq!(lines.count(), 60);
     }
 }

@@ -4,7 +4,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use thane_core::{Answer, Config, Entropy, Input, Measurements, Node as Core, Output, Seed, StreamId, Time};
+use thane_core::{
+    Answer, Config, Entropy, Input, Measurements, Node as Core, Output, Seed, StreamId, Time,
+};
 
 use crate::error::StartError;
 use crate::host::Host;
@@ -30,9 +32,17 @@ impl RecordedNode {
         layers: Vec<Box<dyn Layer>>,
         recording: Option<Opened>,
     ) -> Result<Self, StartError> {
-        let recorder = recording.map(|opened| opened.start(&config, seed)).transpose()?;
-        let core = Core::with_layers(config, seed, Time::ZERO, layers).map_err(StartError::Config)?;
-        Ok(Self { core: Box::new(core), recorder, revision: Arc::default(), host })
+        let recorder = recording
+            .map(|opened| opened.start(&config, seed))
+            .transpose()?;
+        let core =
+            Core::with_layers(config, seed, Time::ZERO, layers).map_err(StartError::Config)?;
+        Ok(Self {
+            core: Box::new(core),
+            recorder,
+            revision: Arc::default(),
+            host,
+        })
     }
 
     /// See [`Core::use_typed_errors`].

@@ -53,7 +53,10 @@ pub(crate) fn check(path: &Path, config: &Config) -> Result<(), StartError> {
         "this node has a delegate, whose decisions about members cannot be recorded; remove either \
          Builder::record or Builder::delegate"
             .to_owned();
-    Err(StartError::Recording { path: path.to_owned(), problem })
+    Err(StartError::Recording {
+        path: path.to_owned(),
+        problem,
+    })
 }
 
 /// Creates the file, readable only by its owner because a recording contains the keys. An earlier recording is renamed
@@ -63,13 +66,22 @@ pub(crate) fn open(path: PathBuf, limit: u64) -> Result<Opened, StartError> {
     let target = files::target(&path);
     let claimed = Claim::take(&path).map_err(|taken| Error::conflict(taken.to_string()));
     match claimed.and_then(|claim| Ok((make(&target)?, claim))) {
-        Ok((file, claim)) => Ok(Opened { path: target, file, limit, claim }),
-        Err(error) => Err(StartError::Recording { path, problem: error.to_string() }),
+        Ok((file, claim)) => Ok(Opened {
+            path: target,
+            file,
+            limit,
+            claim,
+        }),
+        Err(error) => Err(StartError::Recording {
+            path,
+            problem: error.to_string(),
+        }),
     }
 }
 
 fn make(path: &Path) -> Result<File, Error> {
-    let failed = |error: io::Error| Error::internal(format!("{}: {}", path.display(), file_error(&error)));
+    let failed =
+        |error: io::Error| Error::internal(format!("{}: {}", path.display(), file_error(&error)));
     if path.try_exists().map_err(failed)? {
         let earlier = files::with_suffix(path, ".1");
         for taken in [path, &earlier] {
@@ -95,10 +107,16 @@ fn make(path: &Path) -> Result<File, Error> {
 fn other_kind(path: &Path) -> io::Result<Option<&'static str>> {
     let found = path.metadata()?;
     if !found.is_file() {
-        return Ok(Some(if found.is_dir() { "a directory" } else { "a device or a pipe" }));
+        return Ok(Some(if found.is_dir() {
+            "a directory"
+        } else {
+            "a device or a pipe"
+        }));
     }
     let mut begin = Vec::new();
-    File::open(path)?.take(BEGINNING_BYTES).read_to_end(&mut begin)?;
+    File::open(path)?
+        .take(BEGINNING_BYTES)
+        .read_to_end(&mut begin)?;
     let magic = &MAGIC[..8];
     Ok((!begin.starts_with(magic) && !magic.starts_with(&begin)).then(|| foreign::kind_of(&begin)))
 }
@@ -106,29 +124,60 @@ fn other_kind(path: &Path) -> io::Result<Option<&'static str>> {
 impl Opened {
     /// Starts the thread and the recording. `Time::ZERO` is now.
     pub(crate) fn start(self, config: &Config, seed: Seed) -> Result<Recorder, StartError> {
-        let Self { path, file, limit, claim } = self;
+        let Self {
+            path,
+            file,
+            limit,
+            claim,
+        } = self;
         let (pieces, received) = sync_channel(PIECES_MAX);
         let (done, finished) = oneshot::channel();
         let failed = Arc::new(AtomicBool::new(false));
-        let writer = Writer { path: path.clone(), file, failed: Arc::clone(&failed), _claim: claim };
+        let writer = Writer {
+            path: path.clone(),
+            file,
+            failed: Arc::clone(&failed),
+            _claim: claim,
+        };
         let body = move || {
             writer.run(&received);
             // The receiver is gone if the runtime has shut down.
             _ = done.send(());
         };
-        std::thread::Builder::new().name("thane-recorder".to_owned()).spawn(body).map_err(|error| {
-            StartError::Recording {
+        std::thread::Builder::new()
+            .name("thane-recorder".to_owned())
+            .spawn(body)
+            .map_err(|error| StartError::Recording {
                 path: path.clone(),
                 problem: format!("cannot start the writer thread: {error}"),
-            }
-        })?;
-        let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let header = Header::new(config.clone(), seed, u64::try_from(unix.as_nanos()).unwrap_or(u64::MAX));
+            })?;
+        let unix = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        let header = Header::new(
+            config.clone(),
+            seed,
+            u64::try_from(unix.as_nanos()).unwrap_or(u64::MAX),
+        );
         let mut piece = Vec::new();
         let entries = recording::Recorder::new(&header, &mut piece);
         tracing::info!(target: "thane::driver", kind = "recording", "recording to {}; the file contains this node's keys and all its messages, so keep it private", path.display());
-        let state = State { path, entries, piece, piece_since: Time::ZERO, bytes: 0, limit, pieces, failed };
-        Ok(Recorder { state: Some(state), ending: None, finished, unrecorded: 0 })
+        let state = State {
+            path,
+            entries,
+            piece,
+            piece_since: Time::ZERO,
+            bytes: 0,
+            limit,
+            pieces,
+            failed,
+        };
+        Ok(Recorder {
+            state: Some(state),
+            ending: None,
+            finished,
+            unrecorded: 0,
+        })
     }
 }
 
@@ -273,7 +322,9 @@ struct Writer {
 
 impl Writer {
     fn run(mut self, pieces: &Receiver<Vec<u8>>) {
-        let written = pieces.iter().try_for_each(|piece| self.file.write_all(&piece));
+        let written = pieces
+            .iter()
+            .try_for_each(|piece| self.file.write_all(&piece));
         if let Err(error) = written.and_then(|()| self.file.sync_all()) {
             self.failed.store(true, Ordering::Relaxed);
             tracing::error!(target: "thane::driver", kind = "recording_error", "the recording {} cannot be written: {}; recording has stopped, but the node keeps running", self.path.display(), file_error(&error));

@@ -58,9 +58,15 @@ impl Place {
     /// Classifies a name as a host or a service. A host without a port gets the default port.
     pub(crate) fn new(host: String, port: Option<u16>, default_port: u16) -> Self {
         match host.strip_prefix(SERVICE_PREFIX) {
-            Some(name) => Self::Service { name: name.to_owned(), port },
+            Some(name) => Self::Service {
+                name: name.to_owned(),
+                port,
+            },
             None if host.starts_with('_') => Self::Service { name: host, port },
-            None => Self::Host { host, port: port.unwrap_or(default_port) },
+            None => Self::Host {
+                host,
+                port: port.unwrap_or(default_port),
+            },
         }
     }
 }
@@ -81,10 +87,16 @@ impl Resolver {
     /// Creates a resolver that queries these servers in order, or the system's servers if the list is empty.
     pub(crate) fn new(host: Host, servers: &[String]) -> Result<Self, StartError> {
         if let Some(surplus) = servers.get(SERVERS_MAX) {
-            let problem = format!("{} were given, and the maximum is {SERVERS_MAX}", servers.len());
+            let problem = format!(
+                "{} were given, and the maximum is {SERVERS_MAX}",
+                servers.len()
+            );
             return Err(unusable_server(surplus, &problem));
         }
-        let servers = servers.iter().map(|server| parse_server(server)).collect::<Result<_, _>>()?;
+        let servers = servers
+            .iter()
+            .map(|server| parse_server(server))
+            .collect::<Result<_, _>>()?;
         Ok(Self { servers, host })
     }
 
@@ -93,7 +105,10 @@ impl Resolver {
         #[cfg(feature = "testing")]
         if let Some(machine) = &self.host.machine {
             let (Place::Host { host: name, .. } | Place::Service { name, .. }) = place;
-            return machine.resolve(name).map(|addr| vec![addr]).ok_or_else(|| Problem::no_host(name, None));
+            return machine
+                .resolve(name)
+                .map(|addr| vec![addr])
+                .ok_or_else(|| Problem::no_host(name, None));
         }
         let found = async {
             match place {
@@ -101,13 +116,18 @@ impl Resolver {
                 Place::Service { name, port } => self.service(name, *port).await,
             }
         };
-        let mut addrs = timeout(LOOKUP_TIME_MAX, found).await.unwrap_or_else(|_elapsed| {
-            let name = match place {
-                Place::Host { host, .. } => host,
-                Place::Service { name, .. } => name,
-            };
-            Err(Problem::TooLong { name: name.clone(), limit: LOOKUP_TIME_MAX })
-        })?;
+        let mut addrs = timeout(LOOKUP_TIME_MAX, found)
+            .await
+            .unwrap_or_else(|_elapsed| {
+                let name = match place {
+                    Place::Host { host, .. } => host,
+                    Place::Service { name, .. } => name,
+                };
+                Err(Problem::TooLong {
+                    name: name.clone(),
+                    limit: LOOKUP_TIME_MAX,
+                })
+            })?;
         addrs.truncate(ADDRESSES_MAX);
         Ok(addrs)
     }
@@ -122,7 +142,10 @@ impl Resolver {
             return system(host, port).await;
         }
         let ips = self.query_host(host).await?;
-        Ok(ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+        Ok(ips
+            .into_iter()
+            .map(|ip| SocketAddr::new(ip, port))
+            .collect())
     }
 }
 
@@ -146,21 +169,29 @@ impl Resolver {
 }
 
 #[cfg(not(feature = "dns"))]
-#[expect(clippy::unused_async, reason = "the signatures must be the same with and without the feature")]
+#[expect(
+    clippy::unused_async,
+    reason = "the signatures must be the same with and without the feature"
+)]
 impl Resolver {
     async fn query_host(&self, host: &str) -> Result<Vec<IpAddr>, Problem> {
-        Err(Problem::NoDnsClient { name: host.to_owned() })
+        Err(Problem::NoDnsClient {
+            name: host.to_owned(),
+        })
     }
 
     async fn service(&self, name: &str, _port: Option<u16>) -> Result<Vec<SocketAddr>, Problem> {
-        Err(Problem::NoDnsClient { name: name.to_owned() })
+        Err(Problem::NoDnsClient {
+            name: name.to_owned(),
+        })
     }
 }
 
 /// Parses `ADDR`, `ADDR:PORT`, `[v6]` or `[v6]:PORT`. `:PORT` means this machine.
 fn parse_server(given: &str) -> Result<SocketAddr, StartError> {
     if !cfg!(feature = "dns") {
-        let problem = "custom DNS servers require the `dns` feature of the `thane` crate; enable it";
+        let problem =
+            "custom DNS servers require the `dns` feature of the `thane` crate; enable it";
         return Err(unusable_server(given, problem));
     }
     let text = given.trim();
@@ -170,13 +201,23 @@ fn parse_server(given: &str) -> Result<SocketAddr, StartError> {
     if let Some(Ok(port)) = text.strip_prefix(':').map(str::parse) {
         return Ok(SocketAddr::from(([127, 0, 0, 1], port)));
     }
-    let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
-    let problem = "it must be an IP address with an optional port (default 53), such as 127.0.0.1:8600";
-    bare.parse().map(|ip| SocketAddr::new(ip, DNS_PORT)).map_err(|_no_ip| unusable_server(given, problem))
+    let bare = text
+        .strip_prefix('[')
+        .and_then(|text| text.strip_suffix(']'))
+        .unwrap_or(text);
+    let problem =
+        "it must be an IP address with an optional port (default 53), such as 127.0.0.1:8600";
+    bare.parse()
+        .map(|ip| SocketAddr::new(ip, DNS_PORT))
+        .map_err(|_no_ip| unusable_server(given, problem))
 }
 
 fn unusable_server(given: &str, problem: &str) -> StartError {
-    StartError::Address { field: "DNS server", value: given.to_owned(), problem: problem.to_owned() }
+    StartError::Address {
+        field: "DNS server",
+        value: given.to_owned(),
+        problem: problem.to_owned(),
+    }
 }
 
 /// Resolves a host through the operating system, which applies the hosts file, search domains and more.
@@ -185,8 +226,12 @@ pub(crate) async fn system(host: &str, port: u16) -> Result<Vec<SocketAddr>, Pro
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
     let looked_up = timeout(LOOKUP_TIME_MAX, system::look_up(host)).await;
-    let mut addrs = looked_up
-        .unwrap_or_else(|_elapsed| Err(Problem::TooLong { name: host.to_owned(), limit: LOOKUP_TIME_MAX }))?;
+    let mut addrs = looked_up.unwrap_or_else(|_elapsed| {
+        Err(Problem::TooLong {
+            name: host.to_owned(),
+            limit: LOOKUP_TIME_MAX,
+        })
+    })?;
     for addr in &mut addrs {
         addr.set_port(port);
     }
@@ -201,7 +246,9 @@ pub(crate) async fn system(host: &str, port: u16) -> Result<Vec<SocketAddr>, Pro
 /// If the host has no addresses, with the reason. Numeric forms that only some software accepts as an address, such as
 /// `010.0.0.1` or `127.1`, are rejected.
 pub async fn look_up(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
-    system(host, port).await.map_err(|problem| problem.to_string())
+    system(host, port)
+        .await
+        .map_err(|problem| problem.to_string())
 }
 
 /// Parses an IP address. Returns `None` if the string can only be a host name, which still has to be resolved.

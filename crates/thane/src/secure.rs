@@ -33,6 +33,10 @@ pub(crate) struct Secure {
 impl Secure {
     /// `timeout` limits each inbound handshake.
     pub(crate) fn new(tls: Tls, timeout: Duration) -> Self {
-        Self { inbound: Inbound::new(tls.clone(), timeout), tls, keys: Keys::default() }
+        Self {
+            inbound: Inbound::new(tls.clone(), timeout),
+            tls,
+            keys: Keys::default(),
+        }
     }
 }

@@ -44,7 +44,9 @@ use tokio::sync::{Mutex, watch};
 
 pub use self::catalog::{Catalog, Index, Instance, InstanceEvent, MEMBER_CHECK, Subject};
 pub use self::placement::Locality;
-pub use self::record::{Check, Health, NodeRecord, Record, RecordId, Service, ServiceAddress, Weights};
+pub use self::record::{
+    Check, Health, NodeRecord, Record, RecordId, Service, ServiceAddress, Weights,
+};
 use crate::Error;
 use crate::access::{Kind, Principal};
 use crate::cells::InstanceLookup;
@@ -78,7 +80,9 @@ pub(crate) fn register(registry: &mut Registry, view: View, system: thane_core::
         prepared_queries: prepared::Shared::default(),
     };
     registry.state(directory);
-    registry.state(InstanceLookup(|node, request| Box::pin(prepared::serve(node, request))));
+    registry.state(InstanceLookup(|node, request| {
+        Box::pin(prepared::serve(node, request))
+    }));
 }
 
 /// A handle to the services of the cluster. Clones are cheap.
@@ -118,7 +122,10 @@ impl Services {
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if it is still loading, or the node has stopped.
     pub async fn loaded(&self) -> Result<(), Error> {
         let ensure_loaded = || self.catalog().ensure_loaded();
-        loading::wait(LOADING_WAIT_MAX, ensure_loaded, |until| self.node.pause_until(until)).await
+        loading::wait(LOADING_WAIT_MAX, ensure_loaded, |until| {
+            self.node.pause_until(until)
+        })
+        .await
     }
 
     /// Registers a service of this member, or replaces the service with the same ID. `private` is stored with it on this member's disk.
@@ -129,7 +136,12 @@ impl Services {
         self.node.ensure_admitted()?;
         let id = RecordId::service(&service.id);
         let private = Bytes::copy_from_slice(private);
-        self.write(vec![Write { id, record: Some(Record::Service(service)), private }]).await
+        self.write(vec![Write {
+            id,
+            record: Some(Record::Service(service)),
+            private,
+        }])
+        .await
     }
 
     /// Removes a service of this member. It need not exist.
@@ -138,7 +150,12 @@ impl Services {
     /// The same as for [`Services::write`].
     pub async fn deregister(&self, id: &str) -> Result<(), WriteError> {
         self.node.ensure_admitted()?;
-        self.write(vec![Write { id: RecordId::service(id), record: None, private: Bytes::new() }]).await
+        self.write(vec![Write {
+            id: RecordId::service(id),
+            record: None,
+            private: Bytes::new(),
+        }])
+        .await
     }
 
     /// Announces this member's HTTP API as the service `consul`, given its URL scheme and the address at which other machines reach it.
@@ -148,22 +165,37 @@ impl Services {
     /// Like [`Services::write`].
     pub async fn announce_api(&self, api: Option<(&str, SocketAddr)>) -> Result<(), WriteError> {
         let id = RecordId::service(Service::AGENT_API);
-        let present = self.own().into_iter().find(|write| write.id == id).and_then(|write| write.record);
+        let present = self
+            .own()
+            .into_iter()
+            .find(|write| write.id == id)
+            .and_then(|write| write.record);
         let record = api.map(|(scheme, addr)| {
             let is_node_address = addr.ip() == self.node.advertise_addr().ip();
             Record::Service(Service {
                 id: Service::AGENT_API.to_owned(),
                 name: Service::AGENT_API.to_owned(),
                 meta: [(Service::SCHEME_KEY.to_owned(), scheme.to_owned())].into(),
-                address: if is_node_address { String::new() } else { addr.ip().to_string() },
+                address: if is_node_address {
+                    String::new()
+                } else {
+                    addr.ip().to_string()
+                },
                 port: addr.port().into(),
                 ..Service::default()
             })
         });
-        if present == record || matches!(present, Some(Record::Service(service)) if !service.is_agent_api()) {
+        if present == record
+            || matches!(present, Some(Record::Service(service)) if !service.is_agent_api())
+        {
             return Ok(());
         }
-        self.write(vec![Write { id, record, private: Bytes::new() }]).await
+        self.write(vec![Write {
+            id,
+            record,
+            private: Bytes::new(),
+        }])
+        .await
     }
 
     /// Writes records of this member atomically: if one is rejected, none is written. On return they are in the catalog,
@@ -212,17 +244,34 @@ impl Services {
         let read = |own: OwnRecord| {
             let id = RecordId::decode(&own.id)?;
             let record = Record::decode(&own.record?).ok()?;
-            Some(Write { id, record: Some(record), private: own.private })
+            Some(Write {
+                id,
+                record: Some(record),
+                private: own.private,
+            })
         };
         let stored = self.directory().view.own().into_iter().filter_map(read);
         let (outputs, mut own): (Vec<_>, Vec<_>) = stored.partition(|it| !it.id.check.is_empty());
-        let mut records: BTreeMap<_, _> =
-            own.iter_mut().map(|write| (&write.id, &mut write.record)).collect();
+        let mut records: BTreeMap<_, _> = own
+            .iter_mut()
+            .map(|write| (&write.id, &mut write.record))
+            .collect();
         for Write { id, record, .. } in outputs {
-            let Some(Record::Output(output)) = record else { continue };
-            let about = RecordId { check: String::new(), ..id.clone() };
-            let Some(Some(record)) = records.get_mut(&about) else { continue };
-            if let Some(check) = record.checks_mut().iter_mut().find(|check| check.id == id.check) {
+            let Some(Record::Output(output)) = record else {
+                continue;
+            };
+            let about = RecordId {
+                check: String::new(),
+                ..id.clone()
+            };
+            let Some(Some(record)) = records.get_mut(&about) else {
+                continue;
+            };
+            if let Some(check) = record
+                .checks_mut()
+                .iter_mut()
+                .find(|check| check.id == id.check)
+            {
                 check.output = output;
             }
         }
@@ -233,22 +282,44 @@ impl Services {
     fn encode(&self, writes: Vec<Write>) -> Vec<OwnRecord> {
         let view = &self.directory().view;
         let mut records = Vec::new();
-        for Write { id, mut record, private } in writes {
+        for Write {
+            id,
+            mut record,
+            private,
+        } in writes
+        {
             let mut outputs = BTreeSet::new();
             for check in record.as_mut().map(Record::checks_mut).unwrap_or_default() {
                 if check.output.len() > OUTPUT_BYTES_MAX {
-                    let id = RecordId { check: check.id.clone(), ..id.clone() }.encode();
+                    let id = RecordId {
+                        check: check.id.clone(),
+                        ..id.clone()
+                    }
+                    .encode();
                     let output = Record::Output(std::mem::take(&mut check.output)).encode();
                     outputs.insert(Arc::clone(&id));
-                    records.push(OwnRecord { id, record: Some(output), private: Bytes::new() });
+                    records.push(OwnRecord {
+                        id,
+                        record: Some(output),
+                        private: Bytes::new(),
+                    });
                 }
             }
             let about = id.encode();
             let former = view.own_names(&about).into_iter();
-            for id in former.filter(|former_id| *former_id != about && !outputs.contains(former_id)) {
-                records.push(OwnRecord { id, record: None, private: Bytes::new() });
+            for id in former.filter(|former_id| *former_id != about && !outputs.contains(former_id))
+            {
+                records.push(OwnRecord {
+                    id,
+                    record: None,
+                    private: Bytes::new(),
+                });
             }
-            records.push(OwnRecord { id: about, record: record.map(|it| it.encode()), private });
+            records.push(OwnRecord {
+                id: about,
+                record: record.map(|it| it.encode()),
+                private,
+            });
         }
         records
     }
@@ -258,7 +329,12 @@ impl Services {
     }
 
     async fn ask(&self, command: ServicesCommand) -> Result<ServicesAnswer, CommandError> {
-        match self.node.submit(Input::Services(command)).await.ok_or(CommandError::Stopped)? {
+        match self
+            .node
+            .submit(Input::Services(command))
+            .await
+            .ok_or(CommandError::Stopped)?
+        {
             Response::Answer(Answer::Services(answer)) => answer,
             other => Err(other.unexpected()),
         }
@@ -269,7 +345,8 @@ impl Principal {
     /// Like [`Principal::sees`], for a service instance. Both the service and its node must be readable.
     pub fn sees_instance(&self, instance: &Instance) -> bool {
         !self.is_restricted()
-            || self.sees(Kind::Service, &instance.service.name) && self.sees(Kind::Node, &instance.node.name)
+            || self.sees(Kind::Service, &instance.service.name)
+                && self.sees(Kind::Node, &instance.node.name)
     }
 }
 

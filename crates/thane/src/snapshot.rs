@@ -57,17 +57,26 @@ pub(crate) struct Opened {
     reason = "the thread that runs this function must own its arguments"
 )]
 pub(crate) fn open(path: PathBuf, rejoin_after_leave: bool) -> Result<Opened, StartError> {
-    let wrong = |problem: String| StartError::Snapshot { path: path.clone(), problem };
-    let failed = |error: &io::Error| wrong(format!("open {}: {}", path.display(), file_error(error)));
+    let wrong = |problem: String| StartError::Snapshot {
+        path: path.clone(),
+        problem,
+    };
+    let failed =
+        |error: &io::Error| wrong(format!("open {}: {}", path.display(), file_error(error)));
     // Compaction must not replace a link with a file.
     let target = files::target(&path);
     if fs::metadata(&target).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
         // Opening a pipe could block forever.
-        return Err(wrong(format!("{} is not a regular file; {OWN_FILE}", path.display())));
+        return Err(wrong(format!(
+            "{} is not a regular file; {OWN_FILE}",
+            path.display()
+        )));
     }
     let claim = Claim::take(&path).map_err(|taken| wrong(taken.to_string()))?;
     let compact = files::with_suffix(&target, ".compact");
-    if matches!(target.try_exists(), Ok(false)) && fs::read(&compact).is_ok_and(|found| is_snapshot(&found)) {
+    if matches!(target.try_exists(), Ok(false))
+        && fs::read(&compact).is_ok_and(|found| is_snapshot(&found))
+    {
         files::rename(&compact, &target).map_err(|error| failed(&error))?;
         tracing::warn!(target: "thane::serf", kind = "snapshot_recovered", "the snapshot {} is missing; using {}, left by an interrupted compaction", path.display(), compact.display());
     }
@@ -84,7 +93,10 @@ pub(crate) fn open(path: PathBuf, rejoin_after_leave: bool) -> Result<Opened, St
     }
     let mut content = Vec::new();
     // The file may have grown since the size check, so bound the read.
-    (&mut file).take(FILE_BYTES_MAX).read_to_end(&mut content).map_err(|error| failed(&error))?;
+    (&mut file)
+        .take(FILE_BYTES_MAX)
+        .read_to_end(&mut content)
+        .map_err(|error| failed(&error))?;
     if !is_snapshot(&content) {
         return Err(wrong(format!(
             "{} is not a snapshot but {}, and was left unchanged; {OWN_FILE}",
@@ -101,7 +113,13 @@ pub(crate) fn open(path: PathBuf, rejoin_after_leave: bool) -> Result<Opened, St
     if bytes < size {
         file.set_len(bytes).map_err(|error| failed(&error))?;
     }
-    Ok(Opened { path: target, file, log: found.log, bytes, claim })
+    Ok(Opened {
+        path: target,
+        file,
+        log: found.log,
+        bytes,
+        claim,
+    })
 }
 
 fn warn_of(path: &Path, found: &thane_core::snapshot::Found) {
@@ -129,8 +147,10 @@ impl Opened {
         let (done, finished) = oneshot::channel();
         let path = self.path.clone();
         let measured = Measured::default();
-        let previous =
-            PreviousRun { members: self.log.restored("").alive, until: Instant::now() + REJOIN_TIME };
+        let previous = PreviousRun {
+            members: self.log.restored("").alive,
+            until: Instant::now() + REJOIN_TIME,
+        };
         let writer = Writer {
             path: self.path,
             file: self.file,
@@ -148,9 +168,13 @@ impl Opened {
             // The receiver is gone if the runtime has shut down.
             _ = done.send(());
         };
-        std::thread::Builder::new().name("thane-snapshot".to_owned()).spawn(body).map_err(|error| {
-            StartError::Snapshot { path, problem: format!("cannot start the writer thread: {error}") }
-        })?;
+        std::thread::Builder::new()
+            .name("thane-snapshot".to_owned())
+            .spawn(body)
+            .map_err(|error| StartError::Snapshot {
+                path,
+                problem: format!("cannot start the writer thread: {error}"),
+            })?;
         Ok(SnapshotWriter {
             records,
             finished,
@@ -212,18 +236,23 @@ impl SnapshotWriter {
             self.hand_over(Record::Everything(core.to_restore()));
         }
         // A node that is still alone needs all of these members to rejoin.
-        let is_due =
-            |previous: &mut PreviousRun| previous.until <= Instant::now() && core.members().nth(1).is_some();
+        let is_due = |previous: &mut PreviousRun| {
+            previous.until <= Instant::now() && core.members().nth(1).is_some()
+        };
         if let Some(PreviousRun { members, .. }) = self.previous.take_if(is_due) {
             let mut state = core.to_restore();
             state.alive.retain(|peer| core.member(&peer.name).is_some());
             let is_missing = |peer: &Peer| {
-                core.member(&peer.name).is_none() && state.alive.iter().all(|it| it.addr != peer.addr)
+                core.member(&peer.name).is_none()
+                    && state.alive.iter().all(|it| it.addr != peer.addr)
             };
             state.lost.extend(members.into_iter().filter(is_missing));
             self.hand_over(Record::Everything(state));
         }
-        if self.behind.is_some_and(|since| since.elapsed() >= FLUSH_INTERVAL) {
+        if self
+            .behind
+            .is_some_and(|since| since.elapsed() >= FLUSH_INTERVAL)
+        {
             self.behind = None;
             if self.hand_over(Record::Everything(core.to_restore())) && self.left {
                 self.hand_over(Record::Leave);
@@ -261,7 +290,10 @@ impl SnapshotWriter {
     /// Waits until everything is on disk, within a time limit.
     pub(crate) async fn finish(self) {
         drop(self.records);
-        if tokio::time::timeout(FINISH_MAX, self.finished).await.is_err() {
+        if tokio::time::timeout(FINISH_MAX, self.finished)
+            .await
+            .is_err()
+        {
             tracing::error!(target: "thane::serf", kind = "snapshot_error", "the snapshot was not flushed to disk within {FINISH_MAX:?}; its last lines may be missing");
         }
     }
@@ -293,7 +325,9 @@ impl Writer {
         let mut last_flush: Option<Instant> = None;
         loop {
             let next = match self.flush_due(last_flush) {
-                None => records.recv().map_err(|_gone| RecvTimeoutError::Disconnected),
+                None => records
+                    .recv()
+                    .map_err(|_gone| RecvTimeoutError::Disconnected),
                 Some(at) => records.recv_timeout(at.saturating_duration_since(Instant::now())),
             };
             match next {
@@ -306,7 +340,10 @@ impl Writer {
                         self.sync();
                         last_flush = Some(Instant::now());
                     }
-                    if self.flush_due(last_flush).is_none_or(|at| at > Instant::now()) {
+                    if self
+                        .flush_due(last_flush)
+                        .is_none_or(|at| at > Instant::now())
+                    {
                         continue;
                     }
                 }
@@ -338,7 +375,11 @@ impl Writer {
             return;
         }
         let is_gone = matches!(self.path.try_exists(), Ok(false));
-        let result = if is_gone || self.log.must_compact() { self.compact() } else { self.append() };
+        let result = if is_gone || self.log.must_compact() {
+            self.compact()
+        } else {
+            self.append()
+        };
         match result {
             Ok(()) => {
                 self.shorten();
@@ -377,7 +418,9 @@ impl Writer {
 
     /// Compacts the file if it has grown too long. A failure only costs disk space, and is retried later.
     fn shorten(&mut self) {
-        let may = self.compact_after.is_none_or(|after| after <= Instant::now());
+        let may = self
+            .compact_after
+            .is_none_or(|after| after <= Instant::now());
         if !may || !self.log.wants_compaction() {
             return;
         }
@@ -403,12 +446,17 @@ impl Writer {
         let text = self.log.compacted();
         let temporary = files::with_suffix(&self.path, ".compact");
         if fs::read(&temporary).is_ok_and(|found| !is_snapshot(&found)) {
-            let problem =
-                format!("{} is in the way and is not a snapshot; move or delete it", temporary.display());
+            let problem = format!(
+                "{} is in the way and is not a snapshot; move or delete it",
+                temporary.display()
+            );
             return Err(io::Error::other(problem));
         }
         files::write_temporary(&temporary, &self.path, &text, 0o644)?;
-        let file = OpenOptions::new().read(true).append(true).open(&temporary)?;
+        let file = OpenOptions::new()
+            .read(true)
+            .append(true)
+            .open(&temporary)?;
         files::rename(&temporary, &self.path)?;
         self.file = file;
         self.bytes = text.len() as u64;

@@ -32,7 +32,11 @@ pub(crate) struct Sockets {
 
 /// Listens on this address. Port 0 picks a port that is free for both UDP and TCP.
 pub(crate) fn listen(addr: SocketAddr) -> Result<Sockets, StartError> {
-    let mut attempts = if addr.port() == 0 { PORT_ATTEMPTS_MAX } else { 1 };
+    let mut attempts = if addr.port() == 0 {
+        PORT_ATTEMPTS_MAX
+    } else {
+        1
+    };
     loop {
         attempts -= 1;
         match listen_once(addr) {
@@ -44,7 +48,13 @@ pub(crate) fn listen(addr: SocketAddr) -> Result<Sockets, StartError> {
 }
 
 fn listen_once(wanted: SocketAddr) -> Result<Sockets, StartError> {
-    let failed = |addr, protocol| move |error| StartError::Listen { addr, protocol, error };
+    let failed = |addr, protocol| {
+        move |error| StartError::Listen {
+            addr,
+            protocol,
+            error,
+        }
+    };
     let (tcp, addr) = listen_tcp(wanted).map_err(failed(wanted, "TCP"))?;
     let udp = listen_udp(addr).map_err(failed(addr, "UDP"))?;
     Ok(Sockets { udp, tcp, addr })
@@ -93,7 +103,9 @@ fn enlarge_receive_buffer(socket: &Socket) {
 /// Converts a destination for a socket bound to `local`. An IPv6 socket needs IPv4 destinations in mapped form.
 pub(crate) fn as_seen_by(local: SocketAddr, to: SocketAddr) -> SocketAddr {
     match (local, to.ip()) {
-        (SocketAddr::V6(_), IpAddr::V4(ip)) => SocketAddr::new(ip.to_ipv6_mapped().into(), to.port()),
+        (SocketAddr::V6(_), IpAddr::V4(ip)) => {
+            SocketAddr::new(ip.to_ipv6_mapped().into(), to.port())
+        }
         _ => to,
     }
 }
@@ -109,7 +121,9 @@ pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
 
 pub(crate) fn keep_alive(socket: &TcpStream, idle: Duration) {
     #[cfg(feature = "testing")]
-    let TcpStream::Real(socket) = socket else { return };
+    let TcpStream::Real(socket) = socket else {
+        return;
+    };
     crate::keepalive::enable(socket, idle);
 }
 
@@ -137,12 +151,28 @@ mod tests {
         let error = loop {
             let other = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
             let error = listen(other.local_addr().unwrap()).unwrap_err();
-            if matches!(error, StartError::Listen { protocol: "UDP", .. }) || others.len() == 20 {
+            if matches!(
+                error,
+                StartError::Listen {
+                    protocol: "UDP",
+                    ..
+                }
+            ) || others.len() == 20
+            {
                 break error;
             }
             others.push(other);
         };
-        assert!(matches!(error, StartError::Listen { protocol: "UDP", .. }), "{error}");
+        assert!(
+            matches!(
+                error,
+                StartError::Listen {
+                    protocol: "UDP",
+                    ..
+                }
+            ),
+            "{error}"
+        );
     }
 
     #[test]
@@ -150,7 +180,10 @@ mod tests {
         let wildcard = "[::]:1".parse().unwrap();
         let v4 = "10.0.0.1:2".parse().unwrap();
         let v6 = "[fe80::1%3]:2".parse().unwrap();
-        assert_eq!(as_seen_by(wildcard, v4), "[::ffff:10.0.0.1]:2".parse().unwrap());
+        assert_eq!(
+            as_seen_by(wildcard, v4),
+            "[::ffff:10.0.0.1]:2".parse().unwrap()
+        );
         assert_eq!(canonical(as_seen_by(wildcard, v4)), v4);
         assert_eq!(as_seen_by("0.0.0.0:1".parse().unwrap(), v4), v4);
         assert_eq!(canonical(as_seen_by(wildcard, v6)), v6);

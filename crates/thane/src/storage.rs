@@ -42,7 +42,10 @@ pub trait Storage: Send + 'static {
     /// # Errors
     /// See [`Storage::rows`].
     fn rows_from(&mut self, layer: u8, from: &[u8], bytes: usize) -> Result<Vec<Row>, String> {
-        let rows = self.rows(layer)?.into_iter().skip_while(|(key, _): &Row| key[..] < *from);
+        let rows = self
+            .rows(layer)?
+            .into_iter()
+            .skip_while(|(key, _): &Row| key[..] < *from);
         Ok(up_to(rows, bytes))
     }
 

@@ -96,7 +96,14 @@ struct Handle {
 impl Streams {
     pub(crate) fn new(host: Host, flush_max: Duration) -> Self {
         let (sender, events) = mpsc::channel(EVENTS_MAX);
-        Self { events, tasks: JoinSet::new(), sender, open: BTreeMap::new(), flush_max, host }
+        Self {
+            events,
+            tasks: JoinSet::new(),
+            sender,
+            open: BTreeMap::new(),
+            flush_max,
+            host,
+        }
     }
 
     /// Connects to a peer. [`What::Connected`] or [`What::Failed`] follows.
@@ -131,15 +138,25 @@ impl Streams {
     ) -> Result<(), Overflow> {
         let host = self.host.clone();
         let greet = Box::pin(async move {
-            let socket = host.connect(to).await.map_err(|error| What::Failed(connect_failure(&error)))?;
+            let socket = host
+                .connect(to)
+                .await
+                .map_err(|error| What::Failed(connect_failure(&error)))?;
             disable_nagle(&socket);
-            secure::dial(&tls, socket, to, &hello).await.map_err(|error| match error {
-                DialError::NotTls => What::NotTls,
-                DialError::Broken(error) => What::Failed(StreamFailure::Other(describe(&error))),
-            })
+            secure::dial(&tls, socket, to, &hello)
+                .await
+                .map_err(|error| match error {
+                    DialError::NotTls => What::NotTls,
+                    DialError::Broken(error) => {
+                        What::Failed(StreamFailure::Other(describe(&error)))
+                    }
+                })
         });
         self.spawn(stream, false, move |ends| async move {
-            match tokio::time::timeout(timeout, greet).await.unwrap_or_else(|_elapsed| Err(timed_out())) {
+            match tokio::time::timeout(timeout, greet)
+                .await
+                .unwrap_or_else(|_elapsed| Err(timed_out()))
+            {
                 Ok((socket, greeting)) => {
                     let (reader, writer) = tokio::io::split(socket);
                     if ends.report(What::Greeted(Box::new(greeting))).await {
@@ -162,7 +179,11 @@ impl Streams {
     }
 
     /// Serves a secure stream that a peer has opened, from after its hello.
-    pub(crate) fn accept_secure(&mut self, stream: StreamId, socket: TlsSocket) -> Result<(), Overflow> {
+    pub(crate) fn accept_secure(
+        &mut self,
+        stream: StreamId,
+        socket: TlsSocket,
+    ) -> Result<(), Overflow> {
         let (reader, writer) = tokio::io::split(socket);
         self.spawn(stream, true, move |ends| ends.run_halves(reader, writer))
     }
@@ -182,10 +203,25 @@ impl Streams {
         let (writes, to_write) = mpsc::unbounded_channel();
         let room = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
         let (open, closed) = oneshot::channel();
-        let ends = Ends { stream, events: self.sender.clone(), to_write, closed, flush_max: self.flush_max };
+        let ends = Ends {
+            stream,
+            events: self.sender.clone(),
+            to_write,
+            closed,
+            flush_max: self.flush_max,
+        };
         // Large tasks fragment glibc's heap. See "Memory" in the documentation of `thane_order`.
         let task = self.tasks.spawn(Box::pin(task(ends)));
-        let before = self.open.insert(stream, Handle { writes, room, connected, task, _open: open });
+        let before = self.open.insert(
+            stream,
+            Handle {
+                writes,
+                room,
+                connected,
+                task,
+                _open: open,
+            },
+        );
         assert!(before.is_none(), "{stream:?} was used twice");
         Ok(())
     }
@@ -204,9 +240,13 @@ impl Streams {
 
     /// Queues a write. Writing to a stream that has already failed does nothing.
     pub(crate) fn write(&mut self, stream: StreamId, bytes: Bytes) -> Result<(), Overflow> {
-        let Some(handle) = self.open.get(&stream) else { return Ok(()) };
+        let Some(handle) = self.open.get(&stream) else {
+            return Ok(());
+        };
         let share = bytes.len().clamp(WRITE_BYTES_MIN, WRITE_BYTES_MAX) as u32;
-        let permit = Arc::clone(&handle.room).try_acquire_many_owned(share).map_err(|_full| Overflow)?;
+        let permit = Arc::clone(&handle.room)
+            .try_acquire_many_owned(share)
+            .map_err(|_full| Overflow)?;
         // A task that has exited has already reported its failure to the core.
         _ = handle.writes.send((bytes, permit));
         Ok(())
@@ -257,8 +297,18 @@ impl Ends {
     }
 
     /// Reads and writes until the core closes the stream or it breaks.
-    async fn run_halves(self, mut reader: impl AsyncRead + Unpin, mut writer: impl AsyncWrite + Unpin) {
-        let Self { stream, events, to_write, closed, flush_max } = self;
+    async fn run_halves(
+        self,
+        mut reader: impl AsyncRead + Unpin,
+        mut writer: impl AsyncWrite + Unpin,
+    ) {
+        let Self {
+            stream,
+            events,
+            to_write,
+            closed,
+            flush_max,
+        } = self;
         let too_late = async {
             // The sender never sends: it is dropped when the core closes the stream.
             _ = closed.await;
@@ -275,7 +325,12 @@ impl Ends {
         match written {
             Ok(()) => linger(reader, writer).await,
             Err(error) => {
-                _ = report(&events, stream, What::Failed(StreamFailure::Other(describe(&error)))).await;
+                _ = report(
+                    &events,
+                    stream,
+                    What::Failed(StreamFailure::Other(describe(&error))),
+                )
+                .await;
             }
         }
     }
@@ -308,7 +363,11 @@ async fn pump(
             if buffer.capacity() < CHUNK_BYTES / 4 {
                 buffer.reserve(CHUNK_BYTES);
             }
-            let what = match (&mut *reader).take(CHUNK_BYTES as u64).read_buf(&mut buffer).await {
+            let what = match (&mut *reader)
+                .take(CHUNK_BYTES as u64)
+                .read_buf(&mut buffer)
+                .await
+            {
                 Ok(0) => What::Ended,
                 Ok(_) => What::Data(buffer.split().freeze()),
                 // TLS has ended without `close_notify`. Messages are framed, so the core notices a truncated one.

@@ -17,8 +17,13 @@ pub fn total() -> Duration {
 
     // The clocks are read in such an order that a delay between two readings never counts as suspension.
     let start = START.get_or_init(|| Some((Instant::now(), since_boot()?)));
-    let (Some((started, booted)), Some(now)) = (start, since_boot()) else { return Duration::ZERO };
-    let suspended_ms = now.saturating_sub(*booted).saturating_sub(started.elapsed()).as_millis() as u64;
+    let (Some((started, booted)), Some(now)) = (start, since_boot()) else {
+        return Duration::ZERO;
+    };
+    let suspended_ms = now
+        .saturating_sub(*booted)
+        .saturating_sub(started.elapsed())
+        .as_millis() as u64;
     let earlier_ms = TOTAL_MS.fetch_max(suspended_ms, Ordering::Relaxed);
     Duration::from_millis(suspended_ms.max(earlier_ms))
 }

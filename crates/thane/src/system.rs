@@ -5,7 +5,10 @@ use std::time::{Duration, SystemTime};
 use crate::Error;
 
 pub(crate) fn unix_ms(time: SystemTime) -> u64 {
-    milliseconds(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
+    milliseconds(
+        time.duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default(),
+    )
 }
 
 pub(crate) fn milliseconds(span: Duration) -> u64 {

@@ -85,7 +85,13 @@ impl Network {
         let links = Links::start(seed);
         let sites = Mutex::default();
         let directory = OnceLock::new();
-        Self(Arc::new(Shared { seed, start: Instant::now(), links, sites, directory }))
+        Self(Arc::new(Shared {
+            seed,
+            start: Instant::now(),
+            links,
+            sites,
+            directory,
+        }))
     }
 
     /// Blocks all traffic between two sets of nodes, in addition to earlier cuts. Packets are lost, and connections stall
@@ -115,7 +121,9 @@ impl Network {
     #[track_caller]
     pub fn cut(&self, from: &str, to: &str) {
         let sites = self.sites();
-        self.0.links.cut(site(&sites, from).addr, site(&sites, to).addr);
+        self.0
+            .links
+            .cut(site(&sites, from).addr, site(&sites, to).addr);
     }
 
     /// Removes all partitions and cuts. Loss and delay stay as they are.
@@ -129,7 +137,10 @@ impl Network {
     /// If the fraction is out of range.
     #[track_caller]
     pub fn loss(&self, fraction: f64) {
-        assert!((0.0..=1.0).contains(&fraction), "invalid loss {fraction}: it must be from 0 to 1");
+        assert!(
+            (0.0..=1.0).contains(&fraction),
+            "invalid loss {fraction}: it must be from 0 to 1"
+        );
         self.0.links.set_loss(fraction);
     }
 
@@ -171,7 +182,10 @@ impl Network {
             env::temp_dir().join(format!("thane-test-{:016x}", u64::from_be_bytes(id)))
         });
         // Names may contain any character, including path separators.
-        let directory = parent.join(format!("{:016x}", thane_wire::gossip::digest(name.as_bytes())));
+        let directory = parent.join(format!(
+            "{:016x}",
+            thane_wire::gossip::digest(name.as_bytes())
+        ));
         if let Err(error) = fs::create_dir_all(&directory) {
             panic!("cannot create {}: {error}", directory.display());
         }
@@ -181,8 +195,16 @@ impl Network {
     /// Prepares the machine with this name for a new run of its node.
     pub(crate) fn boot(&self, name: &str) -> Arc<Machine> {
         let mut sites = self.sites();
-        let addr = (Ipv4Addr::from_bits(FIRST_IP.to_bits() + sites.len() as u32), PORT).into();
-        let site = sites.entry(name.to_owned()).or_insert(Site { addr, runs: 0, machine: Weak::new() });
+        let addr = (
+            Ipv4Addr::from_bits(FIRST_IP.to_bits() + sites.len() as u32),
+            PORT,
+        )
+            .into();
+        let site = sites.entry(name.to_owned()).or_insert(Site {
+            addr,
+            runs: 0,
+            machine: Weak::new(),
+        });
         site.runs += 1;
         Arc::new(Machine::new(self.clone(), name, site.addr, site.runs))
     }
@@ -195,14 +217,20 @@ impl Network {
 #[track_caller]
 fn site<'a>(sites: &'a BTreeMap<String, Site>, name: &str) -> &'a Site {
     let Some(site) = sites.get(name) else {
-        panic!("no node named {name:?} has been started on this network; its nodes are {:?}", sites.keys())
+        panic!(
+            "no node named {name:?} has been started on this network; its nodes are {:?}",
+            sites.keys()
+        )
     };
     site
 }
 
 /// Derives up to 32 pseudorandom bytes. Unlike a shared generator, the result does not depend on the order in which tasks run.
 fn derive<const N: usize>(seed: u64, purpose: fmt::Arguments<'_>) -> [u8; N] {
-    let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, format!("{seed} {purpose}").as_bytes());
+    let hash = aws_lc_rs::digest::digest(
+        &aws_lc_rs::digest::SHA256,
+        format!("{seed} {purpose}").as_bytes(),
+    );
     std::array::from_fn(|index| hash.as_ref()[index])
 }
 
@@ -218,6 +246,8 @@ impl Drop for Shared {
 
 impl fmt::Debug for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Network").field("seed", &self.0.seed).finish_non_exhaustive()
+        f.debug_struct("Network")
+            .field("seed", &self.0.seed)
+            .finish_non_exhaustive()
     }
 }

@@ -51,7 +51,9 @@ pub use thane_core::topics::command::StartAt as From;
 pub use thane_core::topics::command::{Cursor, Moved, OVERLAP, StartAt, Summary};
 use thane_core::topics::command::{TopicAnswer, TopicCommand};
 pub use thane_core::topics::keys::{MemberKey, PublicKey, Trust};
-pub use thane_core::topics::settings::{Authority, Keep, Order, Settings, Shard, Start, Token, Words};
+pub use thane_core::topics::settings::{
+    Authority, Keep, Order, Settings, Shard, Start, Token, Words,
+};
 pub use thane_core::topics::{
     Delivery, GapReason, PortableCursor, Sender, SequencedBy, VersionVector, limits, stop,
 };
@@ -102,7 +104,9 @@ pub(crate) fn register(registry: &mut Registry, view: View, has_storage: bool) {
 
 /// The error of [`Topic::try_publish`] for a topic with a total order.
 fn is_ordered(node: &Node) -> CommandError {
-    node.layer_error(Error::conflict("this topic is totally ordered, so publishing must wait for the voters"))
+    node.layer_error(Error::conflict(
+        "this topic is totally ordered, so publishing must wait for the voters",
+    ))
 }
 
 /// The IDs of published messages, which are numbered consecutively from `first`.
@@ -123,7 +127,9 @@ impl Node {
     /// [same rules as the store](crate::kv::Kv::freshness). Messages may still be in transit in every state.
     pub fn topics_freshness(&self) -> Freshness {
         let now = self.now();
-        self.inner.admission.limit(self.feature::<View>().freshness(now), now)
+        self.inner
+            .admission
+            .limit(self.feature::<View>().freshness(now), now)
     }
 
     /// Waits up to 7 s for the topic definitions to finish loading. Calls that depend on them wait automatically, and
@@ -138,7 +144,10 @@ impl Node {
     async fn wait_for_topics(&self, limit: Duration) -> Result<(), Error> {
         let is_over = || self.topics_freshness().is_loaded() || self.ensure_running().is_err();
         let still_loading = || {
-            Error::unavailable(format!("{} is still loading the cluster's topics; try again", self.name()))
+            Error::unavailable(format!(
+                "{} is still loading the cluster's topics; try again",
+                self.name()
+            ))
         };
         let ensure_over = || is_over().then_some(()).ok_or_else(still_loading);
         loading::wait(limit, ensure_over, |until| self.pause_until(until)).await?;
@@ -152,11 +161,21 @@ impl Node {
         if self.read(move |core| core.needs_all_topics(&copy)).await != Some(true) {
             return Ok(());
         }
-        if let TopicCommand::Read { from: from @ StartAt::Now, .. } = command {
+        if let TopicCommand::Read {
+            from: from @ StartAt::Now,
+            ..
+        } = command
+        {
             // The subscriber also wants the messages that are published while it waits.
             *from = StartAt::Fresh;
         }
-        let loaded = self.wait_for_topics(if is_create { CREATE_WAIT_MAX } else { LOADING_WAIT_MAX }).await;
+        let loaded = self
+            .wait_for_topics(if is_create {
+                CREATE_WAIT_MAX
+            } else {
+                LOADING_WAIT_MAX
+            })
+            .await;
         self.ensure_running()?;
         loaded.map_err(|error| self.layer_error(error))
     }
@@ -177,8 +196,16 @@ impl Node {
         V: Into<String>,
     {
         self.ensure_admitted()?;
-        let settings = settings.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
-        self.change_topics(TopicCommand::Create { name: name.to_owned(), settings }).await.map(drop)
+        let settings = settings
+            .into_iter()
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect();
+        self.change_topics(TopicCommand::Create {
+            name: name.to_owned(),
+            settings,
+        })
+        .await
+        .map(drop)
     }
 
     /// Deletes a topic and its messages, on all members.
@@ -187,7 +214,11 @@ impl Node {
     /// See [`Node::create_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), CommandError> {
         self.ensure_admitted()?;
-        self.change_topics(TopicCommand::Delete { name: name.to_owned() }).await.map(drop)
+        self.change_topics(TopicCommand::Delete {
+            name: name.to_owned(),
+        })
+        .await
+        .map(drop)
     }
 
     /// All topics, sorted by name.
@@ -223,15 +254,28 @@ impl Node {
         member: &str,
         key: Option<PublicKey>,
     ) -> Result<PublicKey, CommandError> {
-        self.ask_for_key(TopicCommand::Trust { member: member.to_owned(), key }).await
+        self.ask_for_key(TopicCommand::Trust {
+            member: member.to_owned(),
+            key,
+        })
+        .await
     }
 
     /// Drops messages signed with this key from now on.
     ///
     /// # Errors
     /// See [`Node::create_topic`].
-    pub async fn distrust_member_key(&self, member: &str, key: PublicKey) -> Result<(), CommandError> {
-        self.change_topics(TopicCommand::Distrust { member: member.to_owned(), key }).await.map(drop)
+    pub async fn distrust_member_key(
+        &self,
+        member: &str,
+        key: PublicKey,
+    ) -> Result<(), CommandError> {
+        self.change_topics(TopicCommand::Distrust {
+            member: member.to_owned(),
+            key,
+        })
+        .await
+        .map(drop)
     }
 
     /// Generates and returns a new signing key for this member. The current key signs the new key, so other members
@@ -241,8 +285,16 @@ impl Node {
     /// See [`Node::create_topic`].
     pub async fn renew_member_key(&self) -> Result<PublicKey, CommandError> {
         self.ensure_admitted()?;
-        let seed = self.host().random().map_err(|error| CommandError::Layer(error.to_string()))?;
-        self.ask_for_key(TopicCommand::Key { seed, made: self.host().unix_ms(), renews: true }).await
+        let seed = self
+            .host()
+            .random()
+            .map_err(|error| CommandError::Layer(error.to_string()))?;
+        self.ask_for_key(TopicCommand::Key {
+            seed,
+            made: self.host().unix_ms(),
+            renews: true,
+        })
+        .await
     }
 
     /// Lists the members that do not trust this member's key. They drop its messages to topics with `token=ed25519`
@@ -263,11 +315,23 @@ impl Node {
         self.key_distrusted_by().await
     }
 
-    async fn ask_distrusting(&self, topic: Option<&str>) -> Result<(Vec<String>, bool), CommandError> {
+    async fn ask_distrusting(
+        &self,
+        topic: Option<&str>,
+    ) -> Result<(Vec<String>, bool), CommandError> {
         loop {
-            match self.ask_topics(TopicCommand::Doubters { topic: topic.map(str::to_owned) }).await? {
-                TopicAnswer::Doubters { awaits_more: true, .. } => sleep(VERDICT_PAUSE).await,
-                TopicAnswer::Doubters { members, are_all, .. } => return Ok((members, are_all)),
+            match self
+                .ask_topics(TopicCommand::Doubters {
+                    topic: topic.map(str::to_owned),
+                })
+                .await?
+            {
+                TopicAnswer::Doubters {
+                    awaits_more: true, ..
+                } => sleep(VERDICT_PAUSE).await,
+                TopicAnswer::Doubters {
+                    members, are_all, ..
+                } => return Ok((members, are_all)),
                 other => return Err(unexpected(&other)),
             }
         }
@@ -282,17 +346,25 @@ impl Node {
 
     /// Returns a handle to the topic with this name, without checking that it exists.
     pub fn topic(&self, name: &str) -> Topic {
-        Topic { node: self.clone(), name: name.into() }
+        Topic {
+            node: self.clone(),
+            name: name.into(),
+        }
     }
 
     /// Sets the source of the highest revision of the consistent keys that this member has seen, which every request to
     /// the voters reports.
     pub(crate) fn track_highest_revision(&self, source: impl Fn() -> u64 + Send + Sync + 'static) {
-        self.feature::<Shared>().highest_revision.get_or_init(|| Box::new(source));
+        self.feature::<Shared>()
+            .highest_revision
+            .get_or_init(|| Box::new(source));
     }
 
     fn highest_revision(&self) -> u64 {
-        self.feature::<Shared>().highest_revision.get().map_or(0, |source| source())
+        self.feature::<Shared>()
+            .highest_revision
+            .get()
+            .map_or(0, |source| source())
     }
 
     /// Runs a command that changes persisted state, and waits for the disk.
@@ -306,19 +378,23 @@ impl Node {
     /// Waits until all earlier commands are durable, if the node has storage. Concurrent callers share an fsync. `done`
     /// describes what has happened even if the disk fails.
     async fn commit_topics(&self, done: &str) -> Result<(), CommandError> {
-        let Some(persisted) = &self.feature::<Notifications>().persisted else { return Ok(()) };
+        let Some(persisted) = &self.feature::<Notifications>().persisted else {
+            return Ok(());
+        };
         // An earlier write may have used up the first request.
         self.feature::<Notifications>().pacer.expedite();
         let number = match self.ask_topics(TopicCommand::Commit).await? {
             TopicAnswer::Committing(number) => number,
             other => return Err(unexpected(&other)),
         };
-        wait_for_disk(persisted.clone(), number).await.map_err(|error| match error {
-            WriteError::NotKept { reason } => self.layer_error(Error::in_doubt(format!(
-                "{done}, but not saved to this member's disk: {reason}"
-            ))),
-            _ => CommandError::Stopped,
-        })
+        wait_for_disk(persisted.clone(), number)
+            .await
+            .map_err(|error| match error {
+                WriteError::NotKept { reason } => self.layer_error(Error::in_doubt(format!(
+                    "{done}, but not saved to this member's disk: {reason}"
+                ))),
+                _ => CommandError::Stopped,
+            })
     }
 
     async fn ask_topics(&self, mut command: TopicCommand) -> Result<TopicAnswer, CommandError> {
@@ -326,7 +402,11 @@ impl Node {
             // Boxed, so that the future of every publish stays small.
             Box::pin(self.hold_while_loading(&mut command)).await?;
         }
-        match self.submit(Input::Topics(command)).await.ok_or(CommandError::Stopped)? {
+        match self
+            .submit(Input::Topics(command))
+            .await
+            .ok_or(CommandError::Stopped)?
+        {
             Response::Answer(Answer::Topics(answer)) => answer,
             other => Err(other.unexpected()),
         }
@@ -398,10 +478,16 @@ impl Topic {
     }
 
     /// Publishes directly or through the voters, as the topic requires.
-    async fn route(&self, key: Option<Bytes>, payloads: Vec<Bytes>) -> Result<Published, CommandError> {
+    async fn route(
+        &self,
+        key: Option<Bytes>,
+        payloads: Vec<Bytes>,
+    ) -> Result<Published, CommandError> {
         self.node.ensure_admitted()?;
         if payloads.is_empty() {
-            return Err(self.node.layer_error(Error::invalid("there is no message to publish")));
+            return Err(self
+                .node
+                .layer_error(Error::invalid("there is no message to publish")));
         }
         if self.node.feature::<Orderer>().orders(&self.name)
             && let Some(outcome) = self.order(key.clone(), payloads.clone()).await
@@ -427,26 +513,46 @@ impl Topic {
     /// See [`Topic::publish`].
     pub async fn try_publish(&self, payloads: Vec<Bytes>) -> Result<Published, CommandError> {
         self.node.ensure_admitted()?;
-        self.send(self.publish_command(payloads)).await?.ok_or_else(|| is_ordered(&self.node))
+        self.send(self.publish_command(payloads))
+            .await?
+            .ok_or_else(|| is_ordered(&self.node))
     }
 
     fn publish_command(&self, payloads: Vec<Bytes>) -> TopicCommand {
-        TopicCommand::Publish { topic: self.name.to_string(), time: self.node.host().unix_ms(), payloads }
+        TopicCommand::Publish {
+            topic: self.name.to_string(),
+            time: self.node.host().unix_ms(),
+            payloads,
+        }
     }
 
-    pub(crate) async fn publish_unordered(&self, payloads: Vec<Bytes>) -> Result<Published, CommandError> {
+    pub(crate) async fn publish_unordered(
+        &self,
+        payloads: Vec<Bytes>,
+    ) -> Result<Published, CommandError> {
         let topic = self.name.to_string();
-        self.send(TopicCommand::PublishUnordered { topic, time: self.node.host().unix_ms(), payloads })
-            .await?
-            .ok_or_else(|| is_ordered(&self.node))
+        self.send(TopicCommand::PublishUnordered {
+            topic,
+            time: self.node.host().unix_ms(),
+            payloads,
+        })
+        .await?
+        .ok_or_else(|| is_ordered(&self.node))
     }
 
     /// Returns `None` if nothing was published because the authority has to order the messages first.
     async fn send(&self, publish: TopicCommand) -> Result<Option<Published>, CommandError> {
         match self.node.ask_topics(publish).await? {
-            TopicAnswer::Published { sender, first } => Ok(Some(Published { sender, first, group: None })),
+            TopicAnswer::Published { sender, first } => Ok(Some(Published {
+                sender,
+                first,
+                group: None,
+            })),
             TopicAnswer::Ordered => Ok(None),
-            TopicAnswer::Busy => Err(CommandError::NotYet { what: "messages", retry_after: RETRY }),
+            TopicAnswer::Busy => Err(CommandError::NotYet {
+                what: "messages",
+                retry_after: RETRY,
+            }),
             other => Err(unexpected(&other)),
         }
     }
@@ -472,7 +578,14 @@ impl Topic {
     /// # Errors
     /// See [`Node::create_topic`].
     pub async fn locate(&self, cursor: Cursor) -> Result<(Cursor, Option<Moved>), CommandError> {
-        match self.node.ask_topics(TopicCommand::Locate { topic: self.name.to_string(), cursor }).await? {
+        match self
+            .node
+            .ask_topics(TopicCommand::Locate {
+                topic: self.name.to_string(),
+                cursor,
+            })
+            .await?
+        {
             TopicAnswer::Located { cursor, moved } => Ok((cursor, moved)),
             other => Err(unexpected(&other)),
         }
@@ -497,7 +610,10 @@ impl Topic {
     ///
     /// # Errors
     /// See [`Messages::next`].
-    pub async fn resume(&self, from: PortableCursor) -> Result<(Messages, Option<Moved>), CommandError> {
+    pub async fn resume(
+        &self,
+        from: PortableCursor,
+    ) -> Result<(Messages, Option<Moved>), CommandError> {
         let mut messages = self.subscribe(StartAt::Cursor(from.cursor));
         let moved = messages.read_unread(from).await?;
         Ok((messages, moved))
@@ -536,7 +652,10 @@ impl Messages {
             // Mark the notification as seen before reading, so that a message that arrives in between is not missed.
             self.news.borrow_and_update();
             if !self.read_on().await? {
-                self.news.changed().await.map_err(|_stopped| CommandError::Stopped)?;
+                self.news
+                    .changed()
+                    .await
+                    .map_err(|_stopped| CommandError::Stopped)?;
             }
         }
     }
@@ -546,7 +665,10 @@ impl Messages {
     ///
     /// # Errors
     /// See [`Messages::next`].
-    pub async fn next_some(&mut self, most: usize) -> Result<Vec<(Delivery, Cursor)>, CommandError> {
+    pub async fn next_some(
+        &mut self,
+        most: usize,
+    ) -> Result<Vec<(Delivery, Cursor)>, CommandError> {
         let first = self.next().await?;
         let mut items = vec![(first, self.cursor)];
         let more = self.read.len().min(most.saturating_sub(1));
@@ -558,9 +680,15 @@ impl Messages {
     }
 
     fn has_read(&mut self, item: &Delivery, cursor: Cursor) {
-        let mut place = PortableCursor { cursor, read: self.seen.take() };
+        let mut place = PortableCursor {
+            cursor,
+            read: self.seen.take(),
+        };
         place.advance(item, cursor);
-        PortableCursor { cursor: self.cursor, read: self.seen } = place;
+        PortableCursor {
+            cursor: self.cursor,
+            read: self.seen,
+        } = place;
     }
 
     /// The cursor after the last item returned, or the starting position if there was none. To handle each message
@@ -586,7 +714,10 @@ impl Messages {
         if self.seen.is_none() {
             self.seen = self.ask_to_resume(cursor.into(), (0, 0)).await?.start.read;
         }
-        Ok(PortableCursor { cursor, read: self.seen.clone() })
+        Ok(PortableCursor {
+            cursor,
+            read: self.seen.clone(),
+        })
     }
 
     /// Reads ahead. Returns false if there is nothing new.
@@ -595,17 +726,29 @@ impl Messages {
             return Ok(true);
         }
         if let (StartAt::Cursor(cursor), Some(seen)) = (self.from, &self.seen) {
-            self.read_unread(PortableCursor { cursor, read: Some(seen.clone()) }).await?;
+            self.read_unread(PortableCursor {
+                cursor,
+                read: Some(seen.clone()),
+            })
+            .await?;
             return Ok(!self.read.is_empty());
         }
         let (count, bytes) = AT_ONCE;
-        let read = TopicCommand::Read { topic: self.topic.to_string(), from: self.from, count, bytes };
+        let read = TopicCommand::Read {
+            topic: self.topic.to_string(),
+            from: self.from,
+            count,
+            bytes,
+        };
         let (items, next) = match self.ask(read).await? {
             TopicAnswer::Read { items, next } => (items, next),
             other => return Err(unexpected(&other)),
         };
         if self.cursor == Cursor::default() {
-            self.cursor = Cursor { position: next.position - items.len() as u64, ..next };
+            self.cursor = Cursor {
+                position: next.position - items.len() as u64,
+                ..next
+            };
         }
         self.from = StartAt::Cursor(next);
         let mut time = self.cursor.time.min(next.time);
@@ -615,16 +758,31 @@ impl Messages {
                 // The publisher's clock may be ahead.
                 time = time.max((*written).min(next.time));
             }
-            self.read.push_back((item, Cursor { position: next.position - behind, time, ..next }));
+            self.read.push_back((
+                item,
+                Cursor {
+                    position: next.position - behind,
+                    time,
+                    ..next
+                },
+            ));
         }
         Ok(!self.read.is_empty())
     }
     /// Reads ahead, skipping the messages that the version vector covers. If some may be redelivered, returns the
     /// reason.
-    async fn read_unread(&mut self, mut from: PortableCursor) -> Result<Option<Moved>, CommandError> {
+    async fn read_unread(
+        &mut self,
+        mut from: PortableCursor,
+    ) -> Result<Option<Moved>, CommandError> {
         let mut first = None;
         loop {
-            let Resumed { start, moved, items, next } = self.ask_to_resume(from, AT_ONCE).await?;
+            let Resumed {
+                start,
+                moved,
+                items,
+                next,
+            } = self.ask_to_resume(from, AT_ONCE).await?;
             let moved = *first.get_or_insert(moved);
             let has_more = next != start.cursor;
             self.cursor = if items.is_empty() { next } else { start.cursor };
@@ -635,7 +793,10 @@ impl Messages {
                 return Ok(moved);
             }
             // This whole batch was already read on another member.
-            from = PortableCursor { cursor: next, read: start.read };
+            from = PortableCursor {
+                cursor: next,
+                read: start.read,
+            };
         }
     }
 
@@ -644,8 +805,26 @@ impl Messages {
         from: PortableCursor,
         (count, bytes): (u32, u32),
     ) -> Result<Resumed, CommandError> {
-        match self.ask(TopicCommand::Resume { topic: self.topic.to_string(), from, count, bytes }).await? {
-            TopicAnswer::Resumed { start, moved, items, next } => Ok(Resumed { start, moved, items, next }),
+        match self
+            .ask(TopicCommand::Resume {
+                topic: self.topic.to_string(),
+                from,
+                count,
+                bytes,
+            })
+            .await?
+        {
+            TopicAnswer::Resumed {
+                start,
+                moved,
+                items,
+                next,
+            } => Ok(Resumed {
+                start,
+                moved,
+                items,
+                next,
+            }),
             other => Err(unexpected(&other)),
         }
     }
@@ -654,7 +833,11 @@ impl Messages {
         let node = Node::upgrade(&self.node).ok_or(CommandError::Stopped)?;
         if node.feature::<Notifications>().pacer.note_read() {
             // Messages that wait for the disk are not readable yet. If the disk is slow or failing, the read continues without them.
-            node.within(FLUSH_TIMEOUT, Box::pin(node.commit_topics("nothing was changed"))).await;
+            node.within(
+                FLUSH_TIMEOUT,
+                Box::pin(node.commit_topics("nothing was changed")),
+            )
+            .await;
         }
         node.ask_topics(read).await
     }

@@ -43,13 +43,15 @@ impl State {
     }
 
     fn is_unread(&self, now: Instant) -> bool {
-        self.unread_since.is_some_and(|since| now - since >= UNREAD_AFTER)
+        self.unread_since
+            .is_some_and(|since| now - since >= UNREAD_AFTER)
     }
 
     /// The rest of the pause. A caller that ends it waits for a later write, so that write skips its pause too.
     fn remaining(&self, now: Instant) -> Option<Duration> {
         let gap = if self.is_unread(now) { UNREAD_GAP } else { GAP };
-        gap.checked_sub(now - self.last_write?).filter(|_| !self.is_awaited)
+        gap.checked_sub(now - self.last_write?)
+            .filter(|_| !self.is_awaited)
     }
 }
 
@@ -80,7 +82,11 @@ impl WritePacer {
         let mut state = lock(&self.state);
         state.is_pausing = state.begin(Instant::now()) && can_wait;
         while let Some(remaining) = state.remaining(Instant::now()).filter(|_| state.is_pausing) {
-            state = self.changed.wait_timeout(state, remaining).unwrap_or_else(PoisonError::into_inner).0;
+            state = self
+                .changed
+                .wait_timeout(state, remaining)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
         state.is_pausing = false;
         drop(state);
@@ -97,7 +103,11 @@ mod tests {
     /// Makes a write that is ready at `now`, and returns its pause.
     fn write(pacer: &WritePacer, now: &mut Instant) -> Duration {
         let mut state = lock(&pacer.state);
-        let pause = state.begin(*now).then(|| state.remaining(*now)).flatten().unwrap_or_default();
+        let pause = state
+            .begin(*now)
+            .then(|| state.remaining(*now))
+            .flatten()
+            .unwrap_or_default();
         *now += pause;
         state.last_write = Some(*now);
         pause
@@ -131,6 +141,9 @@ mod tests {
         assert!(lock(&pacer.state).begin(now));
         pacer.expedite();
         assert_eq!(lock(&pacer.state).remaining(now), None);
-        assert_eq!([write(&pacer, &mut now), write(&pacer, &mut now)], [Duration::ZERO, GAP]);
+        assert_eq!(
+            [write(&pacer, &mut now), write(&pacer, &mut now)],
+            [Duration::ZERO, GAP]
+        );
     }
 }

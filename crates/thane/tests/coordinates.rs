@@ -25,7 +25,11 @@ async fn members_that_probe_each_other_know_how_far_apart_they_are() {
     let web = start("web", true).await;
     let db = start("db", true).await;
     assert_eq!(web.coordinate().await, web.cached_coordinate("web").await);
-    assert_eq!(web.rtt("web", "db").await, None, "no other member is known yet");
+    assert_eq!(
+        web.rtt("web", "db").await,
+        None,
+        "no other member is known yet"
+    );
     web.join([db.local_addr().to_string()]).await.unwrap();
     let measured = async {
         loop {
@@ -35,12 +39,21 @@ async fn members_that_probe_each_other_know_how_far_apart_they_are() {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    let (a, b) = timeout(Duration::from_secs(20), measured).await.expect("both are measured in time");
+    let (a, b) = timeout(Duration::from_secs(20), measured)
+        .await
+        .expect("both are measured in time");
     for rtt in [a, b] {
-        assert!(Duration::ZERO < rtt && rtt < Duration::from_secs(1), "{rtt:?} on one machine");
+        assert!(
+            Duration::ZERO < rtt && rtt < Duration::from_secs(1),
+            "{rtt:?} on one machine"
+        );
     }
     assert!(web.cached_coordinate("db").await.is_some());
-    assert_ne!(web.coordinate().await.unwrap().vec, [0.0; 8], "the coordinate has moved");
+    assert_ne!(
+        web.coordinate().await.unwrap().vec,
+        [0.0; 8],
+        "the coordinate has moved"
+    );
     assert_eq!(web.rtt("web", "nobody").await, None);
     assert_eq!(web.stats().await.coordinate_resets, Some(0));
 }

@@ -41,7 +41,9 @@ where
 }
 
 fn sown<'a>(seeds: &'a [&'a str]) -> Builder {
-    Node::builder().seeds(seeds).dns_servers(seeds.iter().map(|seed| seed.trim()))
+    Node::builder()
+        .seeds(seeds)
+        .dns_servers(seeds.iter().map(|seed| seed.trim()))
 }
 
 #[test]
@@ -57,26 +59,44 @@ fn local_addresses_are_accepted_in_all_forms() {
         Node::builder().bind(text.clone().into_boxed_str()),
         Node::builder().bind(Host(text.clone())),
         bound_to("127.0.0.1:0"),
-        Some(text.clone()).into_iter().fold(Node::builder(), Builder::bind),
+        Some(text.clone())
+            .into_iter()
+            .fold(Node::builder(), Builder::bind),
         // A newer form.
         Node::builder().bind(SocketAddr::from(([127, 0, 0, 1], 0))),
         Node::builder().bind((Ipv4Addr::LOCALHOST, 0)),
         Node::builder().bind((IpAddr::from([127, 0, 0, 1]), 0)),
     ];
     for builder in builders {
-        assert!(format!("{builder:?}").contains("bind: Some(\"127.0.0.1:0\")"), "{builder:?}");
+        assert!(
+            format!("{builder:?}").contains("bind: Some(\"127.0.0.1:0\")"),
+            "{builder:?}"
+        );
     }
-    let v6 = Node::builder().bind(Ipv6Addr::LOCALHOST).advertise(SocketAddr::from((Ipv6Addr::LOCALHOST, 7)));
+    let v6 = Node::builder()
+        .bind(Ipv6Addr::LOCALHOST)
+        .advertise(SocketAddr::from((Ipv6Addr::LOCALHOST, 7)));
     let text = format!("{v6:?}");
-    assert!(text.contains("\"[::1]\"") && text.contains("\"[::1]:7\""), "{text}");
     assert!(
-        format!("{:?}", sown(&["a", "b "])).contains("seeds: [\"a\", \"b \"], dns_servers: [\"a\", \"b\"]")
+        text.contains("\"[::1]\"") && text.contains("\"[::1]:7\""),
+        "{text}"
+    );
+    assert!(
+        format!("{:?}", sown(&["a", "b "]))
+            .contains("seeds: [\"a\", \"b \"], dns_servers: [\"a\", \"b\"]")
     );
 }
 
 #[tokio::test]
 async fn peer_addresses_are_accepted_in_all_forms() {
-    let start = async |name: &str| Node::builder().name(name).bind("127.0.0.1:0").start().await.unwrap();
+    let start = async |name: &str| {
+        Node::builder()
+            .name(name)
+            .bind("127.0.0.1:0")
+            .start()
+            .await
+            .unwrap()
+    };
     let node = start("a").await;
     let other = start("b").await;
     let addr = other.local_addr();
@@ -95,7 +115,14 @@ async fn peer_addresses_are_accepted_in_all_forms() {
     one(node.join(&texts).await);
     one(node.join(texts.iter()).await);
     one(node.join(texts.iter().map(|text| text.trim())).await);
-    one(node.join(texts.iter().map(String::as_str).filter(|text| !text.is_empty())).await);
+    one(node
+        .join(
+            texts
+                .iter()
+                .map(String::as_str)
+                .filter(|text| !text.is_empty()),
+        )
+        .await);
     one(node.join(text.split(',')).await);
     one(node.join(Some(&text)).await);
     one(node.join(Some(text.clone()).iter()).await);
@@ -136,7 +163,12 @@ async fn peer_addresses_are_accepted_in_all_forms() {
     one(node.join(other.local_member().await.addr).await);
     // An address without a port uses this node's port, on which nothing listens at that address.
     let failed = node.join(Ipv6Addr::LOCALHOST).await.unwrap_err();
-    assert!(failed.to_string().contains(&format!("[::1]:{}", node.local_addr().port())), "{failed}");
+    assert!(
+        failed
+            .to_string()
+            .contains(&format!("[::1]:{}", node.local_addr().port())),
+        "{failed}"
+    );
     node.set_seeds(addr).await;
     node.set_seeds([&text]).await;
     node.set_seeds(&texts).await;

@@ -12,7 +12,11 @@ fn blocks(fence: &str) -> Vec<&'static str> {
     let readme = include_str!("../../../README.md");
     let after = readme.split(fence).skip(1);
     after
-        .filter_map(|text| text.strip_prefix('\n')?.split_once("\n```").map(|(block, _rest)| block))
+        .filter_map(|text| {
+            text.strip_prefix('\n')?
+                .split_once("\n```")
+                .map(|(block, _rest)| block)
+        })
         .collect()
 }
 
@@ -21,7 +25,10 @@ fn the_readme_contains_the_tested_sample() {
     let file = include_str!("../examples/readme.rs");
     let (_header, sample) = file.split_once("\n\n").unwrap();
     let blocks = blocks("```rust,no_run");
-    assert!(blocks.contains(&sample.trim_end()), "README.md must have examples/readme.rs, from `use` on");
+    assert!(
+        blocks.contains(&sample.trim_end()),
+        "README.md must have examples/readme.rs, from `use` on"
+    );
 }
 
 struct Sample(Child);
@@ -31,16 +38,34 @@ impl Sample {
         // `cargo xtask test` has built it, and may hold Cargo's lock on the target directory for minutes.
         if std::env::var_os("THANE_EXAMPLES_BUILT").is_none() {
             let build = ["build", "--quiet", "--workspace", "--example=readme"];
-            assert!(Command::new(env!("CARGO")).args(build).status().unwrap().success());
+            assert!(
+                Command::new(env!("CARGO"))
+                    .args(build)
+                    .status()
+                    .unwrap()
+                    .success()
+            );
         }
-        let mut command =
-            Command::new(Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("debug/examples/readme"));
-        Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+        let mut command = Command::new(
+            Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("debug/examples/readme"),
+        );
+        Self(
+            command
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped())
+                .spawn()
+                .unwrap(),
+        )
     }
 
     fn errors(&mut self) -> String {
         let mut text = String::new();
-        self.0.stderr.take().unwrap().read_to_string(&mut text).unwrap();
+        self.0
+            .stderr
+            .take()
+            .unwrap()
+            .read_to_string(&mut text)
+            .unwrap();
         text
     }
 }
@@ -55,7 +80,9 @@ impl Drop for Sample {
 #[test]
 fn the_sample_runs_without_its_seed_reports_errors_and_exits_promptly_on_sigterm() {
     let mut first = Sample::start();
-    let mut lines = BufReader::new(first.0.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let mut lines = BufReader::new(first.0.stdout.take().unwrap())
+        .lines()
+        .map_while(Result::ok);
     let is_up = lines.any(|line| line == "web-1 is at 127.0.0.1:7948");
     // Another process on this machine may hold its port, in which case the first instance fails like the second.
     let mut second = Sample::start();
@@ -71,9 +98,16 @@ fn the_sample_runs_without_its_seed_reports_errors_and_exits_promptly_on_sigterm
         return;
     }
     let told = Instant::now();
-    let killed = Command::new("kill").arg(first.0.id().to_string()).status().unwrap();
+    let killed = Command::new("kill")
+        .arg(first.0.id().to_string())
+        .status()
+        .unwrap();
     assert!(killed.success());
     assert_eq!(first.0.wait().unwrap().code(), Some(0), "TERM is handled");
     // It normally takes a second, but a busy machine may need longer.
-    assert!(told.elapsed() < Duration::from_secs(5), "{:?}", told.elapsed());
+    assert!(
+        told.elapsed() < Duration::from_secs(5),
+        "{:?}",
+        told.elapsed()
+    );
 }

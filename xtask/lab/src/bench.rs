@@ -81,7 +81,14 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         };
         arguments.finish()?;
         let mut command = cargo();
-        command.args(["run", "--release", "--manifest-path", "benches/peers/Cargo.toml", "--bin", program]);
+        command.args([
+            "run",
+            "--release",
+            "--manifest-path",
+            "benches/peers/Cargo.toml",
+            "--bin",
+            program,
+        ]);
         return Ok(Outcome::held_if(succeeds(&mut command)?));
     }
     let all = env::args().skip(2);
@@ -98,19 +105,34 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     if parts.is_empty() {
         parts.extend(Part::ALL);
     }
-    let kinds: Vec<Kind> = clusters.split(',').map(Kind::named).collect::<Result<_>>()?;
+    let kinds: Vec<Kind> = clusters
+        .split(',')
+        .map(Kind::named)
+        .collect::<Result<_>>()?;
     let agents = Some(agents).filter(|count| *count > 0);
     let rounds = Some(rounds).filter(|count| *count > 0);
-    let wishes = Wishes { parts, kinds, agents, rounds, out };
+    let wishes = Wishes {
+        parts,
+        kinds,
+        agents,
+        rounds,
+        out,
+    };
     if let Some(programs) = env::var_os(INSIDE) {
         let programs: Vec<PathBuf> = env::split_paths(&programs).collect();
-        let [serf, thane] = &programs[..] else { bail!("{INSIDE} must contain two paths") };
+        let [serf, thane] = &programs[..] else {
+            bail!("{INSIDE} must contain two paths")
+        };
         return compare::run(serf, thane, &wishes);
     }
     println!("==> finding Serf for the comparison");
-    let serf =
-        serf::find_or_install()?.context("`serf` is not installed, and is required for the comparison")?;
-    for (tool, package) in [("ip", "iproute2"), ("nft", "nftables"), ("unshare", "util-linux")] {
+    let serf = serf::find_or_install()?
+        .context("`serf` is not installed, and is required for the comparison")?;
+    for (tool, package) in [
+        ("ip", "iproute2"),
+        ("nft", "nftables"),
+        ("unshare", "util-linux"),
+    ] {
         ensure!(
             find(tool).is_some() || serf::install(package)?,
             "`{tool}` is missing; install the package `{package}`"
@@ -119,7 +141,9 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let thane = if program.is_empty() {
         swarm::build_release()?
     } else {
-        find(&program).with_context(|| format!("cannot find the binary `{program}`"))?.canonicalize()?
+        find(&program)
+            .with_context(|| format!("cannot find the binary `{program}`"))?
+            .canonicalize()?
     };
     inside(&[serf, thane], all)
 }
@@ -131,14 +155,24 @@ fn inside(programs: &[PathBuf], arguments: impl Iterator<Item = String>) -> Resu
         if !serf::is_root()? {
             command.args(["--user", "--map-root-user"]);
         }
-        command.args(["--net", "--pid", "--fork", "--mount-proc", "--kill-child", "--"]);
+        command.args([
+            "--net",
+            "--pid",
+            "--fork",
+            "--mount-proc",
+            "--kill-child",
+            "--",
+        ]);
         Ok(command)
     };
     process::succeeds_quietly(apart(Command::new("unshare"))?.arg("true"))
         .context("the benchmark requires root, or a kernel that allows user namespaces")?;
     // `unshare` dies with this process, and takes the namespace's first process with it.
     let mut command = apart(tied_to_us(Path::new("unshare")))?;
-    command.arg(env::current_exe()?).arg("bench").args(arguments);
+    command
+        .arg(env::current_exe()?)
+        .arg("bench")
+        .args(arguments);
     command.env(INSIDE, env::join_paths(programs)?);
     Ok(Outcome::held_if(succeeds(&mut command)?))
 }

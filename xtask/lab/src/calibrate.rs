@@ -60,8 +60,10 @@ impl Measured {
 
     /// Records the first and the last detection of a failure, given each member's delay.
     fn death(&mut self, spans: &[f64]) {
-        self.first_knows.extend(spans.iter().copied().min_by(f64::total_cmp));
-        self.all_know.extend(spans.iter().copied().max_by(f64::total_cmp));
+        self.first_knows
+            .extend(spans.iter().copied().min_by(f64::total_cmp));
+        self.all_know
+            .extend(spans.iter().copied().max_by(f64::total_cmp));
     }
 }
 
@@ -74,7 +76,10 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let program = arguments.value("--program", String::new())?;
     let logs = arguments.value("--logs", PathBuf::new())?;
     arguments.finish()?;
-    ensure!(kills > 0 && events > 0, "at least one kill and one event are required");
+    ensure!(
+        kills > 0 && events > 0,
+        "at least one kill and one event are required"
+    );
     ensure!(
         agents >= 4 * KILLED_AT_ONCE,
         "{agents} agents are too few to kill {KILLED_AT_ONCE} at a time; use at least {}",
@@ -86,11 +91,19 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         process::find(&program).with_context(|| format!("cannot find the binary `{program}`"))?
     };
     println!("==> {agents} real agents; members are chosen with --seed {seed}");
-    let course = Course { agents, rounds: kills.div_ceil(KILLED_AT_ONCE), events, seed };
+    let course = Course {
+        agents,
+        rounds: kills.div_ceil(KILLED_AT_ONCE),
+        events,
+        seed,
+    };
     let logs = (logs != PathBuf::new()).then_some(logs.as_path());
     let real = real::measure(&program, course, logs)?;
-    let longer =
-        Course { rounds: course.rounds * SIMULATED_FOR_EACH, events: events * SIMULATED_FOR_EACH, ..course };
+    let longer = Course {
+        rounds: course.rounds * SIMULATED_FOR_EACH,
+        events: events * SIMULATED_FOR_EACH,
+        ..course
+    };
     println!("==> {agents} simulated members, running {SIMULATED_FOR_EACH} times as long");
     let simulated = simulated::measure(longer)?;
     Ok(report(&real, &simulated, within))
@@ -113,21 +126,45 @@ const PROCESSING_SECONDS: f64 = 0.01;
 
 fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
     println!("==> mean times in seconds, with a margin of two standard errors");
-    println!("    {:40}{:>18}{:>18}{:>12}", "", "real", "simulated", "difference");
+    println!(
+        "    {:40}{:>18}{:>18}{:>12}",
+        "", "real", "simulated", "difference"
+    );
     let rows = [
-        ("the first member detects a crash", &real.first_knows, &simulated.first_knows),
+        (
+            "the first member detects a crash",
+            &real.first_knows,
+            &simulated.first_knows,
+        ),
         ("all members detect it", &real.all_know, &simulated.all_know),
-        ("an event reaches half of the members", &real.event_at_half, &simulated.event_at_half),
-        ("gossip brings it to all members", &real.event_at_all, &simulated.event_at_all),
+        (
+            "an event reaches half of the members",
+            &real.event_at_half,
+            &simulated.event_at_half,
+        ),
+        (
+            "gossip brings it to all members",
+            &real.event_at_all,
+            &simulated.event_at_all,
+        ),
     ];
     let mut held = true;
     for (what, real, simulated) in rows {
         let apart = (mean(simulated) / mean(real) - 1.0) * 100.0;
         held &= apart.abs() <= within || (mean(simulated) - mean(real)).abs() <= PROCESSING_SECONDS;
-        println!("    {what:40}{:>18}{:>18}{apart:>+10.1} %", summary(real), summary(simulated));
+        println!(
+            "    {what:40}{:>18}{:>18}{apart:>+10.1} %",
+            summary(real),
+            summary(simulated)
+        );
     }
-    let missed =
-        |measured: &Measured| format!("{} of {}", measured.missed_by_gossip, measured.event_at_half.len());
+    let missed = |measured: &Measured| {
+        format!(
+            "{} of {}",
+            measured.missed_by_gossip,
+            measured.event_at_half.len()
+        )
+    };
     println!(
         "    {:40}{:>18}{:>18}",
         "events for which gossip missed a member",
@@ -147,7 +184,10 @@ fn summary(values: &[f64]) -> String {
     let mean = mean(values);
     let count = values.len() as f64;
     let squares: f64 = values.iter().map(|value| (value - mean).powi(2)).sum();
-    format!("{mean:.3} ± {:.3}", 2.0 * (squares / count).sqrt() / count.sqrt())
+    format!(
+        "{mean:.3} ± {:.3}",
+        2.0 * (squares / count).sqrt() / count.sqrt()
+    )
 }
 
 fn mean(values: &[f64]) -> f64 {
@@ -164,9 +204,15 @@ mod tests {
         measured.spread(vec![0.3, 0.0, 0.1, 0.2]);
         measured.spread(vec![0.0, 0.1, 31.0]);
         measured.death(&[1.5, 1.2, 1.4]);
-        assert_eq!((measured.event_at_half, measured.event_at_all), (vec![0.2, 0.1], vec![0.3]));
+        assert_eq!(
+            (measured.event_at_half, measured.event_at_all),
+            (vec![0.2, 0.1], vec![0.3])
+        );
         assert_eq!(measured.missed_by_gossip, 1);
-        assert_eq!((measured.first_knows, measured.all_know), (vec![1.2], vec![1.5]));
+        assert_eq!(
+            (measured.first_knows, measured.all_know),
+            (vec![1.2], vec![1.5])
+        );
         assert_eq!(summary(&[1.0, 3.0]), "2.000 ± 1.414");
     }
 }

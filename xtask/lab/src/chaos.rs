@@ -37,13 +37,16 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let program = arguments.value("--program", String::new())?;
     arguments.finish()?;
     let agents = wishes.agents;
-    ensure!((4..=200).contains(&agents), "chaos needs 4 to 200 agents, not {agents}");
+    ensure!(
+        (4..=200).contains(&agents),
+        "chaos needs 4 to 200 agents, not {agents}"
+    );
     if let Some([serf, thane]) = namespaces::programs().as_deref() {
         return phases::run(serf, thane, &wishes);
     }
     println!("==> finding Serf for the mixed cluster");
-    let serf =
-        serf::find_or_install()?.context("`serf` is not installed, and is required for the mixed cluster")?;
+    let serf = serf::find_or_install()?
+        .context("`serf` is not installed, and is required for the mixed cluster")?;
     if !namespaces::are_available() {
         return Ok(Outcome::Unavailable);
     }

@@ -20,7 +20,9 @@ pub(crate) fn own_memory_kib(pid: u32) -> Result<u64> {
 
 /// The CPU time that these processes have used so far.
 pub(crate) fn cpu_time(pids: impl Iterator<Item = u32>) -> Result<Duration> {
-    let per_second: u64 = output_of(Command::new("getconf").arg("CLK_TCK"))?.trim().parse()?;
+    let per_second: u64 = output_of(Command::new("getconf").arg("CLK_TCK"))?
+        .trim()
+        .parse()?;
     let mut ticks = 0;
     for pid in pids {
         let path = format!("/proc/{pid}/stat");
@@ -32,7 +34,12 @@ pub(crate) fn cpu_time(pids: impl Iterator<Item = u32>) -> Result<Duration> {
 
 /// Reads one field of `/proc/PID/smaps_rollup`.
 fn kib_in(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.strip_prefix(name))?.trim().strip_suffix(" kB")?.parse().ok()
+    text.lines()
+        .find_map(|line| line.strip_prefix(name))?
+        .trim()
+        .strip_suffix(" kB")?
+        .parse()
+        .ok()
 }
 
 /// User and system time in `/proc/PID/stat`: the 12th and 13th field after the name in parentheses.
@@ -48,7 +55,13 @@ mod tests {
 
     #[test]
     fn memory_and_times_are_read_as_the_kernel_writes_them() {
-        assert_eq!(kib_in("Rss:   9000 kB\nPss:            1234 kB\nPss_Dirty: 5 kB\n", "Pss:"), Some(1234));
+        assert_eq!(
+            kib_in(
+                "Rss:   9000 kB\nPss:            1234 kB\nPss_Dirty: 5 kB\n",
+                "Pss:"
+            ),
+            Some(1234)
+        );
         let stat = "77 (a) b) S 1 77 77 0 -1 4194560 100 0 0 0 25 17 0 0 20 0 3 0 1 1 1";
         assert_eq!(ticks_in(stat), Some(42));
     }

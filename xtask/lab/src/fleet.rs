@@ -63,7 +63,11 @@ impl Fleet {
         mut progress: impl FnMut(usize),
     ) -> Result<Duration> {
         let started = Instant::now();
-        let full = Counts { members: self.len(), failed: 0, left: 0 };
+        let full = Counts {
+            members: self.len(),
+            failed: 0,
+            left: 0,
+        };
         // Do not poll an agent again once it knows all members. A later step checks for losses.
         let mut known_by = 0;
         loop {
@@ -77,7 +81,11 @@ impl Fleet {
             }
             if started.elapsed() > patience {
                 let counts = self.counts(known_by);
-                bail!("after {patience:?} {} still counts {counts:?} of {}", name(known_by), self.len());
+                bail!(
+                    "after {patience:?} {} still counts {counts:?} of {}",
+                    name(known_by),
+                    self.len()
+                );
             }
             thread::sleep(Duration::from_millis(100));
         }
@@ -91,7 +99,11 @@ impl Fleet {
 
     /// The name and counts of each agent that does not count all agents as alive.
     pub(crate) fn dissenters(&self) -> Result<Vec<String>> {
-        let full = Counts { members: self.len(), failed: 0, left: 0 };
+        let full = Counts {
+            members: self.len(),
+            failed: 0,
+            left: 0,
+        };
         let mut dissenters = Vec::new();
         for agent in 0..self.len() {
             let counts = self.counts(agent)?;
@@ -107,7 +119,10 @@ impl Fleet {
         let count = |agent| {
             let path = self.logs.0.join(name(agent));
             let log = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-            Ok(String::from_utf8_lossy(&log).lines().filter(|line| line.contains(text)).count())
+            Ok(String::from_utf8_lossy(&log)
+                .lines()
+                .filter(|line| line.contains(text))
+                .count())
         };
         (0..self.len()).map(count).sum()
     }
@@ -132,10 +147,16 @@ impl Fleet {
 /// Parses the counts from the output of `info`.
 fn counts_in(text: &str) -> Option<Counts> {
     let number = |key: &str| {
-        let line = text.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(" = "))?;
+        let line = text
+            .lines()
+            .find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(" = "))?;
         line.parse().ok()
     };
-    Some(Counts { members: number("members")?, failed: number("failed")?, left: number("left")? })
+    Some(Counts {
+        members: number("members")?,
+        failed: number("failed")?,
+        left: number("left")?,
+    })
 }
 
 #[cfg(test)]
@@ -144,9 +165,15 @@ mod tests {
 
     #[test]
     fn counts_are_read_from_the_text_of_info() {
-        let text =
-            "serf:\n\tencrypted = false\n\tfailed = 1\n\tleft = 2\n\tmember_time = 9\n\tmembers = 50\n";
-        assert_eq!(counts_in(text), Some(Counts { members: 50, failed: 1, left: 2 }));
+        let text = "serf:\n\tencrypted = false\n\tfailed = 1\n\tleft = 2\n\tmember_time = 9\n\tmembers = 50\n";
+        assert_eq!(
+            counts_in(text),
+            Some(Counts {
+                members: 50,
+                failed: 1,
+                left: 2
+            })
+        );
         assert_eq!(counts_in("serf:\n"), None);
     }
 }

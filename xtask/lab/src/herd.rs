@@ -127,14 +127,20 @@ impl Place {
 
     /// A command that runs in an agent's namespace.
     pub(crate) fn command(self, agent: usize, program: &Path, tied: bool) -> Command {
-        let start = if tied { tied_to_us } else { |program: &Path| Command::new(program) };
+        let start = if tied {
+            tied_to_us
+        } else {
+            |program: &Path| Command::new(program)
+        };
         match self {
             Self::Loopback(..) | Self::Crowd(_) => start(program),
             // When this process exits, the kernel kills everything in the namespace.
             Self::Apart(_) => Command::new(program),
             Self::Hosts(network) => {
                 let mut command = Command::new("ip");
-                command.args(["netns", "exec", &host_namespace(network, agent)]).arg(program);
+                command
+                    .args(["netns", "exec", &host_namespace(network, agent)])
+                    .arg(program);
                 command
             }
             Self::Namespaces(_) => {
@@ -167,17 +173,37 @@ impl Herd {
         logs: Option<&Path>,
         extra: Option<Extra>,
     ) -> Result<Self> {
-        let most = if matches!(place, Place::Crowd(_)) { CROWD_MAX } else { AGENTS_MAX };
-        ensure!((1..=most).contains(&programs.len()), "a cluster must have 1 to {most} agents");
+        let most = if matches!(place, Place::Crowd(_)) {
+            CROWD_MAX
+        } else {
+            AGENTS_MAX
+        };
+        ensure!(
+            (1..=most).contains(&programs.len()),
+            "a cluster must have 1 to {most} agents"
+        );
         if let Some(folder) = logs {
-            fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+            fs::create_dir_all(folder)
+                .with_context(|| format!("cannot create {}", folder.display()))?;
         }
         let (teller, news) = mpsc::channel();
         let logs = logs.map(Path::to_owned);
-        let mut herd = Self { agents: Vec::new(), place, news, teller, logs, kept: Vec::new(), extra };
+        let mut herd = Self {
+            agents: Vec::new(),
+            place,
+            news,
+            teller,
+            logs,
+            kept: Vec::new(),
+            extra,
+        };
         for (agent, program) in programs.iter().enumerate() {
             let started = Instant::now();
-            herd.agents.push(Agent { program: (*program).to_owned(), process: None, started });
+            herd.agents.push(Agent {
+                program: (*program).to_owned(),
+                process: None,
+                started,
+            });
             herd.revive(agent)?;
             if agent == 0 {
                 herd.wait_for_seed()?;
@@ -190,13 +216,18 @@ impl Herd {
     fn wait_for_seed(&mut self) -> Result<()> {
         if !matches!(self.place, Place::Crowd(_)) {
             return self
-                .wait(SEED_PATIENCE, |news| news.iter().any(|event| event.what == joined(0)))
+                .wait(SEED_PATIENCE, |news| {
+                    news.iter().any(|event| event.what == joined(0))
+                })
                 .context("the first agent did not start");
         }
         let deadline = Instant::now() + SEED_PATIENCE;
         while let Err(error) = self.ask(0, &["info"]) {
             self.all_run()?;
-            ensure!(Instant::now() < deadline, "the first agent did not start: {error:#}");
+            ensure!(
+                Instant::now() < deadline,
+                "the first agent did not start: {error:#}"
+            );
             thread::sleep(Duration::from_millis(20));
         }
         Ok(())
@@ -231,8 +262,13 @@ impl Herd {
 
     /// Fails with the tail of an agent's log if that agent exited unexpectedly.
     pub(crate) fn all_run(&mut self) -> Result<()> {
-        let Some(agent) = self.ended().first().copied() else { return Ok(()) };
-        let log = self.logs.as_ref().and_then(|folder| fs::read(folder.join(name(agent))).ok());
+        let Some(agent) = self.ended().first().copied() else {
+            return Ok(());
+        };
+        let log = self
+            .logs
+            .as_ref()
+            .and_then(|folder| fs::read(folder.join(name(agent))).ok());
         let log = String::from_utf8_lossy(&log.unwrap_or_default()).into_owned();
         let lines: Vec<_> = log.lines().collect();
         let end = lines[lines.len().saturating_sub(20)..].join("\n");
@@ -247,7 +283,9 @@ impl Herd {
                 .as_mut()
                 .is_some_and(|process| process.0.try_wait().is_ok_and(|ended| ended.is_some()))
         };
-        (0..self.len()).filter(|number| ended(&mut self.agents[*number])).collect()
+        (0..self.len())
+            .filter(|number| ended(&mut self.agents[*number]))
+            .collect()
     }
 
     /// Starts an agent that is not running.
@@ -255,21 +293,31 @@ impl Herd {
         let ip = self.place.ip(agent);
         let program = self.agents[agent].program.clone();
         let mut command = self.place.command(agent, &program, true);
-        command.arg("agent").arg(format!("-node={}", name(agent))).arg(format!("-bind={ip}"));
+        command
+            .arg("agent")
+            .arg(format!("-node={}", name(agent)))
+            .arg(format!("-bind={ip}"));
         command.arg(format!("-rpc-addr={}:7373", self.place.rpc(agent)));
-        if !matches!(self.place, Place::Apart(_) | Place::Crowd(_) | Place::Hosts(_)) {
+        if !matches!(
+            self.place,
+            Place::Apart(_) | Place::Crowd(_) | Place::Hosts(_)
+        ) {
             command.arg("-log-level=debug");
         }
         if let Some(seed) = self.oldest_but(agent) {
             // Do not use `-join`, which gives up immediately. A seed handles 127 state exchanges at a time and closes
             // further connections, so agents must retry.
-            command.arg(format!("-retry-join={}", self.place.ip(seed))).arg("-retry-interval=1s");
+            command
+                .arg(format!("-retry-join={}", self.place.ip(seed)))
+                .arg("-retry-interval=1s");
         }
         if let Some(extra) = &self.extra {
             command.args(extra(agent));
         }
         let log = self.logs.as_ref().map(|folder| folder.join(name(agent)));
-        let log = log.map(|path| File::options().create(true).append(true).open(path)).transpose()?;
+        let log = log
+            .map(|path| File::options().create(true).append(true).open(path))
+            .transpose()?;
         command.stdin(Stdio::null());
         match (self.place, log) {
             (Place::Crowd(_), Some(log)) => _ = command.stdout(log.try_clone()?).stderr(log),
@@ -281,7 +329,9 @@ impl Herd {
             }
         }
         let started = Instant::now();
-        let child = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
+        let child = command
+            .spawn()
+            .with_context(|| format!("cannot start {}", program.display()))?;
         let it = &mut self.agents[agent];
         it.process = Some(Killed(child));
         it.started = started;
@@ -291,7 +341,9 @@ impl Herd {
     /// The longest-running other agent. One that has just restarted may not know any members yet.
     fn oldest_but(&self, agent: usize) -> Option<usize> {
         let runs = |other: &usize| *other != agent && self.agents[*other].process.is_some();
-        (0..self.len()).filter(runs).min_by_key(|other| self.agents[*other].started)
+        (0..self.len())
+            .filter(runs)
+            .min_by_key(|other| self.agents[*other].started)
     }
 
     /// Kills the process immediately. Connections to its ports are then refused.
@@ -301,13 +353,22 @@ impl Herd {
 
     /// The PID of an agent, if it is running.
     pub(crate) fn pid(&self, agent: usize) -> Option<u32> {
-        self.agents[agent].process.as_ref().map(|process| process.0.id())
+        self.agents[agent]
+            .process
+            .as_ref()
+            .map(|process| process.0.id())
     }
 
     /// Sends a signal, such as STOP.
     pub(crate) fn signal(&self, agent: usize, signal: &str) -> Result<()> {
-        let Some(process) = &self.agents[agent].process else { return Ok(()) };
-        succeeds_quietly(Command::new("kill").arg(format!("-{signal}")).arg(process.0.id().to_string()))
+        let Some(process) = &self.agents[agent].process else {
+            return Ok(());
+        };
+        succeeds_quietly(
+            Command::new("kill")
+                .arg(format!("-{signal}"))
+                .arg(process.0.id().to_string()),
+        )
     }
 
     /// Returns a sender for events that are observed elsewhere than in the logs.
@@ -322,11 +383,18 @@ impl Herd {
     }
 
     /// Waits until the events so far satisfy `wanted`. Does not consume them.
-    pub(crate) fn wait(&mut self, patience: Duration, wanted: impl Fn(&[News]) -> bool) -> Result<()> {
+    pub(crate) fn wait(
+        &mut self,
+        patience: Duration,
+        wanted: impl Fn(&[News]) -> bool,
+    ) -> Result<()> {
         let deadline = Instant::now() + patience;
         while !wanted(&self.kept) {
             let left = deadline.saturating_duration_since(Instant::now());
-            ensure!(!left.is_zero(), "the expected events were not logged within {patience:?}");
+            ensure!(
+                !left.is_zero(),
+                "the expected events were not logged within {patience:?}"
+            );
             if let Ok(news) = self.news.recv_timeout(left) {
                 self.kept.push(news);
             }
@@ -375,7 +443,10 @@ impl Herd {
         let count = self.len();
         let times = |news: &[News]| {
             let mut first: BTreeMap<usize, Instant> = BTreeMap::new();
-            for it in news.iter().filter(|event| event.what == *what && event.agent != victim) {
+            for it in news
+                .iter()
+                .filter(|event| event.what == *what && event.agent != victim)
+            {
                 first.entry(it.agent).or_insert(it.at);
             }
             first
@@ -383,8 +454,16 @@ impl Herd {
         self.wait(patience, |news| times(news).len() == count - 1)
             .with_context(|| format!("not all agents reported {what:?}"))?;
         let times = times(&self.kept);
-        let first = times.values().min().copied().context("the cluster has more than one agent")?;
-        let last = times.values().max().copied().context("the cluster has more than one agent")?;
+        let first = times
+            .values()
+            .min()
+            .copied()
+            .context("the cluster has more than one agent")?;
+        let last = times
+            .values()
+            .max()
+            .copied()
+            .context("the cluster has more than one agent")?;
         Ok((first, last))
     }
 }
@@ -418,14 +497,23 @@ fn read(log: PipeReader, agent: usize, teller: &Sender<News>, mut copy: Option<F
     for line in BufReader::new(log).split(b'\n') {
         let Ok(line) = line else { return };
         if let Some(file) = &mut copy {
-            let now =
-                SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64() % 86_400.0;
+            let now = SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .unwrap_or_default()
+                .as_secs_f64()
+                % 86_400.0;
             if writeln!(file, "{now:.3} {}", String::from_utf8_lossy(&line)).is_err() {
                 copy = None;
             }
         }
         if let Some(what) = what_in(&String::from_utf8_lossy(&line))
-            && teller.send(News { at: Instant::now(), agent, what }).is_err()
+            && teller
+                .send(News {
+                    at: Instant::now(),
+                    agent,
+                    what,
+                })
+                .is_err()
         {
             return;
         }
@@ -464,7 +552,10 @@ mod tests {
                 "2026/11/22 04:00:00 [DEBUG] agent: Received event: user-event: deploy",
                 Some(What::Event("deploy".into())),
             ),
-            ("2026/11/22 04:00:00 [INFO] agent: Received event: member-failed", None),
+            (
+                "2026/11/22 04:00:00 [INFO] agent: Received event: member-failed",
+                None,
+            ),
             ("", None),
         ];
         for (line, wanted) in cases {

@@ -21,7 +21,9 @@ impl Operator {
     /// Creates the key in a directory that has none yet.
     pub(crate) fn new(program: &Path, directory: &Path) -> Result<Self> {
         let keygen = output_of(
-            Command::new(program).args(["operator", "keygen"]).arg(directory.join("operator.key")),
+            Command::new(program)
+                .args(["operator", "keygen"])
+                .arg(directory.join("operator.key")),
         )?;
         Ok(Self {
             program: program.to_owned(),
@@ -32,15 +34,30 @@ impl Operator {
 
     /// The flag for commands that sign something.
     pub(crate) fn key_flag(&self) -> String {
-        format!("-operator-key={}", self.directory.join("operator.key").display())
+        format!(
+            "-operator-key={}",
+            self.directory.join("operator.key").display()
+        )
     }
 
     /// Creates a token, and returns the flags of an agent that joins with it. The agent also needs `-data-dir`.
     pub(crate) fn flags(&self, names: &str, role: &str) -> Result<Vec<String>> {
-        let arguments = ["identity", "token", &self.key_flag(), &format!("-role={role}"), names];
+        let arguments = [
+            "identity",
+            "token",
+            &self.key_flag(),
+            &format!("-role={role}"),
+            names,
+        ];
         let token = output_of(Command::new(&self.program).args(arguments))?;
-        let path = self.directory.join(format!("{}.token", names.trim_end_matches('*')));
-        let file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path);
+        let path = self
+            .directory
+            .join(format!("{}.token", names.trim_end_matches('*')));
+        let file = fs::File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path);
         file.and_then(|mut file| file.write_all(token.as_bytes()))
             .with_context(|| format!("cannot write {}", path.display()))?;
         Ok(vec![

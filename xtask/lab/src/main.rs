@@ -1,6 +1,9 @@
 //! Benchmarks and fault injection with real agents. `cargo xtask` starts this binary, and `cargo xtask help` describes it.
 
-#![allow(clippy::print_stdout, reason = "development tasks print their progress")]
+#![allow(
+    clippy::print_stdout,
+    reason = "development tasks print their progress"
+)]
 
 mod bench;
 mod calibrate;

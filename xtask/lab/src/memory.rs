@@ -14,19 +14,29 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let program = arguments.value("--program", String::new())?;
     arguments.finish()?;
     println!("==> finding Serf for the comparison");
-    let serf =
-        serf::find_or_install()?.context("`serf` is not installed, and is required for the comparison")?;
-    let thane = if program.is_empty() { swarm::build_release()? } else { program.into() };
+    let serf = serf::find_or_install()?
+        .context("`serf` is not installed, and is required for the comparison")?;
+    let thane = if program.is_empty() {
+        swarm::build_release()?
+    } else {
+        program.into()
+    };
 
     let thane = measure(&thane, agents, settle)?;
     let serf = measure(&serf, agents, settle)?;
     println!("==> memory (PSS) of an agent in a cluster of {agents}, in KiB");
-    println!("    {:8} {:>9} {:>9} {:>9} {:>9}", "", "least", "median", "most", "mean");
+    println!(
+        "    {:8} {:>9} {:>9} {:>9} {:>9}",
+        "", "least", "median", "most", "mean"
+    );
     for (name, sizes) in [("thane", &thane), ("serf", &serf)] {
         let least = sizes[0];
         let median = sizes[sizes.len() / 2];
         let most = sizes[sizes.len() - 1];
-        println!("    {name:8} {least:>9} {median:>9} {most:>9} {:>9.0}", mean(sizes));
+        println!(
+            "    {name:8} {least:>9} {median:>9} {most:>9} {:>9.0}",
+            mean(sizes)
+        );
     }
     let ratio = mean(&thane) / mean(&serf);
     println!("    thane / serf = {ratio:.2} (the limit is {at_most})");

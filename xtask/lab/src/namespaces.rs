@@ -29,11 +29,17 @@ pub(crate) fn programs() -> Option<Vec<PathBuf>> {
 
 /// Installs the tools for namespaces, and prints the reason if this machine cannot use them.
 pub(crate) fn are_available() -> bool {
-    probe().inspect_err(|reason| println!("{}", format!("{reason:#}").replace('\n', " "))).is_ok()
+    probe()
+        .inspect_err(|reason| println!("{}", format!("{reason:#}").replace('\n', " ")))
+        .is_ok()
 }
 
 fn probe() -> Result<()> {
-    for (tool, package) in [("ip", "iproute2"), ("nft", "nftables"), ("unshare", "util-linux")] {
+    for (tool, package) in [
+        ("ip", "iproute2"),
+        ("nft", "nftables"),
+        ("unshare", "util-linux"),
+    ] {
         ensure!(
             find(tool).is_some() || serf::install(package)?,
             "`{tool}` is missing; install the package `{package}`"
@@ -44,12 +50,23 @@ fn probe() -> Result<()> {
 }
 
 /// Runs this binary with these arguments inside the namespaces.
-pub(crate) fn run(programs: &[PathBuf], arguments: impl IntoIterator<Item = String>) -> Result<Outcome> {
+pub(crate) fn run(
+    programs: &[PathBuf],
+    arguments: impl IntoIterator<Item = String>,
+) -> Result<Outcome> {
     let mut command = unshare()?;
     // The first process of a PID namespace inherits all orphans. A shell reaps them, as `init` would.
     command.args(["sh", "-c", r#""$@"; exit $?"#, "sh"]);
-    command.arg(env::current_exe()?).args(arguments).env(PROGRAMS, env::join_paths(programs)?);
-    Ok(Outcome::held_if(command.status().context("cannot start `unshare`")?.success()))
+    command
+        .arg(env::current_exe()?)
+        .args(arguments)
+        .env(PROGRAMS, env::join_paths(programs)?);
+    Ok(Outcome::held_if(
+        command
+            .status()
+            .context("cannot start `unshare`")?
+            .success(),
+    ))
 }
 
 fn unshare() -> Result<Command> {
@@ -57,6 +74,14 @@ fn unshare() -> Result<Command> {
     if !serf::is_root()? {
         command.args(["--user", "--map-root-user"]);
     }
-    command.args(["--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child", "--"]);
+    command.args([
+        "--net",
+        "--mount",
+        "--pid",
+        "--fork",
+        "--mount-proc",
+        "--kill-child",
+        "--",
+    ]);
     Ok(command)
 }

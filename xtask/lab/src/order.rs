@@ -49,8 +49,12 @@ impl Folders {
     }
 
     fn at(folder: PathBuf) -> Result<Self> {
-        fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
-        fs::write(folder.join(CONFIG), serde_json::json!({"rpc_auth": TOKEN}).to_string())?;
+        fs::create_dir_all(&folder)
+            .with_context(|| format!("cannot create {}", folder.display()))?;
+        fs::write(
+            folder.join(CONFIG),
+            serde_json::json!({"rpc_auth": TOKEN}).to_string(),
+        )?;
         Ok(Self(folder))
     }
 
@@ -70,7 +74,11 @@ impl Folders {
                 format!("-rpc-addr={}:{PORT}", place.ip(agent)),
                 "-log-level=info".to_owned(),
             ];
-            flags.extend(folders.get(agent).map(|folder| format!("-data-dir={}", folder.display())));
+            flags.extend(
+                folders
+                    .get(agent)
+                    .map(|folder| format!("-data-dir={}", folder.display())),
+            );
             flags
         })
     }
@@ -103,12 +111,20 @@ struct Link {
 
 impl Link {
     async fn to(ip: Ipv4Addr) -> Result<Self> {
-        let stream: TcpStream = timeout(PATIENCE, TcpStream::connect(SocketAddr::from((ip, PORT)))).await??;
+        let stream: TcpStream =
+            timeout(PATIENCE, TcpStream::connect(SocketAddr::from((ip, PORT)))).await??;
         stream.set_nodelay(true)?;
-        let mut link: Self =
-            Self { stream, decoder: ResponseDecoder::new(), seq: 0, buffer: vec![0; 64 << 10] };
+        let mut link: Self = Self {
+            stream,
+            decoder: ResponseDecoder::new(),
+            seq: 0,
+            buffer: vec![0; 64 << 10],
+        };
         link.ask(&Request::Handshake { version: VERSION }).await?;
-        link.ask(&Request::Auth { key: TOKEN.to_owned() }).await?;
+        link.ask(&Request::Auth {
+            key: TOKEN.to_owned(),
+        })
+        .await?;
         Ok(link)
     }
 
@@ -163,7 +179,11 @@ impl Link {
 
     /// Publishes messages, and returns the sequence number of the first.
     async fn publish(&mut self, messages: Vec<Vec<u8>>) -> Result<u64> {
-        let publish: Publish = Publish { topic: TOPIC.to_owned(), messages, key: Vec::new() };
+        let publish: Publish = Publish {
+            topic: TOPIC.to_owned(),
+            messages,
+            key: Vec::new(),
+        };
         match self.ask(&Request::Publish(publish)).await?.body {
             Some(ResponseBody::Published(published)) => Ok(published.first),
             other => bail!("unexpected response to a publish: {other:?}"),
@@ -174,7 +194,13 @@ impl Link {
         let wait_ns: u64 = wait.as_nanos() as u64;
         let topic = TOPIC.to_owned();
         let from = from.to_owned();
-        let read = ReadTopic { topic, from, wait_ns, catches_up, ..ReadTopic::default() };
+        let read = ReadTopic {
+            topic,
+            from,
+            wait_ns,
+            catches_up,
+            ..ReadTopic::default()
+        };
         match self.ask(&Request::ReadTopic(read)).await?.body {
             Some(ResponseBody::TopicPart(part)) => Ok(part),
             other => bail!("unexpected response to a read: {other:?}"),
@@ -210,7 +236,10 @@ impl Link {
             if let Some(leader) = leader_among(&voters, &(0..VOTERS).collect::<Vec<_>>()) {
                 return Ok(leader);
             }
-            ensure!(begun.elapsed() < 2 * PATIENCE, "the voters did not form a cluster: {voters:?}");
+            ensure!(
+                begun.elapsed() < 2 * PATIENCE,
+                "the voters did not form a cluster: {voters:?}"
+            );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -219,12 +248,19 @@ impl Link {
 /// The leader, if exactly these agents are voters and all of them have caught up.
 fn leader_among(status: &[OrderVoter], agents: &[usize]) -> Option<usize> {
     let state = |agent: usize| {
-        let voter =
-            status.iter().find(|voter| voter.member == name(agent) && (0..=2).contains(&voter.behind));
+        let voter = status
+            .iter()
+            .find(|voter| voter.member == name(agent) && (0..=2).contains(&voter.behind));
         voter.map(|voter| voter.state.as_str())
     };
-    let followers = agents.iter().filter(|agent| state(**agent) == Some("follows")).count();
-    let leader = agents.iter().copied().find(|agent| state(*agent) == Some("leads"));
+    let followers = agents
+        .iter()
+        .filter(|agent| state(**agent) == Some("follows"))
+        .count();
+    let leader = agents
+        .iter()
+        .copied()
+        .find(|agent| state(*agent) == Some("leads"));
     leader.filter(|_| status.len() == agents.len() && followers + 1 == agents.len())
 }
 
@@ -244,15 +280,23 @@ async fn retry<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Res
 /// Creates the topic, and waits until the voters accept messages and this agent knows the topic.
 async fn create(link: &mut Link, settings: &[(&str, &str)]) -> Result<()> {
     let settings = [("order", "total")].iter().chain(settings);
-    let settings = settings.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    link.ask(&Request::CreateTopic { name: TOPIC.to_owned(), settings }).await?;
+    let settings = settings
+        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+        .collect();
+    link.ask(&Request::CreateTopic {
+        name: TOPIC.to_owned(),
+        settings,
+    })
+    .await?;
     link.leader().await?;
     Ok(())
 }
 
 /// Creates a runtime for many concurrent clients.
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime> {
-    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
+    Ok(tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?)
 }
 
 /// Returns the binary to run: the release build, unless a different binary was given.

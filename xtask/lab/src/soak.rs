@@ -74,14 +74,21 @@ fn soak(program: &Path, duration: Duration, visitors: u32) -> Result<Outcome> {
     for round in 1.. {
         ledger.check(workload.run(&agents, CHURN), &agents, &tally);
         // On a slow machine, the last visitors may be reaped during the sample. The figures show that.
-        _ = wait_for(REAPING, || agents.iter().try_for_each(|agent| agent.has_members(agents.len())));
+        _ = wait_for(REAPING, || {
+            agents
+                .iter()
+                .try_for_each(|agent| agent.has_members(agents.len()))
+        });
         let sample = tally.request("sample", || figures::sample(&site, &agents, round, IDLE));
         let minutes = started.elapsed().as_secs_f64() / 60.0;
         let headline = sample.as_ref().map(figures::headline).unwrap_or_default();
         println!("{minutes:5.1} min: {}; {headline}", tally.progress());
         figures.add(minutes, sample.unwrap_or_default());
         for agent in &mut agents {
-            if tally.check("permanent agent keeps running", || agent.is_running()).is_none() {
+            if tally
+                .check("permanent agent keeps running", || agent.is_running())
+                .is_none()
+            {
                 tally.request("restart", || site.restart(agent));
             }
         }
@@ -92,7 +99,10 @@ fn soak(program: &Path, duration: Duration, visitors: u32) -> Result<Outcome> {
     // The members that were killed in the last round still have to return.
     ledger.check(workload.run(&agents, Duration::ZERO), &agents, &tally);
 
-    print!("{}", figures.report(WARM_UP * started.elapsed().as_secs_f64() / 60.0));
+    print!(
+        "{}",
+        figures.report(WARM_UP * started.elapsed().as_secs_f64() / 60.0)
+    );
     print!("{}", tally.report());
     Ok(Outcome::held_if(tally.has_passed()))
 }
@@ -106,5 +116,9 @@ fn create_topics(voter: &Agent, keep: u32) -> Result<()> {
     ] {
         voter.api(Method::PUT, &format!("topics/{topic}?{settings}"), "")?;
     }
-    wait_for(agent::PATIENCE, || voter.api(Method::POST, "topics/abandoned/messages", "only").map(drop))
+    wait_for(agent::PATIENCE, || {
+        voter
+            .api(Method::POST, "topics/abandoned/messages", "only")
+            .map(drop)
+    })
 }

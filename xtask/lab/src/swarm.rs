@@ -28,7 +28,10 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let mut fleet = Fleet::start(&program, agents)?;
     println!("    all processes started after {:.1?}", started.elapsed());
     join_all(&mut fleet, patience)?;
-    println!("    full membership {:.1?} after the first start", started.elapsed());
+    println!(
+        "    full membership {:.1?} after the first start",
+        started.elapsed()
+    );
 
     println!("==> watching for {watched:?}");
     let steady = watch(&mut fleet, watched)?;
@@ -48,7 +51,10 @@ pub(crate) fn build_release() -> Result<PathBuf> {
 
 /// Waits for convergence, and prints progress periodically.
 pub(crate) fn join_all(fleet: &mut Fleet, patience: Duration) -> Result<()> {
-    println!("==> waiting until each of {} agents lists all members", fleet.len());
+    println!(
+        "==> waiting until each of {} agents lists all members",
+        fleet.len()
+    );
     let total = fleet.len();
     let mut told = Instant::now();
     let took = fleet.wait_for_full_membership(patience, |known_by| {
@@ -83,7 +89,9 @@ fn watch(fleet: &mut Fleet, watched: Duration) -> Result<bool> {
     let used = fleet.cpu_time()?.saturating_sub(cpu_before).as_secs_f64();
     let share = 100.0 * used / started.elapsed().as_secs_f64();
     let each = share / fleet.len() as f64;
-    println!("    CPU: {share:.1} % of one core in total, {each:.2} % per agent, including polling");
+    println!(
+        "    CPU: {share:.1} % of one core in total, {each:.2} % per agent, including polling"
+    );
     Ok(steady)
 }
 
@@ -92,6 +100,8 @@ fn report_memory(fleet: &Fleet) -> Result<()> {
     let least = sizes[0];
     let median = sizes[sizes.len() / 2];
     let most = sizes[sizes.len() - 1];
-    println!("    memory (PSS) per agent: minimum {least} KiB, median {median} KiB, maximum {most} KiB");
+    println!(
+        "    memory (PSS) per agent: minimum {least} KiB, median {median} KiB, maximum {most} KiB"
+    );
     Ok(())
 }

@@ -41,15 +41,19 @@ fn find(packages: &Path, name: &str) -> Option<PathBuf> {
 
 /// `NAME.rs` or `NAME/ROOT` in a directory, whichever exists.
 fn module_file(directory: &Path, name: &str, root: &str) -> Option<PathBuf> {
-    [directory.join(format!("{name}.rs")), directory.join(name).join(root)]
-        .into_iter()
-        .find(|it| it.is_file())
+    [
+        directory.join(format!("{name}.rs")),
+        directory.join(name).join(root),
+    ]
+    .into_iter()
+    .find(|it| it.is_file())
 }
 
 fn has_word(text: &str, word: &str) -> bool {
     let is_part = |letter: char| letter.is_alphanumeric() || letter == '_';
-    text.match_indices(word)
-        .any(|(at, _)| !text[..at].ends_with(is_part) && !text[at + word.len()..].starts_with(is_part))
+    text.match_indices(word).any(|(at, _)| {
+        !text[..at].ends_with(is_part) && !text[at + word.len()..].starts_with(is_part)
+    })
 }
 
 #[cfg(test)]

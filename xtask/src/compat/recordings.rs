@@ -40,19 +40,33 @@ pub(super) fn replay(binaries: &[TestBinary]) -> Result<Replayed> {
     for (at, tests) in chosen(binaries, &mut complaints)? {
         let binary = &binaries[at];
         let mut command = binary.command();
-        command.arg("--exact").args(&tests).args(["--include-ignored", "--nocapture"]);
-        let output = command.output().with_context(|| format!("cannot start `{}`", line_of(&command)))?;
+        command
+            .arg("--exact")
+            .args(&tests)
+            .args(["--include-ignored", "--nocapture"]);
+        let output = command
+            .output()
+            .with_context(|| format!("cannot start `{}`", line_of(&command)))?;
         let errors = String::from_utf8_lossy(&output.stderr);
         if !output.status.success() {
             eprint!("{}{errors}", String::from_utf8_lossy(&output.stdout));
             let target = format!("{}/{}", binary.package, binary.target);
-            complaints.push(format!("{target}: not all of these tests pass: {}", tests.join(", ")));
+            complaints.push(format!(
+                "{target}: not all of these tests pass: {}",
+                tests.join(", ")
+            ));
         }
-        let found = errors.lines().filter_map(|line| line.strip_prefix("compat: ")).collect::<Vec<_>>();
+        let found = errors
+            .lines()
+            .filter_map(|line| line.strip_prefix("compat: "))
+            .collect::<Vec<_>>();
         if found.len() < tests.len() {
             let tests = tests.join(", ");
             let lines = found.len();
-            complaints.push(format!("{}: found {lines} result lines for {tests}", binary.package));
+            complaints.push(format!(
+                "{}: found {lines} result lines for {tests}",
+                binary.package
+            ));
         }
         for line in found {
             match parse(line) {
@@ -70,8 +84,14 @@ pub(super) fn replay(binaries: &[TestBinary]) -> Result<Replayed> {
 }
 
 /// The tests to run, by the index of their binary.
-fn chosen(binaries: &[TestBinary], complaints: &mut Vec<String>) -> Result<BTreeMap<usize, Vec<String>>> {
-    let mut folders: Vec<&Path> = binaries.iter().map(|binary| binary.folder.as_path()).collect();
+fn chosen(
+    binaries: &[TestBinary],
+    complaints: &mut Vec<String>,
+) -> Result<BTreeMap<usize, Vec<String>>> {
+    let mut folders: Vec<&Path> = binaries
+        .iter()
+        .map(|binary| binary.folder.as_path())
+        .collect();
     folders.dedup();
     let mut chosen: BTreeMap<usize, Vec<String>> = BTreeMap::new();
     for folder in folders {
@@ -79,7 +99,10 @@ fn chosen(binaries: &[TestBinary], complaints: &mut Vec<String>) -> Result<BTree
         for part in ["src", "tests"] {
             sources(&folder.join(part), &mut files)?;
         }
-        let texts = files.iter().map(fs::read_to_string).collect::<Result<Vec<_>, _>>()?;
+        let texts = files
+            .iter()
+            .map(fs::read_to_string)
+            .collect::<Result<Vec<_>, _>>()?;
         for (file, text) in files.iter().zip(&texts) {
             let what = "reports a number of cases without counting them";
             let lines = scan::uncounted(text).into_iter();
@@ -88,7 +111,10 @@ fn chosen(binaries: &[TestBinary], complaints: &mut Vec<String>) -> Result<BTree
         for (file, names) in files.iter().zip(scan::printing_tests(&texts)) {
             for name in names {
                 let Some((at, test)) = find(binaries, file, &name) else {
-                    complaints.push(format!("{}: no test binary has the test `{name}`", file.display()));
+                    complaints.push(format!(
+                        "{}: no test binary has the test `{name}`",
+                        file.display()
+                    ));
                     continue;
                 };
                 chosen.entry(at).or_default().push(test);
@@ -116,7 +142,9 @@ fn sources(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
         return Ok(());
     }
     let unreadable = || format!("cannot read the directory {}", folder.display());
-    let mut entries = fs::read_dir(folder).with_context(unreadable)?.collect::<Result<Vec<_>, _>>()?;
+    let mut entries = fs::read_dir(folder)
+        .with_context(unreadable)?
+        .collect::<Result<Vec<_>, _>>()?;
     entries.sort_by_key(fs::DirEntry::file_name);
     for path in entries.iter().map(fs::DirEntry::path) {
         if path.is_dir() {
@@ -130,12 +158,17 @@ fn sources(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
 
 /// Parses the text after `compat: `.
 fn parse(line: &str) -> Result<Set, String> {
-    let unreadable = || format!("`compat: {line}` is not of the form `SET | cases=N same=N listed=N`");
+    let unreadable =
+        || format!("`compat: {line}` is not of the form `SET | cases=N same=N listed=N`");
     let (name, counts) = line.split_once(" | ").ok_or_else(unreadable)?;
     let words = counts.split_whitespace().collect::<Vec<_>>();
-    let [cases, same, listed] = words[..] else { return Err(unreadable()) };
+    let [cases, same, listed] = words[..] else {
+        return Err(unreadable());
+    };
     let number = |word: &str, what: &str| {
-        word.strip_prefix(what).and_then(|number| number.parse().ok()).ok_or_else(unreadable)
+        word.strip_prefix(what)
+            .and_then(|number| number.parse().ok())
+            .ok_or_else(unreadable)
     };
     Ok(Set {
         name: name.to_owned(),
@@ -147,12 +180,18 @@ fn parse(line: &str) -> Result<Set, String> {
 
 /// Describes the problem with a set's counts, if any.
 fn wrong(set: &Set) -> Option<String> {
-    let Set { name, cases, same, listed } = set;
+    let Set {
+        name,
+        cases,
+        same,
+        listed,
+    } = set;
     if *cases == 0 {
         return Some(format!("`{name}`: the recording is empty"));
     }
-    (same + listed != *cases)
-        .then(|| format!("`{name}`: of {cases} cases, {same} match and {listed} are listed as differences"))
+    (same + listed != *cases).then(|| {
+        format!("`{name}`: of {cases} cases, {same} match and {listed} are listed as differences")
+    })
 }
 
 #[cfg(test)]
@@ -164,7 +203,13 @@ mod tests {
         let set = parse("agent start and signals | cases=146 same=137 listed=9").unwrap();
         assert_eq!(set.name, "agent start and signals");
         assert_eq!((set.cases, set.same, set.listed), (146, 137, 9));
-        for line in ["", "x", "x | cases=1", "x | cases=1 same=1 listed=-1", "x | same=1 cases=1 listed=0"] {
+        for line in [
+            "",
+            "x",
+            "x | cases=1",
+            "x | cases=1 same=1 listed=-1",
+            "x | same=1 cases=1 listed=0",
+        ] {
             assert!(parse(line).is_err(), "{line}");
         }
     }
@@ -193,8 +238,14 @@ mod tests {
             binary("/r/tests/b.rs", &["x", "inner::y"]),
         ];
         let found = |file: &str, name: &str| find(&binaries, Path::new(file), name);
-        assert_eq!(found("/r/src/b.rs", "x"), Some((0, "b::tests::x".to_owned())));
-        assert_eq!(found("/r/tests/b.rs", "y"), Some((1, "inner::y".to_owned())));
+        assert_eq!(
+            found("/r/src/b.rs", "x"),
+            Some((0, "b::tests::x".to_owned()))
+        );
+        assert_eq!(
+            found("/r/tests/b.rs", "y"),
+            Some((1, "inner::y".to_owned()))
+        );
         assert_eq!(found("/r/tests/b.rs", "z"), None);
     }
 }

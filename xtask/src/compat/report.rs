@@ -21,11 +21,16 @@ impl Report {
     pub(super) fn tables(&self, replayed: bool) -> String {
         let mut text = String::new();
         if replayed {
-            let rows = self.sets.iter().map(|set| (&*set.name, [set.cases, set.same, set.listed]));
+            let rows = self
+                .sets
+                .iter()
+                .map(|set| (&*set.name, [set.cases, set.same, set.listed]));
             table(&mut text, "recorded", ["cases", "same", "listed"], rows);
         }
         let rows = self.areas.iter().map(|area| {
-            let count = |wanted: fn(&Topic) -> bool| area.topics.iter().filter(|topic| wanted(topic)).count();
+            let count = |wanted: fn(&Topic) -> bool| {
+                area.topics.iter().filter(|topic| wanted(topic)).count()
+            };
             let tested = count(|topic| !topic.tests.is_empty());
             let different = count(|topic| !topic.differs.is_empty());
             (&*area.name, [area.topics.len(), tested, different])
@@ -35,12 +40,28 @@ impl Report {
             put(&mut text, format_args!("MISSING  {complaint}\n"));
         }
         if replayed {
-            let Sums { cases, same, listed, .. } = self.sums();
-            put(&mut text, format_args!("{} of {cases} recorded cases: ", same + listed));
-            put(&mut text, format_args!("{same} the same, {listed} listed in COMPATIBILITY.md; "));
+            let Sums {
+                cases,
+                same,
+                listed,
+                ..
+            } = self.sums();
+            put(
+                &mut text,
+                format_args!("{} of {cases} recorded cases: ", same + listed),
+            );
+            put(
+                &mut text,
+                format_args!("{same} the same, {listed} listed in COMPATIBILITY.md; "),
+            );
         }
-        let Sums { topics, covered, .. } = self.sums();
-        put(&mut text, format_args!("{covered} of {topics} topics have a test or a documented difference\n"));
+        let Sums {
+            topics, covered, ..
+        } = self.sums();
+        put(
+            &mut text,
+            format_args!("{covered} of {topics} topics have a test or a documented difference\n"),
+        );
         text
     }
 
@@ -68,10 +89,15 @@ impl Report {
     /// Formats the report as JSON.
     pub(super) fn json(&self) -> Value {
         let set = |set: &Set| json!({ "name": set.name, "cases": set.cases, "same": set.same, "listed": set.listed });
-        let topic =
-            |topic: &Topic| json!({ "name": topic.name, "tests": topic.tests, "differs": topic.differs });
+        let topic = |topic: &Topic| json!({ "name": topic.name, "tests": topic.tests, "differs": topic.differs });
         let area = |area: &Area| json!({ "name": area.name, "topics": area.topics.iter().map(topic).collect::<Vec<_>>() });
-        let Sums { cases, same, listed, topics, covered } = self.sums();
+        let Sums {
+            cases,
+            same,
+            listed,
+            topics,
+            covered,
+        } = self.sums();
         json!({
             "recorded": self.sets.iter().map(set).collect::<Vec<_>>(),
             "areas": self.areas.iter().map(area).collect::<Vec<_>>(),
@@ -113,17 +139,29 @@ fn table<'a>(
     rows: impl Iterator<Item = (&'a str, [usize; 3])>,
 ) {
     let rows: Vec<_> = rows.collect();
-    let width = rows.iter().map(|(name, _)| name.chars().count()).chain([title.len()]).max().unwrap_or(0);
+    let width = rows
+        .iter()
+        .map(|(name, _)| name.chars().count())
+        .chain([title.len()])
+        .max()
+        .unwrap_or(0);
     let [a, b, c] = columns;
-    put(text, format_args!("{title:width$}  {a:>6}  {b:>6}  {c:>6}\n"));
+    put(
+        text,
+        format_args!("{title:width$}  {a:>6}  {b:>6}  {c:>6}\n"),
+    );
     for (name, [a, b, c]) in rows {
-        put(text, format_args!("{name:width$}  {a:>6}  {b:>6}  {c:>6}\n"));
+        put(
+            text,
+            format_args!("{name:width$}  {a:>6}  {b:>6}  {c:>6}\n"),
+        );
     }
     text.push('\n');
 }
 
 fn put(text: &mut String, what: std::fmt::Arguments<'_>) {
-    text.write_fmt(what).expect("writing to a String cannot fail");
+    text.write_fmt(what)
+        .expect("writing to a String cannot fail");
 }
 
 #[cfg(test)]
@@ -131,7 +169,12 @@ mod tests {
     use super::*;
 
     fn report() -> Report {
-        let set = |name: &str, cases, same| Set { name: name.to_owned(), cases, same, listed: cases - same };
+        let set = |name: &str, cases, same| Set {
+            name: name.to_owned(),
+            cases,
+            same,
+            listed: cases - same,
+        };
         let topic = |name: &str, tests: &[&str], differs: &[&str]| Topic {
             name: name.to_owned(),
             tests: tests.iter().map(|&test| test.to_owned()).collect(),
@@ -142,7 +185,10 @@ mod tests {
             sets: vec![set("packets", 200, 190), set("start and signals", 7, 7)],
             areas: vec![Area {
                 name: "gossip".to_owned(),
-                topics: vec![topic("labels", &["t/lib::a"], &["words"]), topic("keys", &[], &[])],
+                topics: vec![
+                    topic("labels", &["t/lib::a"], &["words"]),
+                    topic("keys", &[], &[]),
+                ],
             }],
             complaints: vec!["keys are not tested".to_owned()],
         }

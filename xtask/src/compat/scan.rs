@@ -10,13 +10,20 @@ const PRINTED: &str = concat!("\"compat", ": ");
 /// The 1-based numbers of the lines that hard-code a recording's number of cases instead of counting them.
 pub(super) fn uncounted(source: &str) -> Vec<usize> {
     let is_uncounted = |line: &str| {
-        let Some((_, counts)) = line.split_once(PRINTED).and_then(|(_, said)| said.split_once("cases="))
+        let Some((_, counts)) = line
+            .split_once(PRINTED)
+            .and_then(|(_, said)| said.split_once("cases="))
         else {
             return false;
         };
         counts.starts_with(|c: char| c.is_ascii_digit())
     };
-    source.lines().enumerate().filter(|(_, line)| is_uncounted(line)).map(|(at, _)| at + 1).collect()
+    source
+        .lines()
+        .enumerate()
+        .filter(|(_, line)| is_uncounted(line))
+        .map(|(at, _)| at + 1)
+        .collect()
 }
 
 /// One function of a source file.
@@ -36,12 +43,22 @@ pub(super) fn printing_tests(sources: &[String]) -> Vec<Vec<String>> {
     let mut shared = BTreeSet::new();
     loop {
         let known = shared.len();
-        let printing: Vec<Vec<&Function<'_>>> = files.iter().map(|file| printing_in(file, &shared)).collect();
-        let public = printing.iter().flatten().filter(|function| function.is_public && !function.is_test);
+        let printing: Vec<Vec<&Function<'_>>> = files
+            .iter()
+            .map(|file| printing_in(file, &shared))
+            .collect();
+        let public = printing
+            .iter()
+            .flatten()
+            .filter(|function| function.is_public && !function.is_test);
         shared.extend(public.map(|function| function.name));
         if shared.len() == known {
             let names = |functions: &Vec<&Function<'_>>| {
-                functions.iter().filter(|function| function.is_test).map(|f| f.name.to_owned()).collect()
+                functions
+                    .iter()
+                    .filter(|function| function.is_test)
+                    .map(|f| f.name.to_owned())
+                    .collect()
             };
             return printing.iter().map(names).collect();
         }
@@ -49,7 +66,10 @@ pub(super) fn printing_tests(sources: &[String]) -> Vec<Vec<String>> {
 }
 
 /// The functions in one file that print, given the printing functions that it can call in other files.
-fn printing_in<'f, 'a>(file: &'f [Function<'a>], shared: &BTreeSet<&'a str>) -> Vec<&'f Function<'a>> {
+fn printing_in<'f, 'a>(
+    file: &'f [Function<'a>],
+    shared: &BTreeSet<&'a str>,
+) -> Vec<&'f Function<'a>> {
     let mut printing = shared.clone();
     loop {
         let found: Vec<&Function<'_>> = file
@@ -60,7 +80,12 @@ fn printing_in<'f, 'a>(file: &'f [Function<'a>], shared: &BTreeSet<&'a str>) -> 
             })
             .collect();
         let known = printing.len();
-        printing.extend(found.iter().filter(|function| !function.is_test).map(|function| function.name));
+        printing.extend(
+            found
+                .iter()
+                .filter(|function| !function.is_test)
+                .map(|function| function.name),
+        );
         if printing.len() == known {
             return found;
         }
@@ -80,22 +105,30 @@ fn functions(source: &str) -> Vec<Function<'_>> {
     let mut found = Vec::new();
     for (at, line) in lines.iter().enumerate() {
         let code = line.trim_start();
-        let Some(name) = function_name(code) else { continue };
+        let Some(name) = function_name(code) else {
+            continue;
+        };
         let indentation = &line[..line.len() - code.len()];
         let end = format!("{indentation}}}");
         let length = if line.ends_with('}') {
             1
         } else {
-            lines[at..].iter().position(|line| *line == end).map_or(lines.len() - at, |last| last + 1)
+            lines[at..]
+                .iter()
+                .position(|line| *line == end)
+                .map_or(lines.len() - at, |last| last + 1)
         };
         let attributes = lines[..at].iter().rev().map(|line| line.trim_start());
-        let mut attributes = attributes.take_while(|line| line.starts_with("#[") || line.starts_with("//"));
+        let mut attributes =
+            attributes.take_while(|line| line.starts_with("#[") || line.starts_with("//"));
         found.push(Function {
             name,
             is_test: attributes.any(|line| line == "#[test]" || line.starts_with("#[tokio::test")),
             is_public: code.starts_with("pub"),
             // The signature would look like a call.
-            body: lines[at..at + length].join("\n").replacen(&format!("fn {name}"), "", 1),
+            body: lines[at..at + length]
+                .join("\n")
+                .replacen(&format!("fn {name}"), "", 1),
         });
     }
     found
@@ -104,7 +137,9 @@ fn functions(source: &str) -> Vec<Function<'_>> {
 /// Extracts the name from the first line of a function.
 fn function_name(code: &str) -> Option<&str> {
     let (before, rest) = code.split_once("fn ")?;
-    let plain = |word: &str| word.is_empty() || word == "async" || word == "const" || word.starts_with("pub");
+    let plain = |word: &str| {
+        word.is_empty() || word == "async" || word == "const" || word.starts_with("pub")
+    };
     if !before.split(' ').all(plain) {
         return None;
     }
@@ -133,7 +168,10 @@ fn says_nothing() {
 
     /// Substitutes the real prefix, which the test inputs avoid so that this file does not match.
     fn printing(sources: &[&str]) -> Vec<Vec<String>> {
-        let sources: Vec<String> = sources.iter().map(|text| text.replace("\"compat\": ", PRINTED)).collect();
+        let sources: Vec<String> = sources
+            .iter()
+            .map(|text| text.replace("\"compat\": ", PRINTED))
+            .collect();
         printing_tests(&sources)
     }
 
@@ -171,7 +209,10 @@ fn tell(n: u8) {
         let caller = "#[test]\nfn a() {\n    support::tell();\n}\n\n#[test]\nfn b() {}\n";
         let expected: [&[&str]; 2] = [&[], &["a"]];
         assert_eq!(printing(&[support, caller]), expected);
-        assert_eq!(printing(&[&support.replace("pub(super) ", ""), caller]), [[""; 0], [""; 0]]);
+        assert_eq!(
+            printing(&[&support.replace("pub(super) ", ""), caller]),
+            [[""; 0], [""; 0]]
+        );
     }
 
     #[test]
@@ -184,7 +225,12 @@ fn tell(n: u8) {
 
     #[test]
     fn prose_and_types_are_not_mistaken_for_functions() {
-        for code in ["// a fn of ours", "let f: fn (u8) = g;", "type F = fn(u8);", "the fn x does"] {
+        for code in [
+            "// a fn of ours",
+            "let f: fn (u8) = g;",
+            "type F = fn(u8);",
+            "the fn x does",
+        ] {
             assert_eq!(function_name(code), None, "{code}");
         }
         for code in ["fn f() {", "pub(super) async fn f<T>(", "const fn f() {}"] {

@@ -45,21 +45,33 @@ pub(super) fn check(is_test: impl Fn(&str) -> bool) -> Result<(Vec<Area>, Vec<St
     let differences =
         fs::read_to_string(DIFFERENCES).with_context(|| format!("cannot read {DIFFERENCES}"))?;
     let mut areas = read()?;
-    let complaints = areas.iter_mut().flat_map(|area| complaints(area, &is_test, &differences)).collect();
+    let complaints = areas
+        .iter_mut()
+        .flat_map(|area| complaints(area, &is_test, &differences))
+        .collect();
     Ok((areas, complaints))
 }
 
 fn read() -> Result<Vec<Area>> {
     let mut areas = Vec::new();
-    for entry in fs::read_dir(FOLDER).with_context(|| format!("cannot read the directory {FOLDER}"))? {
+    for entry in
+        fs::read_dir(FOLDER).with_context(|| format!("cannot read the directory {FOLDER}"))?
+    {
         let path = entry?.path();
         if path.extension().is_none_or(|extension| extension != "toml") {
             continue;
         }
         let what = || path.display().to_string();
         let text = fs::read_to_string(&path).with_context(what)?;
-        let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        areas.push(Area { name, topics: parse(&text).with_context(what)? });
+        let name = path
+            .file_stem()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
+        areas.push(Area {
+            name,
+            topics: parse(&text).with_context(what)?,
+        });
     }
     areas.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(areas)
@@ -70,7 +82,9 @@ fn parse(text: &str) -> Result<Vec<Topic>> {
     let document = match DeTable::parse(text) {
         Ok(document) => document.into_inner(),
         Err(error) => {
-            let line = error.span().map_or(0, |span| text[..span.start].lines().count());
+            let line = error
+                .span()
+                .map_or(0, |span| text[..span.start].lines().count());
             bail!("line {line}: {}", error.message());
         }
     };
@@ -108,12 +122,17 @@ fn topic(entry: DeTable<'_>) -> Result<Topic> {
 }
 
 fn strings(value: DeValue<'_>) -> Result<Vec<String>> {
-    let DeValue::Array(values) = value else { bail!("`tests` and `differs` must be lists of strings") };
+    let DeValue::Array(values) = value else {
+        bail!("`tests` and `differs` must be lists of strings")
+    };
     let text = |value: DeValue<'_>| match value {
         DeValue::String(text) => Ok(text.into_owned()),
         other => bail!("{other:?} is not a string"),
     };
-    values.into_iter().map(|value| text(value.into_inner())).collect()
+    values
+        .into_iter()
+        .map(|value| text(value.into_inner()))
+        .collect()
 }
 
 /// Returns the problems with an area's topics, and marks the valid topics as covered.
@@ -130,11 +149,16 @@ fn complaints(area: &mut Area, is_test: impl Fn(&str) -> bool, differences: &str
         }
         let unknown = topic.tests.iter().filter(|test| !is_test(test));
         wrong.extend(unknown.map(|test| format!("unknown test `{test}`")));
-        let unsaid = topic.differs.iter().filter(|words| words.is_empty() || !differences.contains(*words));
+        let unsaid = topic
+            .differs
+            .iter()
+            .filter(|words| words.is_empty() || !differences.contains(*words));
         wrong.extend(unsaid.map(|words| format!("{DIFFERENCES} does not contain `{words}`")));
         topic.is_covered = wrong.is_empty();
         complaints.extend(
-            wrong.iter().map(|what| format!("{FOLDER}/{}.toml: `{}`: {what}", area.name, topic.name)),
+            wrong
+                .iter()
+                .map(|what| format!("{FOLDER}/{}.toml: `{}`: {what}", area.name, topic.name)),
         );
     }
     if area.topics.is_empty() {
@@ -161,7 +185,10 @@ differs = ["says other words"]
     #[test]
     fn topics_are_read_in_their_order() {
         let topics = parse(TEXT).unwrap();
-        assert_eq!(topics.iter().map(|topic| &*topic.name).collect::<Vec<_>>(), ["one", "two"]);
+        assert_eq!(
+            topics.iter().map(|topic| &*topic.name).collect::<Vec<_>>(),
+            ["one", "two"]
+        );
         assert_eq!(topics[0].tests, ["thane/lib::a"]);
         assert_eq!(topics[1].differs, ["says other words"]);
     }
@@ -170,7 +197,10 @@ differs = ["says other words"]
     fn invalid_topics_are_rejected_with_their_line() {
         for (text, words) in [
             ("[[topic]]\nname = 3\n", "line 1"),
-            ("[[topic]]\nname = \"x\"\n\n[[topic]]\nproof = []\n", "line 4"),
+            (
+                "[[topic]]\nname = \"x\"\n\n[[topic]]\nproof = []\n",
+                "line 4",
+            ),
             ("[[topic]]\ntests = \"x\"\n", "lists of strings"),
             ("[[subject]]\n", "subject"),
             ("topic = 3\n", "must contain only"),
@@ -185,7 +215,10 @@ differs = ["says other words"]
     fn missing_tests_and_quotations_are_reported() {
         let differences = "| Serf is silent | Thane says other words | nobody |";
         let check = |text: &str| {
-            let mut area = Area { name: "area".to_owned(), topics: parse(text).unwrap() };
+            let mut area = Area {
+                name: "area".to_owned(),
+                topics: parse(text).unwrap(),
+            };
             let complaints = complaints(&mut area, |test| test == "thane/lib::a", differences);
             let covered = area.topics.iter().filter(|topic| topic.is_covered).count();
             assert_eq!(covered + complaints.len(), 2, "{complaints:?}");
@@ -194,7 +227,15 @@ differs = ["says other words"]
         assert_eq!(check(TEXT), [""; 0]);
         assert_eq!(check(&TEXT.replace("lib::a", "lib::b")).len(), 1);
         assert_eq!(check(&TEXT.replace("other words", "some words")).len(), 1);
-        assert_eq!(check(&TEXT.replace("two", "one")).len(), 1, "the name is taken");
-        assert_eq!(check(&TEXT.replace("tests = [\"thane/lib::a\"]", "")).len(), 1, "nothing speaks for it");
+        assert_eq!(
+            check(&TEXT.replace("two", "one")).len(),
+            1,
+            "the name is taken"
+        );
+        assert_eq!(
+            check(&TEXT.replace("tests = [\"thane/lib::a\"]", "")).len(),
+            1,
+            "nothing speaks for it"
+        );
     }
 }

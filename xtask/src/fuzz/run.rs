@@ -54,7 +54,10 @@ pub(super) struct Findings {
 impl Job {
     fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
-        command.env("THANE_FUZZ_TARGET", &self.target).stdout(Stdio::null()).stderr(Stdio::piped());
+        command
+            .env("THANE_FUZZ_TARGET", &self.target)
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
         command.arg(format!("-artifact_prefix={}/", self.artifacts.display()));
         command.arg(format!("-max_len={}", self.limits.bytes_max));
         command.arg(format!("-timeout={INPUT_SECONDS_MAX}"));
@@ -75,15 +78,22 @@ impl Job {
         let mut findings = Findings::of(&said);
         findings.target.clone_from(&self.target);
         findings.ended_well = output.status.success();
-        findings.artifacts =
-            artifacts(&self.artifacts)?.into_iter().filter(|file| !before.contains(file)).collect();
+        findings.artifacts = artifacts(&self.artifacts)?
+            .into_iter()
+            .filter(|file| !before.contains(file))
+            .collect();
         Ok(findings)
     }
 
     /// Writes a minimal set of inputs with the same coverage to a directory.
     pub(super) fn merge_into(&self, folder: &Path) -> Result<()> {
         let mut command = self.command();
-        let merged = command.arg("-merge=1").arg(folder).arg(&self.kept).arg(&self.corpus).output();
+        let merged = command
+            .arg("-merge=1")
+            .arg(folder)
+            .arg(&self.kept)
+            .arg(&self.corpus)
+            .output();
         let merged = merged.with_context(|| format!("cannot run {}", self.program.display()))?;
         if !merged.status.success() {
             bail!(
@@ -99,13 +109,19 @@ impl Job {
 /// Runs one input, and shows all its output.
 pub(super) fn reproduce(program: &Path, target: &str, input: &Path) -> Result<Outcome> {
     let mut command = Command::new(program);
-    command.env("THANE_FUZZ_TARGET", target).arg(format!("-timeout={INPUT_SECONDS_MAX}")).arg(input);
-    let status = command.status().with_context(|| format!("cannot run {}", program.display()))?;
+    command
+        .env("THANE_FUZZ_TARGET", target)
+        .arg(format!("-timeout={INPUT_SECONDS_MAX}"))
+        .arg(input);
+    let status = command
+        .status()
+        .with_context(|| format!("cannot run {}", program.display()))?;
     Ok(Outcome::held_if(status.success()))
 }
 
 fn artifacts(folder: &Path) -> Result<Vec<PathBuf>> {
-    let files = fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
+    let files =
+        fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
     files.map(|file| Ok(file?.path())).collect()
 }
 
@@ -129,7 +145,8 @@ impl Findings {
             if findings.reason.is_empty()
                 && (line.contains("panicked at") || line.contains("ERROR: libFuzzer"))
             {
-                line.trim_start_matches(['=', ' ']).clone_into(&mut findings.reason);
+                line.trim_start_matches(['=', ' '])
+                    .clone_into(&mut findings.reason);
             } else if findings.reason.ends_with(':') {
                 // The panic message is on the line after the panic's location.
                 findings.reason = format!("{} {line}", findings.reason);
@@ -141,7 +158,15 @@ impl Findings {
 
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { target, runs, runs_per_second, coverage, features, new_inputs, .. } = self;
+        let Self {
+            target,
+            runs,
+            runs_per_second,
+            coverage,
+            features,
+            new_inputs,
+            ..
+        } = self;
         let found = if self.ended_well { "-" } else { &self.reason };
         write!(
             f,
@@ -166,7 +191,16 @@ mod tests {
                     stat::average_exec_per_sec:     2048\n";
         let findings = Findings::of(said);
         assert_eq!((findings.runs, findings.runs_per_second), (4711, 2048));
-        assert_eq!((findings.coverage, findings.features, findings.new_inputs), (15, 18, 1));
-        assert!(findings.reason.ends_with("fuzz/src/wire.rs:42:5: left is not right"), "{}", findings.reason);
+        assert_eq!(
+            (findings.coverage, findings.features, findings.new_inputs),
+            (15, 18, 1)
+        );
+        assert!(
+            findings
+                .reason
+                .ends_with("fuzz/src/wire.rs:42:5: left is not right"),
+            "{}",
+            findings.reason
+        );
     }
 }

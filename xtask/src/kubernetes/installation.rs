@@ -18,10 +18,17 @@ pub(super) struct Installation {
 
 impl Installation {
     /// Installs the chart with additional values, in a namespace that enforces the strictest Pod Security Standard.
-    pub(super) fn create(namespace: &'static str, chart: &str, files: &Path, values: &str) -> Result<Self> {
+    pub(super) fn create(
+        namespace: &'static str,
+        chart: &str,
+        files: &Path,
+        values: &str,
+    ) -> Result<Self> {
         let this = Self { namespace };
         this.kubectl(&format!("create namespace {namespace}"))?;
-        this.kubectl(&format!("label namespace {namespace} pod-security.kubernetes.io/enforce=restricted"))?;
+        this.kubectl(&format!(
+            "label namespace {namespace} pod-security.kubernetes.io/enforce=restricted"
+        ))?;
         this.store_secret(files)?;
         this.apply_chart(chart, &format!("{VALUES},{values}"))?;
         Ok(this)
@@ -33,7 +40,10 @@ impl Installation {
         let mut create = self.command("create secret generic thane");
         for entry in fs::read_dir(files)? {
             let path = entry?.path();
-            if path.extension().is_some_and(|extension| extension == "toml") {
+            if path
+                .extension()
+                .is_some_and(|extension| extension == "toml")
+            {
                 create.arg("--from-file").arg(path);
             }
         }
@@ -53,7 +63,8 @@ impl Installation {
     }
 
     pub(super) fn wait_for(&self, workload: &str) -> Result<()> {
-        self.kubectl(&format!("rollout status --timeout=3m {workload}")).map(drop)
+        self.kubectl(&format!("rollout status --timeout=3m {workload}"))
+            .map(drop)
     }
 
     pub(super) fn voter_ip(&self, index: usize) -> Result<String> {
@@ -66,8 +77,9 @@ impl Installation {
 
     fn pod_ip(&self, selector: &str) -> Result<String> {
         eventually(|| {
-            let ip =
-                self.kubectl(&format!("get pods -l {selector} -o jsonpath={{.items[0].status.podIP}}"))?;
+            let ip = self.kubectl(&format!(
+                "get pods -l {selector} -o jsonpath={{.items[0].status.podIP}}"
+            ))?;
             ensure!(!ip.is_empty(), "the pod with {selector} has no address");
             Ok(ip)
         })
@@ -79,7 +91,9 @@ impl Installation {
 
     pub(super) fn command(&self, line: &str) -> Command {
         let mut kubectl = Command::new("kubectl");
-        kubectl.args(["--namespace", self.namespace]).args(line.split(' '));
+        kubectl
+            .args(["--namespace", self.namespace])
+            .args(line.split(' '));
         kubectl
     }
 }

@@ -39,7 +39,11 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) fn install(program: PathBuf, pause_max: Duration) -> Result<Self> {
         let files = target_folder().join("kubernetes/files");
-        let admin = Admin::init(&program, "-voters=thane-0,thane-1,thane-2 -seeds=thane-voters", &files)?;
+        let admin = Admin::init(
+            &program,
+            "-voters=thane-0,thane-1,thane-2 -seeds=thane-voters",
+            &files,
+        )?;
         let chart = Installation::create(
             "first",
             FIRST_CHART,
@@ -48,20 +52,35 @@ impl Cluster {
         )?;
         eventually(|| admin.expect_alive(&rpc(&chart.agent_ip()?), 4))?;
         admin.run(&rpc(&chart.agent_ip()?), "ready -wait=1m")?;
-        Ok(Self { program, admin, chart, pause_max })
+        Ok(Self {
+            program,
+            admin,
+            chart,
+            pause_max,
+        })
     }
 
     fn access(&self) -> Result<()> {
         let Self { admin, chart, .. } = self;
         let ip = chart.voter_ip(0)?;
-        expect_refusal(request((&ip, 8500), "PUT /v1/kv/anonymous", ""), "HTTP/1.1 403")?;
-        ensure!(request((&ip, 9373), "GET /metrics", "")?.contains("thane_members"), "metrics are missing");
+        expect_refusal(
+            request((&ip, 8500), "PUT /v1/kv/anonymous", ""),
+            "HTTP/1.1 403",
+        )?;
+        ensure!(
+            request((&ip, 9373), "GET /metrics", "")?.contains("thane_members"),
+            "metrics are missing"
+        );
         chart.kubectl("exec thane-0 -- thane ready")?;
-        output_of(chart.command("create secret generic everything --from-file").arg(&admin.files))?;
+        output_of(
+            chart
+                .command("create secret generic everything --from-file")
+                .arg(&admin.files),
+        )?;
         expect_refusal(chart.apply("secretName=everything"), "operator.key")?;
         expect_refusal(chart.apply("config.log_levl=debug"), "thane-validate")?;
-        let allowed =
-            chart.kubectl("get poddisruptionbudget thane -o jsonpath={.status.disruptionsAllowed}")?;
+        let allowed = chart
+            .kubectl("get poddisruptionbudget thane -o jsonpath={.status.disruptionsAllowed}")?;
         ensure!(allowed == "1", "the budget allows {allowed} disruptions");
         // The only finding is about `expose.rpc`, which these tests need.
         expect_refusal(admin.run(&rpc(&ip), "doctor"), "alive: 1 warning.")
@@ -69,16 +88,28 @@ impl Cluster {
 
     /// Upgrades the chart and replaces every voter, while the node agent serves a writer and a lock holder.
     fn upgrade(&self) -> Result<()> {
-        let Self { admin, chart, pause_max, .. } = self;
+        let Self {
+            admin,
+            chart,
+            pause_max,
+            ..
+        } = self;
         let ip = chart.agent_ip()?;
         let mut lock = admin.command(&rpc(&ip), "lock -wait=1m job cat");
         let mut holder = Killed(lock.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
         expect_echo(&mut holder).context("the lock was not acquired")?;
 
-        let Writes { acknowledged, failures, slowest } = thread::scope(|scope| {
+        let Writes {
+            acknowledged,
+            failures,
+            slowest,
+        } = thread::scope(|scope| {
             let rollout = scope.spawn(|| chart.apply("image.tag=second"));
             let writes = write_until(&ip, &admin.token, || rollout.is_finished());
-            rollout.join().expect("the rollout does not panic").map(|()| writes)
+            rollout
+                .join()
+                .expect("the rollout does not panic")
+                .map(|()| writes)
         })?;
         println!(
             "    {acknowledged} writes succeeded, {} failed, and the slowest took {slowest:.0?}",
@@ -86,27 +117,45 @@ impl Cluster {
         );
 
         let images = chart.kubectl("get pods -o jsonpath={.items[*].spec.containers[0].image}")?;
-        ensure!(images.matches(":second").count() == 3, "some voters were not replaced: {images}");
+        ensure!(
+            images.matches(":second").count() == 3,
+            "some voters were not replaced: {images}"
+        );
         expect_refusal(admin.run(&rpc(&ip), "lock -wait=1s job true"), "status: 75")?;
         expect_echo(&mut holder).context("the lock was lost")?;
         ensure!(holder.0.wait()?.success(), "the lock holder failed");
         ensure!(failures.is_empty(), "a write failed: {}", failures[0]);
-        let stored = request((&ip, 8500), "GET /v1/kv/load/?keys", &admin.token)?.matches("load/").count();
-        ensure!(stored == acknowledged, "{stored} of {acknowledged} keys exist");
-        ensure!(slowest <= *pause_max, "writes paused for more than {pause_max:?}");
+        let stored = request((&ip, 8500), "GET /v1/kv/load/?keys", &admin.token)?
+            .matches("load/")
+            .count();
+        ensure!(
+            stored == acknowledged,
+            "{stored} of {acknowledged} keys exist"
+        );
+        ensure!(
+            slowest <= *pause_max,
+            "writes paused for more than {pause_max:?}"
+        );
         Ok(())
     }
 
     /// Kills all pods, which return with new addresses.
     fn loss(&self) -> Result<()> {
         let Self { admin, chart, .. } = self;
-        let addresses = || (0..3).map(|index| chart.voter_ip(index)).collect::<Result<Vec<_>>>();
+        let addresses = || {
+            (0..3)
+                .map(|index| chart.voter_ip(index))
+                .collect::<Result<Vec<_>>>()
+        };
         let before = addresses()?;
         admin.run(&rpc(&before[0]), "kv put survivor intact")?;
         chart.kubectl("delete pods --all --grace-period=1")?;
         let after = addresses()?;
         let returned = Instant::now();
-        ensure!(after.iter().all(|ip| !before.contains(ip)), "a pod kept its address");
+        ensure!(
+            after.iter().all(|ip| !before.contains(ip)),
+            "a pod kept its address"
+        );
         eventually(|| admin.run(&rpc(&after[0]), "kv put recovered yes"))?;
         let recovery = returned.elapsed();
         println!("    the first write succeeded {recovery:.1?} after the pods returned");
@@ -116,13 +165,21 @@ impl Cluster {
             eventually(|| admin.expect(&rpc(ip), "kv get survivor", "intact"))?;
         }
         chart.wait_for("statefulset/thane")?;
-        ensure!(recovery <= RECOVERY_MAX, "the recovery took more than {RECOVERY_MAX:?}");
+        ensure!(
+            recovery <= RECOVERY_MAX,
+            "the recovery took more than {RECOVERY_MAX:?}"
+        );
         Ok(())
     }
 
     /// Scales to five voters, and back to three.
     fn scale(&self) -> Result<()> {
-        let Self { program, admin, chart, .. } = self;
+        let Self {
+            program,
+            admin,
+            chart,
+            ..
+        } = self;
         let first = rpc(&chart.voter_ip(0)?);
         let added = ["thane-3", "thane-4"];
         expect_refusal(chart.apply("voters.replicas=5"), "has no thane-3.toml")?;
@@ -135,7 +192,10 @@ impl Cluster {
         eventually(|| admin.expect(&first, "voters status", "tolerate 2 more"))?;
         admin.run(&rpc(&chart.voter_ip(4)?), "kv put voters five")?;
 
-        expect_refusal(chart.apply("voters.replicas=3"), "thane voters remove thane-3")?;
+        expect_refusal(
+            chart.apply("voters.replicas=3"),
+            "thane voters remove thane-3",
+        )?;
         for voter in added {
             admin.run(&first, &format!("voters remove {voter}"))?;
         }
@@ -155,7 +215,10 @@ impl Cluster {
         let theirs = other.voter_ip(1)?;
         admin.run(&rpc(&ours), "kv put owner first")?;
         admin.run(&rpc(&theirs), "kv put owner second")?;
-        expect_refusal(admin.run(&rpc(&ours), &format!("join {theirs}")), "Error joining")?;
+        expect_refusal(
+            admin.run(&rpc(&ours), &format!("join {theirs}")),
+            "Error joining",
+        )?;
         admin.expect_alive(&rpc(&theirs), 3)?;
         admin.expect(&rpc(&ours), "kv get owner", "first")?;
 
@@ -181,9 +244,13 @@ fn expect_refusal<T>(result: Result<T>, reason: &str) -> Result<()> {
 
 /// Checks that the lock's job, `cat`, is running.
 fn expect_echo(Killed(holder): &mut Killed) -> Result<()> {
-    writeln!(holder.stdin.as_mut().context("the job has no input")?, "hello")?;
+    writeln!(
+        holder.stdin.as_mut().context("the job has no input")?,
+        "hello"
+    )?;
     let mut line = String::new();
-    BufReader::new(holder.stdout.as_mut().context("the job has no output")?).read_line(&mut line)?;
+    BufReader::new(holder.stdout.as_mut().context("the job has no output")?)
+        .read_line(&mut line)?;
     ensure!(line == "hello\n", "the job is not running: {line}");
     Ok(())
 }

@@ -23,7 +23,11 @@ pub(super) fn write_until(ip: &str, token: &str, is_done: impl Fn() -> bool) -> 
     let mut writes = Writes::default();
     while !is_done() {
         let started = Instant::now();
-        match request((ip, 8500), &format!("PUT /v1/kv/load/{}", writes.acknowledged), token) {
+        match request(
+            (ip, 8500),
+            &format!("PUT /v1/kv/load/{}", writes.acknowledged),
+            token,
+        ) {
             Ok(_) => writes.acknowledged += 1,
             Err(error) => writes.failures.push(error.to_string()),
         }
@@ -37,7 +41,8 @@ pub(super) fn write_until(ip: &str, token: &str, is_done: impl Fn() -> bool) -> 
 pub(super) fn request(address: (&str, u16), method_and_path: &str, token: &str) -> Result<String> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
-    let headers = format!("Host: thane\r\nX-Consul-Token: {token}\r\nContent-Length: 0\r\nConnection: close");
+    let headers =
+        format!("Host: thane\r\nX-Consul-Token: {token}\r\nContent-Length: 0\r\nConnection: close");
     stream.write_all(format!("{method_and_path} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes())?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;

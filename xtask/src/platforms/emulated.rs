@@ -15,10 +15,20 @@ use std::{fs, path::Path, process::Command};
 
 pub(super) fn check(architecture: Architecture, foreign: &Path, native: &Path) -> Result<()> {
     let directory = empty_directory(&format!("platforms/{}", architecture.name))?;
-    let hosts = [Host::new("a", &directory)?, Host::new("b", &directory)?, Host::new("c", &directory)?];
+    let hosts = [
+        Host::new("a", &directory)?,
+        Host::new("b", &directory)?,
+        Host::new("c", &directory)?,
+    ];
     let flags = format!("-voters=a,b,c -seeds={}", hosts[0].gossip);
     let admin = Admin::init(native, &flags, &directory.join("files"))?;
-    let cluster = Cluster { architecture, foreign, native, hosts, admin };
+    let cluster = Cluster {
+        architecture,
+        foreign,
+        native,
+        hosts,
+        admin,
+    };
     println!("    the agents' logs are in {}", directory.display());
     cluster.with_serf()?;
     cluster.with_voters()?;
@@ -39,7 +49,11 @@ impl Cluster<'_> {
     }
 
     fn with_serf(&self) -> Result<()> {
-        let Self { admin, hosts: [a, b, c], .. } = self;
+        let Self {
+            admin,
+            hosts: [a, b, c],
+            ..
+        } = self;
         let serf = serf::find_or_install()?.context("`serf` is missing")?;
         let key = output_of(self.emulated()?.arg("keygen"))?;
         let config = admin.files.with_file_name("serf.json");
@@ -52,7 +66,10 @@ impl Cluster<'_> {
         });
         fs::write(&config, settings.to_string())?;
         let flags = [format!("-config-file={}", config.display())];
-        let _agents = [a.start(self.emulated()?, &flags)?, b.start(tied_to_us(self.native), &flags)?];
+        let _agents = [
+            a.start(self.emulated()?, &flags)?,
+            b.start(tied_to_us(self.native), &flags)?,
+        ];
         let serf = c.start(tied_to_us(&serf), &flags)?;
         for host in &self.hosts {
             eventually(|| admin.expect_alive(&host.rpc, 3))?;
@@ -60,13 +77,19 @@ impl Cluster<'_> {
         }
         drop(serf);
         eventually(|| admin.expect(&a.rpc, "members -name=c", "failed"))?;
-        println!("    with Serf and a gossip key: membership, queries, handlers and failure detection work");
+        println!(
+            "    with Serf and a gossip key: membership, queries, handlers and failure detection work"
+        );
         Ok(())
     }
 
     /// The emulator runs a different voter in each round, so data directories move in both directions.
     fn with_voters(&self) -> Result<()> {
-        let Self { admin, hosts: [a, b, _], .. } = self;
+        let Self {
+            admin,
+            hosts: [a, b, _],
+            ..
+        } = self;
         let mut written = Vec::new();
         for emulated in [a, b] {
             // A voter that runs alone can only have its data from its own directory.
@@ -74,7 +97,10 @@ impl Cluster<'_> {
                 let _alone = self.start_voter(host, emulated)?;
                 self.expect_keys(host, "-store", &written)?;
             }
-            let voters = self.hosts.iter().map(|host| self.start_voter(host, emulated));
+            let voters = self
+                .hosts
+                .iter()
+                .map(|host| self.start_voter(host, emulated));
             let _voters = voters.collect::<Result<Vec<_>>>()?;
             for host in &self.hosts {
                 admin.run(&host.rpc, "ready -wait=2m")?;
@@ -102,9 +128,17 @@ impl Cluster<'_> {
     }
 
     fn start_voter(&self, host: &Host, emulated: &Host) -> Result<Killed> {
-        let command = if host.name == emulated.name { self.emulated()? } else { tied_to_us(self.native) };
+        let command = if host.name == emulated.name {
+            self.emulated()?
+        } else {
+            tied_to_us(self.native)
+        };
         let flags = [
-            format!("-config-file={}/{}.toml", self.admin.files.display(), host.name),
+            format!(
+                "-config-file={}/{}.toml",
+                self.admin.files.display(),
+                host.name
+            ),
             format!("-data-dir={}", host.data.display()),
             "-http-addr=127.0.0.1:0".to_owned(),
             "-dns-addr=127.0.0.1:0".to_owned(),
@@ -114,7 +148,10 @@ impl Cluster<'_> {
 
     fn expect_keys(&self, host: &Host, space: &str, keys: &[String]) -> Result<()> {
         keys.iter().try_for_each(|key| {
-            eventually(|| self.admin.expect(&host.rpc, &format!("kv get {space} {key}"), key))
+            eventually(|| {
+                self.admin
+                    .expect(&host.rpc, &format!("kv get {space} {key}"), key)
+            })
         })
     }
 
@@ -123,7 +160,10 @@ impl Cluster<'_> {
         let arguments = ["sim", "crash", "-nodes=8", "-seed=1", "-format=json"];
         let native = output_of(tied_to_us(self.native).args(arguments))?;
         let foreign = output_of(self.emulated()?.args(arguments))?;
-        ensure!(native == foreign, "the simulations differ:\n{native}\n{foreign}");
+        ensure!(
+            native == foreign,
+            "the simulations differ:\n{native}\n{foreign}"
+        );
         println!("    a simulation gives the same result on both architectures");
         Ok(())
     }

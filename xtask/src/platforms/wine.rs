@@ -24,7 +24,9 @@ pub(super) fn check(native: &Path) -> Result<()> {
     let agent = host.start(tied_to_us(native), &[])?;
 
     let mut wine = tied_to_us(&tools::debian("/usr/lib/wine/wine64", "wine64")?);
-    wine.arg(example).env("WINEPREFIX", directory.join("prefix")).env("WINEDEBUG", "-all");
+    wine.arg(example)
+        .env("WINEPREFIX", directory.join("prefix"))
+        .env("WINEDEBUG", "-all");
     wine.envs([
         ("NODE_NAME", "windows"),
         ("BIND_ADDR", "127.0.0.1"),
@@ -35,12 +37,20 @@ pub(super) fn check(native: &Path) -> Result<()> {
     let expect = |line: &str| {
         eventually(|| {
             let printed = fs::read_to_string(&log)?;
-            ensure!(printed.contains(line), "the example did not print `{line}`:\n{printed}");
+            ensure!(
+                printed.contains(line),
+                "the example did not print `{line}`:\n{printed}"
+            );
             Ok(())
         })
     };
-    let thane =
-        |line: &str| output_of(Command::new(native).args(line.split(' ')).env("SERF_RPC_ADDR", &host.rpc));
+    let thane = |line: &str| {
+        output_of(
+            Command::new(native)
+                .args(line.split(' '))
+                .env("SERF_RPC_ADDR", &host.rpc),
+        )
+    };
 
     expect("joined linux")?;
     eventually(|| thane("reachability"))?;
@@ -56,9 +66,17 @@ pub(super) fn check(native: &Path) -> Result<()> {
 fn build(directory: &Path) -> Result<PathBuf> {
     let compiler = tools::debian("x86_64-w64-mingw32-gcc", "gcc-mingw-w64-x86-64-win32")?;
     let compile = |line: &str, output: &str| {
-        output_of(Command::new(&compiler).args(line.split(' ')).arg("-o").arg(directory.join(output)))
+        output_of(
+            Command::new(&compiler)
+                .args(line.split(' '))
+                .arg("-o")
+                .arg(directory.join(output)),
+        )
     };
-    compile("-shared xtask/support/process_prng.c", "bcryptprimitives.dll")?;
+    compile(
+        "-shared xtask/support/process_prng.c",
+        "bcryptprimitives.dll",
+    )?;
     // A standard library that is built from source has no startup objects. On x86-64, they contain no code.
     for object in ["rsbegin.o", "rsend.o"] {
         compile("-c -xc /dev/null", object)?;
@@ -66,9 +84,24 @@ fn build(directory: &Path) -> Result<PathBuf> {
     let toolchain = Toolchain::for_target(TRIPLE)?;
     let mut cargo = toolchain.cargo("rustc")?;
     process::run(
-        cargo.args(["--package=thane", "--example=embedded", "--target", TRIPLE, "--", "-L"]).arg(directory),
+        cargo
+            .args([
+                "--package=thane",
+                "--example=embedded",
+                "--target",
+                TRIPLE,
+                "--",
+                "-L",
+            ])
+            .arg(directory),
     )?;
     let example = directory.join("embedded.exe");
-    fs::copy(toolchain.target_directory().join(TRIPLE).join("debug/examples/embedded.exe"), &example)?;
+    fs::copy(
+        toolchain
+            .target_directory()
+            .join(TRIPLE)
+            .join("debug/examples/embedded.exe"),
+        &example,
+    )?;
     Ok(example)
 }

@@ -49,7 +49,9 @@ pub(super) fn debian_packages(release: &Release) -> Result<()> {
         let directory = staged.join(architecture.triple).join("dist");
         fs::create_dir_all(&directory)?;
         fs::copy(release.binary(architecture)?, directory.join("thane"))?;
-        let package = release.out.join(format!("thane_{VERSION}-1_{}.deb", architecture.debian));
+        let package = release
+            .out
+            .join(format!("thane_{VERSION}-1_{}.deb", architecture.debian));
         let mut deb = tools::cargo_deb()?;
         deb.args([
             "--package=thane-agent",
@@ -58,14 +60,24 @@ pub(super) fn debian_packages(release: &Release) -> Result<()> {
             "--no-strip",
             "--compress-system",
         ]);
-        deb.args(["--compress-type=gzip", "--target", architecture.triple, "--output"]).arg(&package);
+        deb.args([
+            "--compress-type=gzip",
+            "--target",
+            architecture.triple,
+            "--output",
+        ])
+        .arg(&package);
         output_of(deb.env("CARGO_TARGET_DIR", &staged))?;
 
         if architecture.is_native() {
             install_in_container(&package)?;
         } else {
             let unpacked = scratch("unpacked")?;
-            output_of(Command::new("dpkg-deb").arg("--extract").args([&package, &unpacked]))?;
+            output_of(
+                Command::new("dpkg-deb")
+                    .arg("--extract")
+                    .args([&package, &unpacked]),
+            )?;
             smoke_test(architecture, &unpacked.join("usr/bin/thane"))?;
         }
         println!("    the package for {} works", architecture.debian);
@@ -74,12 +86,18 @@ pub(super) fn debian_packages(release: &Release) -> Result<()> {
 }
 
 pub(super) fn image(release: &Release) -> Result<()> {
-    let native = release.architectures.iter().find(|architecture| architecture.is_native());
-    let native = *native.context("the image needs this machine's architecture; add it to --targets")?;
+    let native = release
+        .architectures
+        .iter()
+        .find(|architecture| architecture.is_native());
+    let native =
+        *native.context("the image needs this machine's architecture; add it to --targets")?;
     let tag = format!("thane:{VERSION}");
     let mut save = docker("save --output")?;
     image::build(&tag, &image::find_or_make_base()?, &release.binary(native)?)?;
-    let file = release.out.join(format!("thane-{VERSION}-image-{}.tar", native.name));
+    let file = release
+        .out
+        .join(format!("thane-{VERSION}-image-{}.tar", native.name));
     output_of(save.arg(&file).arg(&tag))?;
     output_of(docker("rmi")?.arg(&tag))?;
     output_of(docker("load --input")?.arg(&file))?;
@@ -90,10 +108,12 @@ pub(super) fn image(release: &Release) -> Result<()> {
 /// The health check has no token, and must pass with the files of `thane init`.
 fn check_health(tag: &str) -> Result<()> {
     let script = "thane init -voters=a -seeds=127.0.0.1 files && exec thane agent -config-file=files/a.toml -bind=127.0.0.1";
-    let container =
-        output_of(docker("run --detach --network=none --entrypoint=sh")?.args([tag, "-c", script]))?;
+    let container = output_of(
+        docker("run --detach --network=none --entrypoint=sh")?.args([tag, "-c", script]),
+    )?;
     let result = eventually(|| {
-        let status = output_of(docker("inspect --format={{.State.Health.Status}}")?.arg(container.trim()))?;
+        let status =
+            output_of(docker("inspect --format={{.State.Health.Status}}")?.arg(container.trim()))?;
         ensure!(status.trim() == "healthy", "the container is {status}");
         Ok(())
     });
@@ -111,23 +131,40 @@ fn smoke_test(architecture: Architecture, program: &Path) -> Result<()> {
         anyhow::Ok(command)
     };
     let version = output_of(&mut thane("version")?)?;
-    ensure!(version.lines().next() == Some(VERSION), "the binary has the wrong version: {version}");
+    ensure!(
+        version.lines().next() == Some(VERSION),
+        "the binary has the wrong version: {version}"
+    );
     let mut agent = thane("agent -node=a -voters=a -kv=consistent -bind=localhost:0 -data-dir")?;
-    let _agent =
-        Killed(agent.arg(scratch("data")?).args(["-rpc-addr", &address]).stdout(Stdio::null()).spawn()?);
+    let _agent = Killed(
+        agent
+            .arg(scratch("data")?)
+            .args(["-rpc-addr", &address])
+            .stdout(Stdio::null())
+            .spawn()?,
+    );
     output_of(&mut thane("ready -wait=2m")?)?;
     output_of(&mut thane("kv put color blue")?)?;
     let color = output_of(&mut thane("kv get color")?)?;
-    ensure!(color.trim() == "blue", "the key has the wrong value: {color}");
+    ensure!(
+        color.trim() == "blue",
+        "the key has the wrong value: {color}"
+    );
     Ok(fs::remove_file(socket)?)
 }
 
 /// Shows that the binary needs no other file.
 fn demo_in_empty_image(directory: &Path) -> Result<()> {
-    fs::write(directory.join("Dockerfile"), "FROM scratch\nCOPY thane /thane\n")?;
+    fs::write(
+        directory.join("Dockerfile"),
+        "FROM scratch\nCOPY thane /thane\n",
+    )?;
     let image = output_of(docker("build --quiet")?.arg(directory))?;
-    let demo =
-        output_of(docker("run --rm --network=none --tmpfs=/tmp")?.args([image.trim(), "/thane", "demo"]));
+    let demo = output_of(docker("run --rm --network=none --tmpfs=/tmp")?.args([
+        image.trim(),
+        "/thane",
+        "demo",
+    ]));
     output_of(docker("rmi")?.arg(image.trim()))?;
     demo.map(drop)
 }
@@ -140,7 +177,8 @@ fn install_in_container(package: &Path) -> Result<()> {
         dpkg --purge thane
         test ! -e /var/lib/thane";
     let mut run = docker("run --rm --network=none --volume")?;
-    run.arg(format!("{}:/thane.deb:ro", package.display())).arg(image::find_or_make_base()?);
+    run.arg(format!("{}:/thane.deb:ro", package.display()))
+        .arg(image::find_or_make_base()?);
     output_of(run.args(["sh", "-exc", script])).map(drop)
 }
 

@@ -13,7 +13,11 @@ use std::{fs, process::Command};
 
 pub(super) fn chart(release: &Release) -> Result<()> {
     let helm = tools::helm()?;
-    output_of(Command::new(&helm).args(["package", "charts/thane", "--destination"]).arg(&release.out))?;
+    output_of(
+        Command::new(&helm)
+            .args(["package", "charts/thane", "--destination"])
+            .arg(&release.out),
+    )?;
     let every_option = "agents.enabled=true,agents.hostPath=/srv/thane,metrics.podMonitor=true,tlsSecretName=tls,\
                         expose.rpc=true,expose.dns=true,voters.storage.className=fast";
     for values in ["", every_option] {
@@ -44,18 +48,36 @@ pub(super) fn python(release: &Release) -> Result<()> {
         command
     };
     for hook in ["build_sdist", "build_wheel"] {
-        let script = format!("import sys, flit_core.buildapi as api; print(api.{hook}(sys.argv[1]))");
+        let script =
+            format!("import sys, flit_core.buildapi as api; print(api.{hook}(sys.argv[1]))");
         let file = output_of(python().args(["-c", &script]).arg(&release.out))?;
         let installed = scratch("unpacked")?;
-        let install = ["-m", "pip", "install", "--no-index", "--no-build-isolation", "--target"];
-        output_of(python().args(install).arg(&installed).arg(release.out.join(file.trim())))?;
-        output_of(python().env("PYTHONPATH", &installed).args(["-c", "import thane; thane.Client"]))?;
+        let install = [
+            "-m",
+            "pip",
+            "install",
+            "--no-index",
+            "--no-build-isolation",
+            "--target",
+        ];
+        output_of(
+            python()
+                .args(install)
+                .arg(&installed)
+                .arg(release.out.join(file.trim())),
+        )?;
+        output_of(
+            python()
+                .env("PYTHONPATH", &installed)
+                .args(["-c", "import thane; thane.Client"]),
+        )?;
     }
     Ok(())
 }
 
 pub(super) fn go(release: &Release) -> Result<()> {
-    let root = packages::find_go()?.context("the Go client needs `go` 1.19 or later, or `micromamba`")?;
+    let root =
+        packages::find_go()?.context("the Go client needs `go` 1.19 or later, or `micromamba`")?;
     let parent = scratch("go")?;
     let name = format!("thane-{VERSION}-go");
     copy_into(&parent.join(&name), &["clients/go/."])?;
@@ -69,14 +91,29 @@ pub(super) fn go(release: &Release) -> Result<()> {
 pub(super) fn crates(release: &Release) -> Result<()> {
     let metadata = output_of(cargo().args(["metadata", "--no-deps", "--format-version=1"]))?;
     let metadata: Value = serde_json::from_str(&metadata)?;
-    let packages = metadata["packages"].as_array().context("cargo metadata has no packages")?;
-    let publishable = packages.iter().filter(|package| package["publish"].is_null());
-    let names: Vec<_> = publishable.filter_map(|package| package["name"].as_str()).collect();
+    let packages = metadata["packages"]
+        .as_array()
+        .context("cargo metadata has no packages")?;
+    let publishable = packages
+        .iter()
+        .filter(|package| package["publish"].is_null());
+    let names: Vec<_> = publishable
+        .filter_map(|package| package["name"].as_str())
+        .collect();
     let mut package = cargo();
-    package.args(["package", "--locked"]).args(names.iter().map(|name| format!("--package={name}")));
-    process::run(package.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "0"))?;
+    package
+        .args(["package", "--locked"])
+        .args(names.iter().map(|name| format!("--package={name}")));
+    process::run(
+        package
+            .env("CARGO_INCREMENTAL", "0")
+            .env("CARGO_PROFILE_DEV_DEBUG", "0"),
+    )?;
     for file in names.iter().map(|name| format!("{name}-{VERSION}.crate")) {
-        fs::copy(target_folder().join("package").join(&file), release.out.join(&file))?;
+        fs::copy(
+            target_folder().join("package").join(&file),
+            release.out.join(&file),
+        )?;
     }
     Ok(())
 }

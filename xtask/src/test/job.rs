@@ -85,18 +85,30 @@ impl Job {
             Ok(status) => self.judge(status, &output),
             Err(error) => Verdict::Failed(format!("{error:#}")),
         };
-        Finished { verdict, output, elapsed: started.elapsed() }
+        Finished {
+            verdict,
+            output,
+            elapsed: started.elapsed(),
+        }
     }
 
     fn wait(&self, log: &Path, started: Instant) -> Result<ExitStatus> {
         // A file, not a pipe: a process that outlives its test would keep a pipe open.
         let file = File::create(log).with_context(|| format!("cannot create {}", log.display()))?;
         let mut command = self.prioritized();
-        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
-        let child = command.spawn().with_context(|| format!("cannot start `{}`", line_of(&command)))?;
+        command
+            .stdin(Stdio::null())
+            .stdout(file.try_clone()?)
+            .stderr(file);
+        let child = command
+            .spawn()
+            .with_context(|| format!("cannot start `{}`", line_of(&command)))?;
         let mut child = process::Killed(child);
-        let limit =
-            if self.kind == Kind::Test && !self.is_background { TEST_TIME_MAX } else { OTHER_TIME_MAX };
+        let limit = if self.kind == Kind::Test && !self.is_background {
+            TEST_TIME_MAX
+        } else {
+            OTHER_TIME_MAX
+        };
         loop {
             if let Some(status) = child.0.try_wait()? {
                 return Ok(status);
@@ -115,11 +127,21 @@ impl Job {
         let mut command = Command::new(self.command.get_program());
         if self.is_background && *HAS_NICE {
             command = Command::new("nice");
-            let niceness = if self.kind == Kind::Test { TEST_NICENESS } else { CARGO_NICENESS };
-            command.args(["-n", niceness]).arg(self.command.get_program());
+            let niceness = if self.kind == Kind::Test {
+                TEST_NICENESS
+            } else {
+                CARGO_NICENESS
+            };
+            command
+                .args(["-n", niceness])
+                .arg(self.command.get_program());
         }
         command.args(self.command.get_args());
-        command.envs(self.command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        command.envs(
+            self.command
+                .get_envs()
+                .filter_map(|(name, value)| Some((name, value?))),
+        );
         if let Some(directory) = self.command.get_current_dir() {
             command.current_dir(directory);
         }
@@ -135,7 +157,9 @@ impl Job {
             // libtest also exits with status 0 if no test has this name, or if the test exits the process.
             Verdict::Failed("the binary did not report that this test passed".to_owned())
         } else {
-            self.skip_reason.clone().map_or(Verdict::Passed, Verdict::Skipped)
+            self.skip_reason
+                .clone()
+                .map_or(Verdict::Passed, Verdict::Skipped)
         }
     }
 }
@@ -163,16 +187,28 @@ pub(super) mod tests {
     #[test]
     fn a_test_passes_only_if_it_ran_and_its_binary_exited_cleanly() {
         let log = std::env::temp_dir().join(format!("thane-xtask-job-{}", std::process::id()));
-        let passes = |script: &str| shell("a", Kind::Test, script).run(&log).verdict == Verdict::Passed;
+        let passes =
+            |script: &str| shell("a", Kind::Test, script).run(&log).verdict == Verdict::Passed;
         assert!(passes(PASS));
-        for script in ["true", "exit 77", &PASS.replace("1 passed", "0 passed"), &format!("{PASS}; exit 1")] {
+        for script in [
+            "true",
+            "exit 77",
+            &PASS.replace("1 passed", "0 passed"),
+            &format!("{PASS}; exit 1"),
+        ] {
             assert!(!passes(script), "{script}");
         }
 
         let unavailable = shell("a", Kind::Check, "echo first; echo no Docker >&2; exit 77");
-        assert_eq!(unavailable.run(&log).verdict, Verdict::Skipped("no Docker".to_owned()));
+        assert_eq!(
+            unavailable.run(&log).verdict,
+            Verdict::Skipped("no Docker".to_owned())
+        );
 
-        let mut background = Job { is_background: true, ..shell("a", Kind::Check, "echo $WORD; pwd") };
+        let mut background = Job {
+            is_background: true,
+            ..shell("a", Kind::Check, "echo $WORD; pwd")
+        };
         background.command.env("WORD", "kept").current_dir("/");
         assert_eq!(background.run(&log).output, "kept\n/\n");
         fs::remove_file(log).unwrap();

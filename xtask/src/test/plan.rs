@@ -6,7 +6,12 @@ use crate::{binaries::TestBinary, process::OPTIMIZED};
 use std::collections::BTreeMap;
 
 /// Prefixes of the test binaries that use no sockets and no real clock.
-const DETERMINISTIC: [&str; 4] = ["thane-wire/", "thane-core/", "thane-sim/", "thane-order/lib"];
+const DETERMINISTIC: [&str; 4] = [
+    "thane-wire/",
+    "thane-core/",
+    "thane-sim/",
+    "thane-order/lib",
+];
 
 /// Prefixes of the other test binaries in which a stalled machine cannot explain a failure.
 const NEVER_RETRIED: [&str; 4] = ["fuzz/", "lab/", "thane-storage/", "xtask/"];
@@ -26,7 +31,11 @@ pub(super) enum Tier {
 impl Tier {
     /// The Cargo arguments with which this tier's tests are built.
     pub(super) fn build_arguments(self) -> &'static [&'static str] {
-        if self == Self::Quick { &[] } else { &[OPTIMIZED] }
+        if self == Self::Quick {
+            &[]
+        } else {
+            &[OPTIMIZED]
+        }
     }
 
     pub(super) fn command(self) -> &'static str {
@@ -57,7 +66,9 @@ pub(super) struct Test<'a> {
 pub(super) fn tests(binaries: &[TestBinary]) -> impl Iterator<Item = Test<'_>> {
     let mut binaries: Vec<_> = binaries.iter().collect();
     binaries.sort_by_key(|binary| binary.tests.len());
-    binaries.into_iter().flat_map(|binary| binary.tests.iter().map(move |name| Test { binary, name }))
+    binaries
+        .into_iter()
+        .flat_map(|binary| binary.tests.iter().map(move |name| Test { binary, name }))
 }
 
 impl Test<'_> {
@@ -103,11 +114,22 @@ impl Test<'_> {
 pub(super) fn describe_left_out(left_out: &[Test<'_>]) -> Vec<String> {
     let mut tiers = BTreeMap::<_, BTreeMap<_, usize>>::new();
     for test in left_out {
-        *tiers.entry(test.tier()).or_default().entry(test.binary.name()).or_default() += 1;
+        *tiers
+            .entry(test.tier())
+            .or_default()
+            .entry(test.binary.name())
+            .or_default() += 1;
     }
     let describe = |(tier, counts): (Tier, BTreeMap<String, usize>)| {
-        let parts: Vec<_> = counts.iter().map(|(binary, count)| format!("{count} in {binary}")).collect();
-        format!("Tests left to `{}` (see --list): {}", tier.command(), parts.join(", "))
+        let parts: Vec<_> = counts
+            .iter()
+            .map(|(binary, count)| format!("{count} in {binary}"))
+            .collect();
+        format!(
+            "Tests left to `{}` (see --list): {}",
+            tier.command(),
+            parts.join(", ")
+        )
     };
     tiers.into_iter().rev().map(describe).collect()
 }
@@ -135,7 +157,13 @@ mod tests {
             (PEERS, [Tier::Quick, Tier::All]),
             (CLIENTS, [Tier::All, Tier::AllClients]),
         ] {
-            assert_eq!(tests(&[binary(name)]).map(|test| test.tier()).collect::<Vec<_>>(), tiers, "{name}");
+            assert_eq!(
+                tests(&[binary(name)])
+                    .map(|test| test.tier())
+                    .collect::<Vec<_>>(),
+                tiers,
+                "{name}"
+            );
         }
     }
 
@@ -149,7 +177,10 @@ mod tests {
             ("thane-order/cluster", Lane::RealTime, true),
             (CLIENTS, Lane::Clients, true),
         ] {
-            let test = Test { binary: &binary(name), name: "plain" };
+            let test = Test {
+                binary: &binary(name),
+                name: "plain",
+            };
             assert_eq!(test.lane(), lane, "{name}");
             assert_eq!(test.depends_on_timing(), is_retried, "{name}");
         }
@@ -158,7 +189,9 @@ mod tests {
     #[test]
     fn tests_that_are_left_out_are_counted_by_tier_and_binary() {
         let binaries = [binary("thane-sim/worlds"), binary(CLIENTS)];
-        let left_out: Vec<_> = tests(&binaries).filter(|test| test.tier() > Tier::Quick).collect();
+        let left_out: Vec<_> = tests(&binaries)
+            .filter(|test| test.tier() > Tier::Quick)
+            .collect();
         assert_eq!(
             describe_left_out(&left_out),
             [

@@ -56,18 +56,30 @@ impl Runner {
     }
 
     fn in_directory(directory: PathBuf) -> Result<Self> {
-        fs::create_dir_all(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
+        fs::create_dir_all(&directory)
+            .with_context(|| format!("cannot create {}", directory.display()))?;
         let lock = File::create(directory.join("lock")).context("cannot create the lock file")?;
         if lock.try_lock().is_err() {
-            println!("waiting for another `cargo xtask test` that uses {}", directory.display());
+            println!(
+                "waiting for another `cargo xtask test` that uses {}",
+                directory.display()
+            );
             lock.lock().context("cannot acquire the lock file")?;
         }
         let logs = directory.join("logs");
         // The previous run's logs, if there are any.
         _ = fs::remove_dir_all(&logs);
         fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
-        let state = State { durations: read_durations(&directory.join(DURATIONS)), ..State::default() };
-        Ok(Self { started: Instant::now(), directory, state: Mutex::new(state), _lock: lock })
+        let state = State {
+            durations: read_durations(&directory.join(DURATIONS)),
+            ..State::default()
+        };
+        Ok(Self {
+            started: Instant::now(),
+            directory,
+            state: Mutex::new(state),
+            _lock: lock,
+        })
     }
 
     /// Registers the tests of this run. The run fails unless each of them reports a result.
@@ -96,13 +108,26 @@ impl Runner {
         };
         let output = problems.join("\n");
         self.print(&format!("FAILED: {name}\n{output}"));
-        self.state().tally.failures.push(Failure { name: name.to_owned(), reason, output, log: None });
+        self.state().tally.failures.push(Failure {
+            name: name.to_owned(),
+            reason,
+            output,
+            log: None,
+        });
     }
 
     /// Runs the jobs, at most `slots` at a time. Those that took longest in the last run start first.
     pub(super) fn run_all(&self, mut jobs: Vec<Job>, slots: usize) {
         let state = self.state();
-        jobs.sort_by_key(|job| Reverse(state.durations.get(&job.name).copied().unwrap_or(Duration::MAX)));
+        jobs.sort_by_key(|job| {
+            Reverse(
+                state
+                    .durations
+                    .get(&job.name)
+                    .copied()
+                    .unwrap_or(Duration::MAX),
+            )
+        });
         drop(state);
         let queue = Mutex::new(jobs.into_iter());
         let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
@@ -158,8 +183,12 @@ impl Runner {
         }
         for job in jobs {
             self.print(&format!("retrying alone: {}", job.name));
-            let first: Vec<_> =
-                self.state().tally.failures.extract_if(.., |failure| failure.name == job.name).collect();
+            let first: Vec<_> = self
+                .state()
+                .tally
+                .failures
+                .extract_if(.., |failure| failure.name == job.name)
+                .collect();
             if !matches!(self.run(job).verdict, Verdict::Failed(_)) {
                 self.state().tally.flaky.extend(first);
             }
@@ -185,7 +214,8 @@ impl Runner {
         let done = state.tests - state.tally.pending.len();
         let failed = state.tally.failures.len();
         let oldest = state.running.iter().min_by_key(|(_, started)| **started);
-        let oldest = oldest.map(|(name, started)| format!("; longest {} {name}", clock(started.elapsed())));
+        let oldest =
+            oldest.map(|(name, started)| format!("; longest {} {name}", clock(started.elapsed())));
         let running = state.running.len();
         format!(
             "{done}/{} tests, {failed} failed, {running} running{}",
@@ -197,10 +227,20 @@ impl Runner {
     /// Prints the summary, and saves the durations for the next run.
     pub(super) fn finish(self) -> Outcome {
         let state = self.state();
-        let lines = state.durations.iter().map(|(name, took)| format!("{} {name}", took.as_millis()));
+        let lines = state
+            .durations
+            .iter()
+            .map(|(name, took)| format!("{} {name}", took.as_millis()));
         // They only affect the order of the next run.
-        _ = fs::write(self.directory.join(DURATIONS), lines.collect::<Vec<_>>().join("\n"));
-        println!("{} in {}", state.tally.summary(), clock(self.started.elapsed()));
+        _ = fs::write(
+            self.directory.join(DURATIONS),
+            lines.collect::<Vec<_>>().join("\n"),
+        );
+        println!(
+            "{} in {}",
+            state.tally.summary(),
+            clock(self.started.elapsed())
+        );
         state.tally.outcome()
     }
 
@@ -216,9 +256,16 @@ impl Runner {
 fn read_durations(file: &Path) -> BTreeMap<String, Duration> {
     let entry = |line: &str| {
         let (milliseconds, name) = line.split_once(' ')?;
-        Some((name.to_owned(), Duration::from_millis(milliseconds.parse().ok()?)))
+        Some((
+            name.to_owned(),
+            Duration::from_millis(milliseconds.parse().ok()?),
+        ))
     };
-    fs::read_to_string(file).unwrap_or_default().lines().filter_map(entry).collect()
+    fs::read_to_string(file)
+        .unwrap_or_default()
+        .lines()
+        .filter_map(entry)
+        .collect()
 }
 
 /// Formats a duration as `M:SS`.
@@ -233,7 +280,8 @@ mod tests {
 
     /// Runs `scenario` with a runner in a temporary directory. Returns the outcome and the summary.
     fn run(name: &str, scenario: impl FnOnce(&Runner)) -> (Outcome, String) {
-        let directory = std::env::temp_dir().join(format!("thane-xtask-{name}-{}", std::process::id()));
+        let directory =
+            std::env::temp_dir().join(format!("thane-xtask-{name}-{}", std::process::id()));
         let runner = Runner::in_directory(directory.clone()).unwrap();
         scenario(&runner);
         runner.retry_failures();
@@ -247,18 +295,35 @@ mod tests {
     fn flaky(runner: &Runner, name: &str) -> Job {
         let mut job = shell(name, Kind::Test, &format!("mkdir {name} && exit 1; {PASS}"));
         job.command.current_dir(&runner.directory);
-        Job { may_retry: true, ..job }
+        Job {
+            may_retry: true,
+            ..job
+        }
     }
 
     #[test]
     fn every_failure_is_reported_with_its_output() {
         let (outcome, summary) = run("failures", |runner| {
             runner.record_check("tidy", Ok(vec!["a broken link".to_owned()]));
-            let scripts = [("a", "echo first; exit 1"), ("b", PASS), ("c", "echo second; exit 1")];
-            runner.run_all(scripts.map(|(name, script)| shell(name, Kind::Test, script)).into(), 2);
+            let scripts = [
+                ("a", "echo first; exit 1"),
+                ("b", PASS),
+                ("c", "echo second; exit 1"),
+            ];
+            runner.run_all(
+                scripts
+                    .map(|(name, script)| shell(name, Kind::Test, script))
+                    .into(),
+                2,
+            );
         });
         assert_eq!(outcome, Outcome::Failed);
-        for text in ["a broken link", "first", "second", "1 passed, 3 failed, 0 skipped"] {
+        for text in [
+            "a broken link",
+            "first",
+            "second",
+            "1 passed, 3 failed, 0 skipped",
+        ] {
             assert!(summary.contains(text), "{text:?} is missing from {summary}");
         }
     }
@@ -278,22 +343,48 @@ mod tests {
     fn skipped_tests_and_failed_installations_do_not_fail_the_run() {
         let (outcome, summary) = run("skipped", |runner| {
             runner.run(shell("install", Kind::Setup, "exit 1"));
-            runner.run(Job { skip_reason: Some("no client".to_owned()), ..shell("a", Kind::Test, PASS) });
-            runner.run(shell("doc tests", Kind::DocTests, &format!("{PASS}; {PASS}")));
+            runner.run(Job {
+                skip_reason: Some("no client".to_owned()),
+                ..shell("a", Kind::Test, PASS)
+            });
+            runner.run(shell(
+                "doc tests",
+                Kind::DocTests,
+                &format!("{PASS}; {PASS}"),
+            ));
         });
         assert_eq!(outcome, Outcome::Held);
-        assert!(summary.ends_with("NOT RUN, no client: a\n2 passed, 0 failed, 1 skipped"), "{summary}");
+        assert!(
+            summary.ends_with("NOT RUN, no client: a\n2 passed, 0 failed, 1 skipped"),
+            "{summary}"
+        );
     }
 
     #[test]
     fn only_a_few_real_time_tests_are_retried() {
-        for (count, expected) in [(RETRIES_MAX, Outcome::Held), (RETRIES_MAX + 1, Outcome::Failed)] {
+        for (count, expected) in [
+            (RETRIES_MAX, Outcome::Held),
+            (RETRIES_MAX + 1, Outcome::Failed),
+        ] {
             let (outcome, summary) = run("retries", |runner| {
-                runner.run_all((0..count).map(|number| flaky(runner, &format!("t{number}"))).collect(), 2);
+                runner.run_all(
+                    (0..count)
+                        .map(|number| flaky(runner, &format!("t{number}")))
+                        .collect(),
+                    2,
+                );
             });
-            assert_eq!((outcome, summary.contains("FLAKY")), (expected, expected == Outcome::Held));
+            assert_eq!(
+                (outcome, summary.contains("FLAKY")),
+                (expected, expected == Outcome::Held)
+            );
         }
-        let deterministic = |runner: &Runner| _ = runner.run(Job { may_retry: false, ..flaky(runner, "a") });
+        let deterministic = |runner: &Runner| {
+            _ = runner.run(Job {
+                may_retry: false,
+                ..flaky(runner, "a")
+            })
+        };
         assert_eq!(run("no-retry", deterministic).0, Outcome::Failed);
     }
 }

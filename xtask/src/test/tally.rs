@@ -48,7 +48,12 @@ impl Tally {
             (_, Verdict::Passed) => self.passed += 1,
             (_, Verdict::Skipped(reason)) => self.skipped.entry(reason).or_default().push(name),
             (_, Verdict::Failed(reason)) => {
-                self.failures.push(Failure { name, reason, output: finished.output.clone(), log: Some(log) });
+                self.failures.push(Failure {
+                    name,
+                    reason,
+                    output: finished.output.clone(),
+                    log: Some(log),
+                });
             }
         }
     }
@@ -60,30 +65,53 @@ impl Tally {
     /// The output of each failure, followed by one line for everything that needs attention.
     pub(super) fn summary(&self) -> String {
         let mut text = String::new();
-        for (label, failures) in [("first attempt of", &self.flaky), ("output of", &self.failures)] {
-            for Failure { name, output, log, .. } in failures {
-                let lines: Vec<_> = output.lines().filter(|line| !line.starts_with("{\"reason\":")).collect();
+        for (label, failures) in [
+            ("first attempt of", &self.flaky),
+            ("output of", &self.failures),
+        ] {
+            for Failure {
+                name, output, log, ..
+            } in failures
+            {
+                let lines: Vec<_> = output
+                    .lines()
+                    .filter(|line| !line.starts_with("{\"reason\":"))
+                    .collect();
                 let tail = lines[lines.len().saturating_sub(OUTPUT_LINES_MAX)..].join("\n");
-                let log = log.as_ref().map(|log| format!(" ({})", log.display())).unwrap_or_default();
+                let log = log
+                    .as_ref()
+                    .map(|log| format!(" ({})", log.display()))
+                    .unwrap_or_default();
                 _ = writeln!(text, "\n==> {label} {name}{log}\n{tail}");
             }
         }
         let mut lines = self.notes.clone();
-        lines
-            .extend(self.skipped.iter().map(|(reason, names)| format!("NOT RUN, {reason}: {}", list(names))));
+        lines.extend(
+            self.skipped
+                .iter()
+                .map(|(reason, names)| format!("NOT RUN, {reason}: {}", list(names))),
+        );
         lines.extend(
             self.flaky
                 .iter()
                 .map(|failure| format!("FLAKY, passed only when retried alone: {}", failure.name)),
         );
         lines.extend(
-            self.failures.iter().map(|failure| format!("FAILED: {}: {}", failure.name, failure.reason)),
+            self.failures
+                .iter()
+                .map(|failure| format!("FAILED: {}: {}", failure.name, failure.reason)),
         );
         if !self.pending.is_empty() {
-            lines.push(format!("FAILED: never started: {}", list(&Vec::from_iter(self.pending.clone()))));
+            lines.push(format!(
+                "FAILED: never started: {}",
+                list(&Vec::from_iter(self.pending.clone()))
+            ));
         }
         if self.passed == 0 && self.failures.is_empty() {
-            lines.push("FAILED: nothing ran; check the filters against `cargo xtask test --list`".to_owned());
+            lines.push(
+                "FAILED: nothing ran; check the filters against `cargo xtask test --list`"
+                    .to_owned(),
+            );
         }
         text.push_str("\n==> result\n");
         for line in lines {
@@ -91,14 +119,20 @@ impl Tally {
         }
         let failed = self.failures.len() + self.pending.len();
         let skipped: usize = self.skipped.values().map(Vec::len).sum();
-        _ = write!(text, "{} passed, {failed} failed, {skipped} skipped", self.passed);
+        _ = write!(
+            text,
+            "{} passed, {failed} failed, {skipped} skipped",
+            self.passed
+        );
         text
     }
 }
 
 fn list(names: &[String]) -> String {
     match names.split_at_checked(NAMES_MAX) {
-        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        Some((first, rest)) if !rest.is_empty() => {
+            format!("{} and {} more", first.join(", "), rest.len())
+        }
         _ => names.join(", "),
     }
 }

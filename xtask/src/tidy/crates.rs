@@ -20,7 +20,16 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("thane-http", &["thane", "thane-config", "thane-services"]),
     // The binary's crates use the core only through the library. `thane-wire` is for the RPC.
     ("thane-term", &["thane", "thane-config"]),
-    ("thane-api", &["thane", "thane-config", "thane-http", "thane-term", "thane-wire"]),
+    (
+        "thane-api",
+        &[
+            "thane",
+            "thane-config",
+            "thane-http",
+            "thane-term",
+            "thane-wire",
+        ],
+    ),
     (
         "thane-daemon",
         &[
@@ -68,7 +77,15 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     // `thane` and `thane-wire` are for the end-to-end tests.
     (
         "thane-agent",
-        &["thane", "thane-api", "thane-cli", "thane-daemon", "thane-term", "thane-tools", "thane-wire"],
+        &[
+            "thane",
+            "thane-api",
+            "thane-cli",
+            "thane-daemon",
+            "thane-term",
+            "thane-tools",
+            "thane-wire",
+        ],
     ),
     ("thane-sim", &["thane-config", "thane-core", "thane-wire"]),
     (
@@ -85,12 +102,31 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "thane-wire",
         ],
     ),
-    ("thane-bench", &["thane", "thane-core", "thane-sim", "thane-storage", "thane-wire"]),
+    (
+        "thane-bench",
+        &[
+            "thane",
+            "thane-core",
+            "thane-sim",
+            "thane-storage",
+            "thane-wire",
+        ],
+    ),
     ("thane-bench-launcher", &[]),
     (FEATURES, &[]),
     // It is compiled before the first check runs, so it must not wait for Thane to compile.
     ("xtask", &[]),
-    ("xtask-lab", &["thane", "thane-agent", "thane-core", "thane-sim", "thane-wire", "xtask"]),
+    (
+        "xtask-lab",
+        &[
+            "thane",
+            "thane-agent",
+            "thane-core",
+            "thane-sim",
+            "thane-wire",
+            "xtask",
+        ],
+    ),
 ];
 
 /// The crate that unifies the features of dependencies.
@@ -129,12 +165,22 @@ pub(super) fn edges() -> Result<BTreeSet<Edge>> {
     let metadata: Value = serde_json::from_str(&metadata).context("cargo metadata is not JSON")?;
     let text = |value: &Value, key: &str| value[key].as_str().map(str::to_owned);
     let mut edges = BTreeSet::new();
-    for package in metadata["packages"].as_array().context("cargo metadata has no packages")? {
+    for package in metadata["packages"]
+        .as_array()
+        .context("cargo metadata has no packages")?
+    {
         let from = text(package, "name").context("a package without a name")?;
-        for dependency in package["dependencies"].as_array().context("a package without dependencies")? {
+        for dependency in package["dependencies"]
+            .as_array()
+            .context("a package without dependencies")?
+        {
             let to = text(dependency, "name").context("a dependency without a name")?;
             let kind = text(dependency, "kind").unwrap_or_else(|| "normal".to_owned());
-            edges.insert(Edge { from: from.clone(), to, kind });
+            edges.insert(Edge {
+                from: from.clone(),
+                to,
+                kind,
+            });
         }
     }
     Ok(edges)
@@ -160,15 +206,19 @@ fn forbidden(edge: &Edge) -> Option<String> {
 
 /// Formats the third-party dependencies, one per line.
 fn list(edges: &BTreeSet<Edge>) -> String {
-    let heading =
-        "# The crates that each crate of ours uses directly. `cargo xtask tidy --bless` writes this list.\n";
+    let heading = "# The crates that each crate of ours uses directly. `cargo xtask tidy --bless` writes this list.\n";
     // The features crate only repeats dependencies that other crates have, directly or not.
-    let lines = edges.iter().filter(|edge| !is_ours(&edge.to) && edge.from != FEATURES).map(
-        |Edge { from, to, kind }| {
-            let note = if kind == "normal" { String::new() } else { format!(" ({kind})") };
+    let lines = edges
+        .iter()
+        .filter(|edge| !is_ours(&edge.to) && edge.from != FEATURES)
+        .map(|Edge { from, to, kind }| {
+            let note = if kind == "normal" {
+                String::new()
+            } else {
+                format!(" ({kind})")
+            };
             format!("{from}: {to}{note}\n")
-        },
-    );
+        });
     [heading.to_owned()].into_iter().chain(lines).collect()
 }
 
@@ -176,12 +226,17 @@ fn differences(expected: &str, found: &str) -> Vec<String> {
     let lines = |text: &str| text.lines().map(str::to_owned).collect::<BTreeSet<_>>();
     let expected = lines(expected);
     let found = lines(found);
-    let new = found.difference(&expected).map(|line| format!("{LIST}: `{line}` is new"));
-    let gone = expected.difference(&found).map(|line| format!("{LIST}: `{line}` is no longer used"));
+    let new = found
+        .difference(&expected)
+        .map(|line| format!("{LIST}: `{line}` is new"));
+    let gone = expected
+        .difference(&found)
+        .map(|line| format!("{LIST}: `{line}` is no longer used"));
     let mut complaints: Vec<_> = new.chain(gone).collect();
     if !complaints.is_empty() {
-        complaints
-            .push(format!("{LIST}: if this is intended, run `cargo xtask tidy --bless` and commit the list"));
+        complaints.push(format!(
+            "{LIST}: if this is intended, run `cargo xtask tidy --bless` and commit the list"
+        ));
     }
     complaints
 }
@@ -191,7 +246,11 @@ mod tests {
     use super::*;
 
     fn edge(from: &str, to: &str, kind: &str) -> Edge {
-        Edge { from: from.to_owned(), to: to.to_owned(), kind: kind.to_owned() }
+        Edge {
+            from: from.to_owned(),
+            to: to.to_owned(),
+            kind: kind.to_owned(),
+        }
     }
 
     #[test]
@@ -220,7 +279,10 @@ mod tests {
     fn added_and_removed_dependencies_are_reported_separately() {
         let complaints = differences("a: b\na: c\n", "a: b\na: d\n");
         assert!(complaints[0].contains("`a: d` is new"), "{complaints:?}");
-        assert!(complaints[1].contains("`a: c` is no longer used"), "{complaints:?}");
+        assert!(
+            complaints[1].contains("`a: c` is no longer used"),
+            "{complaints:?}"
+        );
         assert!(differences("a: b\n", "a: b\n").is_empty());
     }
 }

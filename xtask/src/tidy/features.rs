@@ -11,7 +11,12 @@ use std::{collections::BTreeSet, path::Path};
 const MANIFEST: &str = "crates/thane-features/Cargo.toml";
 
 /// The packages that are built without dev-dependencies: the agent, the benchmarks and their load generator.
-const SHIPPED: [&str; 4] = ["thane-agent", "thane-bench", "thane-bench-launcher", "xtask-lab"];
+const SHIPPED: [&str; 4] = [
+    "thane-agent",
+    "thane-bench",
+    "thane-bench-launcher",
+    "xtask-lab",
+];
 
 /// Features that change a dependency's behavior for the sake of tests.
 const TEST_ONLY: [(&str, &str); 2] = [("tokio", "test-util"), ("thane", "testing")];
@@ -36,18 +41,39 @@ pub(super) fn check(sources: &[Source]) -> Result<Vec<String>> {
     complaints.extend(built_twice(&units(&[BUILD])?, &workspace));
     let packages: BTreeSet<_> = edges.iter().map(|edge| edge.from.as_str()).collect();
     // The benchmarks have no tests.
-    for package in packages.into_iter().filter(|name| ![FEATURES, "thane-bench"].contains(name)) {
-        if edges.iter().any(|edge| edge.from == package && edge.to == FEATURES) {
-            complaints.extend(built_twice(&units(&["--package", package, TEST])?, &workspace));
+    for package in packages
+        .into_iter()
+        .filter(|name| ![FEATURES, "thane-bench"].contains(name))
+    {
+        if edges
+            .iter()
+            .any(|edge| edge.from == package && edge.to == FEATURES)
+        {
+            complaints.extend(built_twice(
+                &units(&["--package", package, TEST])?,
+                &workspace,
+            ));
         } else {
-            complaints.insert(format!("{package}: add `{FEATURES}.workspace = true` to [dev-dependencies]"));
+            complaints.insert(format!(
+                "{package}: add `{FEATURES}.workspace = true` to [dev-dependencies]"
+            ));
         }
     }
 
-    let used = units(&["--workspace", "--exclude", FEATURES, "--prune", FEATURES, TEST])?;
+    let used = units(&[
+        "--workspace",
+        "--exclude",
+        FEATURES,
+        "--prune",
+        FEATURES,
+        TEST,
+    ])?;
     for edge in edges.iter().filter(|edge| edge.from == FEATURES) {
         if !used.iter().any(|unit| unit.name == edge.to) {
-            complaints.insert(format!("{MANIFEST}: no other crate uses `{}`; remove it", edge.to));
+            complaints.insert(format!(
+                "{MANIFEST}: no other crate uses `{}`; remove it",
+                edge.to
+            ));
         }
     }
 
@@ -55,13 +81,17 @@ pub(super) fn check(sources: &[Source]) -> Result<Vec<String>> {
         complaints.extend(test_only(package, &units(&["--package", package, BUILD])?));
     }
     complaints.extend(
-        sources.iter().filter(|source| source.path == Path::new("Dockerfile")).filter_map(dockerfile),
+        sources
+            .iter()
+            .filter(|source| source.path == Path::new("Dockerfile"))
+            .filter_map(dockerfile),
     );
     let minimal = units(&["--package=thane", "--no-default-features", BUILD])?;
     for (dependency, feature) in [("domain", "dns"), ("rustls", "identity")] {
         if minimal.iter().any(|unit| unit.name == dependency) {
-            complaints
-                .insert(format!("thane: must not depend on `{dependency}` without the `{feature}` feature"));
+            complaints.insert(format!(
+                "thane: must not depend on `{dependency}` without the `{feature}` feature"
+            ));
         }
     }
     Ok(complaints.into_iter().collect())
@@ -70,7 +100,10 @@ pub(super) fn check(sources: &[Source]) -> Result<Vec<String>> {
 /// The units that Cargo compiles for a selection of packages.
 fn units(selection: &[&str]) -> Result<BTreeSet<Unit>> {
     let tree = ["tree", "--quiet", "--prefix=none", "--format={p}|{f}|"];
-    Ok(output_of(cargo().args(tree).args(selection))?.lines().filter_map(unit).collect())
+    Ok(output_of(cargo().args(tree).args(selection))?
+        .lines()
+        .filter_map(unit)
+        .collect())
 }
 
 fn unit(line: &str) -> Option<Unit> {
@@ -79,17 +112,33 @@ fn unit(line: &str) -> Option<Unit> {
     Some(Unit {
         name: package.next()?.to_owned(),
         version: package.next()?.strip_prefix('v')?.to_owned(),
-        features: fields.next()?.split_terminator(',').map(str::to_owned).collect(),
+        features: fields
+            .next()?
+            .split_terminator(',')
+            .map(str::to_owned)
+            .collect(),
     })
 }
 
 /// A complaint for each unit that a command compiles although `cargo test --workspace` does not.
 fn built_twice(units: &BTreeSet<Unit>, workspace: &BTreeSet<Unit>) -> Vec<String> {
-    let complaint = |Unit { name, version, features }: &Unit| {
+    let complaint = |Unit {
+                         name,
+                         version,
+                         features,
+                     }: &Unit| {
         // A package may have two units, one for the target and one for build scripts and macros.
-        let variants = workspace.iter().filter(|other| (&other.name, &other.version) == (name, version));
-        let supersets = variants.map(|other| &other.features).filter(|other| other.is_superset(features));
-        let wanted: Vec<_> = supersets.min_by_key(|other| other.len()).unwrap_or(features).iter().collect();
+        let variants = workspace
+            .iter()
+            .filter(|other| (&other.name, &other.version) == (name, version));
+        let supersets = variants
+            .map(|other| &other.features)
+            .filter(|other| other.is_superset(features));
+        let wanted: Vec<_> = supersets
+            .min_by_key(|other| other.len())
+            .unwrap_or(features)
+            .iter()
+            .collect();
         format!(
             "{MANIFEST}: `{name}` is compiled with several sets of features; add this line to [dependencies], or to \
              [build-dependencies] if macros or build scripts use the crate: \
@@ -97,15 +146,23 @@ fn built_twice(units: &BTreeSet<Unit>, workspace: &BTreeSet<Unit>) -> Vec<String
         )
     };
     // Only tests enable `thane/testing`. Enabling it everywhere would make every crate depend on `thane`.
-    units.difference(workspace).filter(|unit| unit.name != "thane").map(complaint).collect()
+    units
+        .difference(workspace)
+        .filter(|unit| unit.name != "thane")
+        .map(complaint)
+        .collect()
 }
 
 /// A complaint for each test-only unit in the build of a shipped package.
 fn test_only(package: &str, units: &BTreeSet<Unit>) -> Vec<String> {
     let has = |name: &str, feature: &str| {
-        units.iter().any(|unit| unit.name == name && unit.features.contains(feature))
+        units
+            .iter()
+            .any(|unit| unit.name == name && unit.features.contains(feature))
     };
-    let found = TEST_ONLY.iter().filter(|(name, feature)| has(name, feature));
+    let found = TEST_ONLY
+        .iter()
+        .filter(|(name, feature)| has(name, feature));
     found
         .map(|(name, feature)| {
             format!("{package}: is built with `{name}/{feature}`; enable that only in [dev-dependencies]")
@@ -114,9 +171,12 @@ fn test_only(package: &str, units: &BTreeSet<Unit>) -> Vec<String> {
 }
 
 fn dockerfile(source: &Source) -> Option<String> {
-    let is_wrong = |line: &str| line.contains("cargo build") && !line.contains("--package thane-agent");
+    let is_wrong =
+        |line: &str| line.contains("cargo build") && !line.contains("--package thane-agent");
     let line = source.text.lines().position(is_wrong)? + 1;
-    Some(format!("Dockerfile:{line}: this build enables test-only features; add `--package thane-agent`"))
+    Some(format!(
+        "Dockerfile:{line}: this build enables test-only features; add `--package thane-agent`"
+    ))
 }
 
 #[cfg(test)]
@@ -130,22 +190,43 @@ mod tests {
     #[test]
     fn a_unit_with_other_features_is_reported_with_the_line_to_add() {
         let workspace = units("thane v0.1.0 (/r)||\n\nlibc v0.2.1|align,std|\nlibc v0.2.1|| (*)\n");
-        assert_eq!(built_twice(&units("thane v0.1.0 (/r)||\nlibc v0.2.1||"), &workspace), [""; 0]);
+        assert_eq!(
+            built_twice(&units("thane v0.1.0 (/r)||\nlibc v0.2.1||"), &workspace),
+            [""; 0]
+        );
         let complaints = built_twice(&units("libc v0.2.1|std|"), &workspace);
         let line = r#"libc = { version = "0.2.1", default-features = false, features = ["align", "std"] }"#;
-        assert!(complaints.len() == 1 && complaints[0].ends_with(line), "{complaints:?}");
+        assert!(
+            complaints.len() == 1 && complaints[0].ends_with(line),
+            "{complaints:?}"
+        );
     }
 
     #[test]
     fn test_only_features_are_reported() {
         assert_eq!(test_only("agent", &units("tokio v1.0.0|rt,time|")), [""; 0]);
-        assert_eq!(test_only("agent", &units("tokio v1.0.0|rt,test-util|")).len(), 1);
+        assert_eq!(
+            test_only("agent", &units("tokio v1.0.0|rt,test-util|")).len(),
+            1
+        );
     }
 
     #[test]
     fn the_dockerfile_must_select_the_agent() {
-        let check = |text: &str| dockerfile(&Source { path: "Dockerfile".into(), text: text.to_owned() });
-        assert_eq!(check("RUN cargo build --profile dist --package thane-agent"), None);
-        assert!(check("FROM a\nRUN cargo build --release").unwrap().starts_with("Dockerfile:2:"));
+        let check = |text: &str| {
+            dockerfile(&Source {
+                path: "Dockerfile".into(),
+                text: text.to_owned(),
+            })
+        };
+        assert_eq!(
+            check("RUN cargo build --profile dist --package thane-agent"),
+            None
+        );
+        assert!(
+            check("FROM a\nRUN cargo build --release")
+                .unwrap()
+                .starts_with("Dockerfile:2:")
+        );
     }
 }

@@ -8,7 +8,10 @@ pub(super) fn check(sources: &[Source]) -> Vec<String> {
     for source in sources.iter().filter(|source| is_markdown(&source.path)) {
         for (line, target) in links_in(&source.text) {
             if let Err(reason) = follow(source, target, sources) {
-                complaints.push(format!("{}:{line}: the link `{target}` {reason}", source.path.display()));
+                complaints.push(format!(
+                    "{}:{line}: the link `{target}` {reason}",
+                    source.path.display()
+                ));
             }
         }
     }
@@ -17,7 +20,9 @@ pub(super) fn check(sources: &[Source]) -> Vec<String> {
 
 /// The files that a page links to, relative to the repository's root.
 pub(super) fn linked_files(page: &Source) -> impl Iterator<Item = PathBuf> {
-    links_in(&page.text).into_iter().map(|(_, target)| file_of(page, target))
+    links_in(&page.text)
+        .into_iter()
+        .map(|(_, target)| file_of(page, target))
 }
 
 /// The file that a link in `source` points to.
@@ -62,10 +67,16 @@ fn follow(source: &Source, target: &str, sources: &[Source]) -> Result<(), &'sta
     }
     let (_, heading) = target.split_once('#').unwrap_or_default();
     let path = file_of(source, target);
-    if !path.as_os_str().is_empty() && !path.exists() && !sources.iter().any(|source| source.path == path) {
+    if !path.as_os_str().is_empty()
+        && !path.exists()
+        && !sources.iter().any(|source| source.path == path)
+    {
         return Err("points to a missing file");
     }
-    let Some(page) = sources.iter().find(|source| source.path == path && is_markdown(&path)) else {
+    let Some(page) = sources
+        .iter()
+        .find(|source| source.path == path && is_markdown(&path))
+    else {
         return Ok(());
     };
     if heading.is_empty() || headings_in(&page.text).any(|found| found == heading) {
@@ -92,11 +103,15 @@ fn normal(path: &Path) -> PathBuf {
 
 /// The anchors of a page's headings.
 fn headings_in(text: &str) -> impl Iterator<Item = String> {
-    prose(text).filter(|(_, line)| line.starts_with('#')).map(|(_, line)| {
-        let heading = line.trim_start_matches('#').trim().to_lowercase();
-        let kept = heading.chars().filter(|c| c.is_alphanumeric() || [' ', '-', '_'].contains(c));
-        kept.map(|c| if c == ' ' { '-' } else { c }).collect()
-    })
+    prose(text)
+        .filter(|(_, line)| line.starts_with('#'))
+        .map(|(_, line)| {
+            let heading = line.trim_start_matches('#').trim().to_lowercase();
+            let kept = heading
+                .chars()
+                .filter(|c| c.is_alphanumeric() || [' ', '-', '_'].contains(c));
+            kept.map(|c| if c == ' ' { '-' } else { c }).collect()
+        })
 }
 
 #[cfg(test)]
@@ -104,7 +119,10 @@ mod tests {
     use super::*;
 
     fn page(path: &str, text: &str) -> Source {
-        Source { path: path.into(), text: text.to_owned() }
+        Source {
+            path: path.into(),
+            text: text.to_owned(),
+        }
     }
 
     #[test]

@@ -18,9 +18,21 @@ const LAYERED: &[&str] = &[
 
 /// Imports that are forbidden even if they would not create a cycle.
 const STRANGERS: [(&str, &str, &[&str]); 3] = [
-    ("crates/thane-core/src", "node", &["topics", "kv", "services", "cells", "calls", "replication"]),
-    ("crates/thane-core/src", "context", &["topics", "kv", "services", "cells", "calls", "replication"]),
-    ("crates/thane-core/src", "replication", &["topics", "kv", "services", "cells", "calls"]),
+    (
+        "crates/thane-core/src",
+        "node",
+        &["topics", "kv", "services", "cells", "calls", "replication"],
+    ),
+    (
+        "crates/thane-core/src",
+        "context",
+        &["topics", "kv", "services", "cells", "calls", "replication"],
+    ),
+    (
+        "crates/thane-core/src",
+        "replication",
+        &["topics", "kv", "services", "cells", "calls"],
+    ),
 ];
 
 /// The top-level modules that each top-level module refers to.
@@ -42,13 +54,21 @@ pub(super) fn check(sources: &[Source]) -> Vec<String> {
 }
 
 fn imports(folder: &str, sources: &[Source]) -> Imports {
-    let root = sources.iter().find(|source| source.path == Path::new(folder).join("lib.rs"));
+    let root = sources
+        .iter()
+        .find(|source| source.path == Path::new(folder).join("lib.rs"));
     let homes = root.map(|root| re_exports(&root.text)).unwrap_or_default();
     let mut imports: Imports = Imports::new();
     for source in sources {
-        let Ok(path) = source.path.strip_prefix(folder) else { continue };
-        let Some(module) = module_of(path) else { continue };
-        let named = named(&source.text).into_iter().map(|name| homes.get(&name).cloned().unwrap_or(name));
+        let Ok(path) = source.path.strip_prefix(folder) else {
+            continue;
+        };
+        let Some(module) = module_of(path) else {
+            continue;
+        };
+        let named = named(&source.text)
+            .into_iter()
+            .map(|name| homes.get(&name).cloned().unwrap_or(name));
         let named: BTreeSet<String> = named.filter(|name| *name != module).collect();
         imports.entry(module).or_default().extend(named);
     }
@@ -58,9 +78,14 @@ fn imports(folder: &str, sources: &[Source]) -> Imports {
 /// The module of each type that the crate root re-exports, so that `crate::Node` counts as an import of `node`.
 fn re_exports(root: &str) -> BTreeMap<String, String> {
     let mut homes = BTreeMap::new();
-    for statement in root.split("\npub use ").skip(1).filter_map(|rest| rest.split(';').next()) {
+    for statement in root
+        .split("\npub use ")
+        .skip(1)
+        .filter_map(|rest| rest.split(';').next())
+    {
         let mut words = statement.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
-        let Some(module) = words.find(|word| !["", "crate", "self", "layers"].contains(word)) else {
+        let Some(module) = words.find(|word| !["", "crate", "self", "layers"].contains(word))
+        else {
             continue;
         };
         let types = words.filter(|word| word.starts_with(char::is_uppercase));
@@ -81,8 +106,14 @@ fn module_of(path: &Path) -> Option<String> {
 
 /// The modules that follow `crate::`, ignoring comments and the test module at the end of the file.
 fn named(text: &str) -> BTreeSet<String> {
-    let code: &str = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
-    let code: String = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+    let code: &str = text
+        .split("#[cfg(test)]\nmod tests")
+        .next()
+        .unwrap_or_default();
+    let code: String = code
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("//"))
+        .collect();
     let code = code.replace("crate::layers::", "crate::");
     let mut found: BTreeSet<String> = BTreeSet::new();
     for (at, path) in code.match_indices("crate::") {
@@ -118,7 +149,9 @@ fn first_words(list: &str) -> Vec<String> {
 }
 
 fn first_word(text: &str) -> Option<String> {
-    let word: &str = text.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next()?;
+    let word: &str = text
+        .split(|letter: char| !letter.is_alphanumeric() && letter != '_')
+        .next()?;
     (!word.is_empty()).then(|| word.to_owned())
 }
 
@@ -144,7 +177,13 @@ fn reaches(imports: &Imports, from: &str, to: &str) -> bool {
             return true;
         }
         if seen.insert(module) {
-            ahead.extend(imports.get(module).into_iter().flatten().map(String::as_str));
+            ahead.extend(
+                imports
+                    .get(module)
+                    .into_iter()
+                    .flatten()
+                    .map(String::as_str),
+            );
         }
     }
     false
@@ -155,7 +194,10 @@ mod tests {
     use super::*;
 
     fn source(path: &str, text: &str) -> Source {
-        Source { path: Path::new(LAYERED[0]).join(path), text: text.to_owned() }
+        Source {
+            path: Path::new(LAYERED[0]).join(path),
+            text: text.to_owned(),
+        }
     }
 
     #[test]
@@ -166,7 +208,10 @@ mod tests {
         );
         let mut sources: Vec<Source> = vec![
             source("lib.rs", "use crate::agent;"),
-            source("agent/start.rs", "use crate::{\n    log::{self, Level},\n    rpc,\n};\n"),
+            source(
+                "agent/start.rs",
+                "use crate::{\n    log::{self, Level},\n    rpc,\n};\n",
+            ),
             source("rpc.rs", "fn f() { crate::log::log(); }"),
             below,
         ];
@@ -187,13 +232,22 @@ mod tests {
             source("node.rs", "use crate::driver::Command;"),
             source("driver.rs", "use crate::Node;"),
         ]);
-        assert!(found.len() == 2 && found[0].contains("`driver` imports `node`"), "{found:?}");
+        assert!(
+            found.len() == 2 && found[0].contains("`driver` imports `node`"),
+            "{found:?}"
+        );
     }
 
     #[test]
     fn the_node_must_not_import_its_layers() {
-        let source = |path: &str, text: &str| Source { path: path.into(), text: text.to_owned() };
-        let above = source("crates/thane-core/src/layers/topics.rs", "use crate::node::Node;");
+        let source = |path: &str, text: &str| Source {
+            path: path.into(),
+            text: text.to_owned(),
+        };
+        let above = source(
+            "crates/thane-core/src/layers/topics.rs",
+            "use crate::node::Node;",
+        );
         let node = |text| source("crates/thane-core/src/node/layers.rs", text);
         assert_eq!(check(&[above, node("use crate::layer::Layer;")]), [""; 0]);
         let found = check(&[node("use crate::layers::{kv::Kv, stop};")]);

@@ -13,15 +13,23 @@ const MARKERS: [&str; 5] = [
 ];
 
 /// Prefixes of machine-specific paths.
-const MACHINE_PATHS: [&str; 4] =
-    [concat!("/ho", "me/"), concat!("/Us", "ers/"), concat!("/ro", "ot/"), concat!("/wo", "rk/")];
+const MACHINE_PATHS: [&str; 4] = [
+    concat!("/ho", "me/"),
+    concat!("/Us", "ers/"),
+    concat!("/ro", "ot/"),
+    concat!("/wo", "rk/"),
+];
 
 /// A placeholder home directory that is allowed in examples.
 const EXAMPLE_HOME: &str = concat!("/ho", "me/me/");
 
 /// The crates that must be deterministic, followed by the names that would break that or perform I/O. The method bans
 /// in their `clippy.toml` see through aliases, and this check also catches names that are never called.
-const DETERMINISTIC: [&str; 3] = ["crates/thane-wire/src", "crates/thane-core/src", "crates/thane-sim/src"];
+const DETERMINISTIC: [&str; 3] = [
+    "crates/thane-wire/src",
+    "crates/thane-core/src",
+    "crates/thane-sim/src",
+];
 const NOT_DETERMINISTIC: [&str; 8] = [
     "Instant::now",
     "SystemTime",
@@ -49,30 +57,53 @@ pub(super) fn check(source: &Source) -> Vec<String> {
     };
     let lock = source.path.ends_with("Cargo.lock");
     let cargo_config = source.path.starts_with(".cargo");
-    let deterministic = DETERMINISTIC.iter().any(|folder| source.path.starts_with(folder));
+    let deterministic = DETERMINISTIC
+        .iter()
+        .any(|folder| source.path.starts_with(folder));
     for (number, line) in source.text.lines().enumerate() {
         for marker in MARKERS.iter().filter(|marker| line.contains(**marker)) {
-            complain(number, format!("`{marker}` is left over; do it now or open an issue"));
+            complain(
+                number,
+                format!("`{marker}` is left over; do it now or open an issue"),
+            );
         }
         let line_without_example = line.replace(EXAMPLE_HOME, "");
-        for path in MACHINE_PATHS.iter().filter(|path| line_without_example.contains(**path)) {
-            complain(number, format!("`{path}` is specific to one machine; use a portable path"));
+        for path in MACHINE_PATHS
+            .iter()
+            .filter(|path| line_without_example.contains(**path))
+        {
+            complain(
+                number,
+                format!("`{path}` is specific to one machine; use a portable path"),
+            );
         }
         if lock && line.starts_with("source = ") && line != REGISTRY {
             complain(number, "this crate does not come from crates.io".to_owned());
         }
         if cargo_config && line.trim_start().starts_with("[source") {
-            complain(number, "crate sources belong in the user's Cargo configuration".to_owned());
+            complain(
+                number,
+                "crate sources belong in the user's Cargo configuration".to_owned(),
+            );
         }
         if source.path.starts_with(CLIENT_TESTS) {
             if line.trim() == LONG {
-                complain(number, "client tests are not in the quick tier; remove this marker".to_owned());
+                complain(
+                    number,
+                    "client tests are not in the quick tier; remove this marker".to_owned(),
+                );
             }
         } else if source.path.starts_with("crates") && line.trim_start().starts_with("#[ignore") {
-            complain(number, format!("tests must not be ignored; fix this one, or mark it with `{LONG}`"));
+            complain(
+                number,
+                format!("tests must not be ignored; fix this one, or mark it with `{LONG}`"),
+            );
         }
         if deterministic && !is_comment(line) && !is_test(&source.path) {
-            for name in NOT_DETERMINISTIC.iter().filter(|name| line.contains(**name)) {
+            for name in NOT_DETERMINISTIC
+                .iter()
+                .filter(|name| line.contains(**name))
+            {
                 complain(
                     number,
                     format!("`{name}` is not allowed in a deterministic crate; make it an input"),
@@ -89,7 +120,9 @@ fn is_comment(line: &str) -> bool {
 
 /// Whether this is a test module, which may read vectors from files.
 fn is_test(path: &Path) -> bool {
-    path.components().any(|component| component.as_os_str() == "tests") || path.ends_with("tests.rs")
+    path.components()
+        .any(|component| component.as_os_str() == "tests")
+        || path.ends_with("tests.rs")
 }
 
 #[cfg(test)]
@@ -97,7 +130,10 @@ mod tests {
     use super::*;
 
     fn complaints(path: &str, text: &str) -> Vec<String> {
-        check(&Source { path: path.into(), text: text.to_owned() })
+        check(&Source {
+            path: path.into(),
+            text: text.to_owned(),
+        })
     }
 
     #[test]
@@ -124,14 +160,23 @@ mod tests {
     fn only_client_tests_are_ignored_and_only_other_tests_are_long() {
         let ours = "crates/thane/tests/a.rs";
         let client = &format!("{CLIENT_TESTS}/a.rs");
-        assert_eq!([ours, client].map(|path| complaints(path, "    #[ignore]\n").len()), [1, 0]);
-        assert_eq!([ours, client].map(|path| complaints(path, LONG).len()), [0, 1]);
+        assert_eq!(
+            [ours, client].map(|path| complaints(path, "    #[ignore]\n").len()),
+            [1, 0]
+        );
+        assert_eq!(
+            [ours, client].map(|path| complaints(path, LONG).len()),
+            [0, 1]
+        );
     }
 
     #[test]
     fn a_crate_from_elsewhere_is_refused() {
         let good = format!("{REGISTRY}\n");
         assert_eq!(complaints("Cargo.lock", &good).len(), 0);
-        assert_eq!(complaints("Cargo.lock", "source = \"git+https://example.org/x\"\n").len(), 1);
+        assert_eq!(
+            complaints("Cargo.lock", "source = \"git+https://example.org/x\"\n").len(),
+            1
+        );
     }
 }

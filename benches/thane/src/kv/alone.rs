@@ -26,13 +26,19 @@ pub(crate) fn measure() {
         fill(&node, KEYS).await;
         row("read a key", &micros(read(&node)));
         row("write, in memory", &micros(write(&node, 1).await));
-        row(&format!("write, in memory, {WRITERS} at a time"), &micros(write(&node, WRITERS).await));
+        row(
+            &format!("write, in memory, {WRITERS} at a time"),
+            &micros(write(&node, WRITERS).await),
+        );
         node.shutdown().await;
         let folder: Folder = Folder::make("alone");
         let node: Node = start(Some(&folder)).await;
         row("a sync of this disk", &micros(sync(&folder)));
         row("write, on disk", &micros(write(&node, 1).await));
-        row(&format!("write, on disk, {WRITERS} at a time"), &micros(write(&node, WRITERS).await));
+        row(
+            &format!("write, on disk, {WRITERS} at a time"),
+            &micros(write(&node, WRITERS).await),
+        );
         node.shutdown().await;
     });
 }
@@ -56,15 +62,25 @@ pub(crate) async fn fill(node: &Node, keys: usize) {
 /// Changes many keys, a thousand at a time.
 pub(crate) async fn edit_all(node: &Node, keys: usize, action: &Action) {
     for begin in (0..keys).step_by(1000) {
-        let edit = |number| Edit { key: key(number), action: action.clone(), expects: None, lasts: None };
-        node.kv().write((begin..keys.min(begin + 1000)).map(edit).collect()).await.unwrap();
+        let edit = |number| Edit {
+            key: key(number),
+            action: action.clone(),
+            expects: None,
+            lasts: None,
+        };
+        node.kv()
+            .write((begin..keys.min(begin + 1000)).map(edit).collect())
+            .await
+            .unwrap();
     }
 }
 
 /// Measures the mean time per read.
 fn read(node: &Node) -> Duration {
     // A stride that is coprime to the number of keys visits every key.
-    let keys: Vec<String> = (0..KEYS).map(|number: usize| key(number * 7919 % KEYS)).collect();
+    let keys: Vec<String> = (0..KEYS)
+        .map(|number: usize| key(number * 7919 % KEYS))
+        .collect();
     let kv: Kv = node.kv();
     let begun: Instant = Instant::now();
     let mut count: u32 = 0;
@@ -88,7 +104,10 @@ async fn write(node: &Node, writers: usize) -> Duration {
             while begun.elapsed() < SPAN {
                 count += 1;
                 let number: usize = (count as usize * 7919 + writer) % KEYS;
-                node.kv().put(&key(number), vec![b'w'; VALUE_BYTES]).await.unwrap();
+                node.kv()
+                    .put(&key(number), vec![b'w'; VALUE_BYTES])
+                    .await
+                    .unwrap();
             }
             count
         });

@@ -67,7 +67,10 @@ impl Cluster {
             expects: None,
             lasts: None,
         };
-        self.world.write_store(self.hosts[host], keys.map(put).collect()).unwrap().unwrap();
+        self.world
+            .write_store(self.hosts[host], keys.map(put).collect())
+            .unwrap()
+            .unwrap();
     }
 
     /// The number of keys on a host.
@@ -100,11 +103,16 @@ fn pair(keys: usize) {
     cluster.sent();
     cluster.world.start(cluster.hosts[1]);
     let to: SocketAddr = cluster.world.addr(cluster.hosts[0]);
-    cluster.world.command(cluster.hosts[1], |node, now| node.join(now, &[to], Replay::Ignore));
+    cluster.world.command(cluster.hosts[1], |node, now| {
+        node.join(now, &[to], Replay::Ignore)
+    });
     cluster.world.run_for(QUIET);
     assert_eq!(cluster.keys(1), keys);
     let sent: Wire = cluster.sent();
-    row(&format!("a new member gets {keys} keys of 200 bytes"), &megabytes(sent.stream_bytes));
+    row(
+        &format!("a new member gets {keys} keys of 200 bytes"),
+        &megabytes(sent.stream_bytes),
+    );
 
     // A write made during a partition is discovered when the next update arrives.
     cluster.world.partition(&[cluster.hosts[0]]);
@@ -116,10 +124,16 @@ fn pair(keys: usize) {
     cluster.world.run_for(QUIET);
     assert_eq!(cluster.keys(1), keys + 2);
     let sent: Wire = cluster.sent();
-    row(&format!("one difference among {keys}"), &format!("{} B", sent.stream_bytes));
+    row(
+        &format!("one difference among {keys}"),
+        &format!("{} B", sent.stream_bytes),
+    );
     row("    its round trips", &(sent.turns.div_ceil(2)).to_string());
     let last: &[usize] = &sent.packets[sent.packets.len() - 2..];
-    row("two members find that they agree", &format!("{} B", last.iter().sum::<usize>()));
+    row(
+        "two members find that they agree",
+        &format!("{} B", last.iter().sum::<usize>()),
+    );
 }
 
 /// Measures a large cluster in which members write occasionally.

@@ -4,7 +4,10 @@
 //! library.
 
 #![allow(clippy::print_stdout, reason = "the benchmark prints its results")]
-#![allow(clippy::unwrap_used, reason = "benchmarks should panic on unexpected results")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "benchmarks should panic on unexpected results"
+)]
 
 mod alone;
 mod between;
@@ -32,13 +35,31 @@ fn main() -> ExitCode {
     million::measure();
     between::measure();
     // Finally, run real agents and the other library. They have their own output formats.
-    let others: [&[&str]; 2] =
-        [&["kv", "event", "--agents", "50", "--clusters", "thane", "--rounds", "1"], &["peers", "kv"]];
+    let others: [&[&str]; 2] = [
+        &[
+            "kv",
+            "event",
+            "--agents",
+            "50",
+            "--clusters",
+            "thane",
+            "--rounds",
+            "1",
+        ],
+        &["peers", "kv"],
+    ];
     let measure = |words: &&[&str]| {
-        let status = Command::new(env!("CARGO")).args(["xtask", "bench"]).args(*words).status();
+        let status = Command::new(env!("CARGO"))
+            .args(["xtask", "bench"])
+            .args(*words)
+            .status();
         status.is_ok_and(|status| status.success())
     };
-    if others.iter().all(measure) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if others.iter().all(measure) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 fn title(text: &str) {
@@ -55,7 +76,8 @@ struct Folder(PathBuf);
 
 impl Folder {
     fn make(name: &str) -> Self {
-        let path: PathBuf = env::temp_dir().join(format!("thane-bench-{name}-{}", std::process::id()));
+        let path: PathBuf =
+            env::temp_dir().join(format!("thane-bench-{name}-{}", std::process::id()));
         fs::create_dir_all(&path).unwrap();
         Self(path)
     }

@@ -27,12 +27,19 @@ pub(crate) fn measure() {
         let node: Node = start(Some(&folder)).await;
         let begun: Instant = Instant::now();
         fill(&node, KEYS).await;
-        row("write all, 1,000 at a time", &format!("{:.1} s", begun.elapsed().as_secs_f64()));
+        row(
+            "write all, 1,000 at a time",
+            &format!("{:.1} s", begun.elapsed().as_secs_f64()),
+        );
         node.shutdown().await;
     });
     drop(runtime);
     // Measure in a separate process, whose memory is unaffected by the writes.
-    let status = Command::new(env::current_exe().unwrap()).arg(HOLD).arg(&folder.0).status().unwrap();
+    let status = Command::new(env::current_exe().unwrap())
+        .arg(HOLD)
+        .arg(&folder.0)
+        .status()
+        .unwrap();
     assert!(status.success());
 }
 
@@ -53,7 +60,13 @@ pub(crate) fn hold(folder: &Path) {
         row("memory", &memory());
         let mut copier = Command::new(env::current_exe().unwrap());
         copier.arg(COPY).arg(node.local_addr().to_string());
-        assert!(tokio::task::spawn_blocking(move || copier.status()).await.unwrap().unwrap().success());
+        assert!(
+            tokio::task::spawn_blocking(move || copier.status())
+                .await
+                .unwrap()
+                .unwrap()
+                .success()
+        );
         edit_all(&node, KEYS, &Action::Delete).await;
         row("memory after deleting all keys", &memory());
         node.shutdown().await;
@@ -67,17 +80,33 @@ pub(crate) fn copy(peer: &str) {
         let begun = Instant::now();
         let folder = Folder::make("copy");
         let builder = Node::builder().name("copier").bind("127.0.0.1:0").kv(true);
-        let node = builder.storage(DataDir::open(&folder.0).unwrap()).start().await.unwrap();
+        let node = builder
+            .storage(DataDir::open(&folder.0).unwrap())
+            .start()
+            .await
+            .unwrap();
         node.join([peer]).await.unwrap();
         while node.kv().status().await.unwrap().keys < KEYS as u64 {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        row("a new member has all keys", &format!("{:.1} s", begun.elapsed().as_secs_f64()));
+        row(
+            "a new member has all keys",
+            &format!("{:.1} s", begun.elapsed().as_secs_f64()),
+        );
         // A write is acknowledged once all earlier changes are on disk.
         node.kv().put("copied", "yes").await.unwrap();
-        row("    and has persisted them", &format!("{:.1} s", begun.elapsed().as_secs_f64()));
-        row("    its CPU time", &format!("{:.1} s", processor_time().as_secs_f64()));
-        row("    its disk writes", &format!("{:.0} MB", statistic("io", "write_bytes:") / 1e6));
+        row(
+            "    and has persisted them",
+            &format!("{:.1} s", begun.elapsed().as_secs_f64()),
+        );
+        row(
+            "    its CPU time",
+            &format!("{:.1} s", processor_time().as_secs_f64()),
+        );
+        row(
+            "    its disk writes",
+            &format!("{:.0} MB", statistic("io", "write_bytes:") / 1e6),
+        );
         row("    its memory", &memory());
         node.leave().await.unwrap();
         node.shutdown().await;
@@ -91,7 +120,10 @@ fn memory() -> String {
 /// Reads a number from one of this process's files in `/proc`.
 fn statistic(file: &str, label: &str) -> f64 {
     let lines = fs::read_to_string(format!("/proc/self/{file}")).unwrap();
-    let rest = lines.lines().find_map(|line| line.strip_prefix(label)).unwrap();
+    let rest = lines
+        .lines()
+        .find_map(|line| line.strip_prefix(label))
+        .unwrap();
     rest.split_whitespace().next().unwrap().parse().unwrap()
 }
 

@@ -19,7 +19,10 @@ pub(crate) fn print_messages(rows: &[messages::Row]) {
     println!();
     print!("{:NAME$}", "message");
     for _cipher in 0..3 {
-        print!(" |{:>NUMBER$}{:>NUMBER$}{:>NUMBER$}", "wire bytes", "encode ns", "decode ns");
+        print!(
+            " |{:>NUMBER$}{:>NUMBER$}{:>NUMBER$}",
+            "wire bytes", "encode ns", "decode ns"
+        );
     }
     println!();
     rule();
@@ -27,7 +30,12 @@ pub(crate) fn print_messages(rows: &[messages::Row]) {
         print!("{:NAME$}", row.name);
         for cell in &row.cells {
             let times = [cell.encode_ns, cell.decode_ns].map(|ns| grouped(ns.round() as u64));
-            print!(" |{:>NUMBER$}{:>NUMBER$}{:>NUMBER$}", grouped(cell.bytes as u64), times[0], times[1]);
+            print!(
+                " |{:>NUMBER$}{:>NUMBER$}{:>NUMBER$}",
+                grouped(cell.bytes as u64),
+                times[0],
+                times[1]
+            );
         }
         println!();
     }
@@ -80,7 +88,13 @@ pub(crate) fn print_notes(noise: messages::Noise) {
 fn rule() {
     println!(
         "{}",
-        ["-".repeat(NAME), "-".repeat(3 * NUMBER), "-".repeat(3 * NUMBER), "-".repeat(3 * NUMBER)].join("-+")
+        [
+            "-".repeat(NAME),
+            "-".repeat(3 * NUMBER),
+            "-".repeat(3 * NUMBER),
+            "-".repeat(3 * NUMBER)
+        ]
+        .join("-+")
     );
 }
 
@@ -99,5 +113,9 @@ fn grouped(number: u64) -> String {
 
 fn span(span: Duration) -> String {
     let us = span.as_secs_f64() * 1e6;
-    if us < 1_000.0 { format!("{us:.1} µs") } else { format!("{} µs", grouped(us.round() as u64)) }
+    if us < 1_000.0 {
+        format!("{us:.1} µs")
+    } else {
+        format!("{} µs", grouped(us.round() as u64))
+    }
 }

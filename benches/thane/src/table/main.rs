@@ -11,7 +11,10 @@
 //! 75%.
 
 #![allow(clippy::print_stdout, reason = "the benchmark prints its results")]
-#![allow(clippy::unwrap_used, reason = "benchmarks should panic on unexpected results")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "benchmarks should panic on unexpected results"
+)]
 
 mod format;
 mod memory;

@@ -41,12 +41,20 @@ pub(crate) fn measure(members: usize) -> Row {
 
     let mut bed = Bed::new();
     let learned = count(|| _ = bed.learn(&message));
-    assert_eq!(bed.node.stats().live, members + 1, "all members were learned");
+    assert_eq!(
+        bed.node.stats().live,
+        members + 1,
+        "all members were learned"
+    );
     let settled = count(|| bed.run_until_quiet());
 
     let mut idle = Vec::with_capacity(ROUNDS);
     uncounted(|| idle.extend((0..ROUNDS).map(|_round| bed.idle() / IDLE_SECONDS)));
-    assert_eq!(bed.node.stats().live, members + 1, "no member was lost during the measurement");
+    assert_eq!(
+        bed.node.stats().live,
+        members + 1,
+        "no member was lost during the measurement"
+    );
     Row {
         members,
         bytes: (learned.bytes_current + settled.bytes_current) as f64 / members as f64,
@@ -87,7 +95,10 @@ impl Bed {
     /// Simulates a join by a peer that knows all members, and returns the time taken to merge them.
     fn learn(&mut self, message: &[u8]) -> Duration {
         let start = clock();
-        let stream = self.node.handle_stream_accepted(self.now, ([10, 0, 0, 0], 50_000).into()).unwrap();
+        let stream = self
+            .node
+            .handle_stream_accepted(self.now, ([10, 0, 0, 0], 50_000).into())
+            .unwrap();
         for chunk in message.chunks(CHUNK_BYTES) {
             self.node.handle_stream_data(self.now, stream, chunk);
             self.answer();
@@ -140,9 +151,15 @@ impl Bed {
     /// Builds the ack for a packet whose first message is a ping.
     fn ack(&self, packet: Vec<u8>) -> Option<Vec<u8>> {
         let opened = self.codec.open_packet(packet.into()).unwrap();
-        let Ok(Message::Ping(ping)) = Message::decode(opened.messages.first()?) else { return None };
+        let Ok(Message::Ping(ping)) = Message::decode(opened.messages.first()?) else {
+            return None;
+        };
         let mut ack = Vec::new();
-        Ack { seq: ping.seq, payload: None }.encode(&mut ack);
+        Ack {
+            seq: ping.seq,
+            payload: None,
+        }
+        .encode(&mut ack);
         Some(self.codec.seal_packet(&[ack], Checksum::Add, [0; 12]))
     }
 }

@@ -84,11 +84,18 @@ impl NodeRecord {
     /// Creates a typical member, with a 12-byte name, three tags (one of them unique) and a private address.
     pub(crate) fn new(number: usize) -> Self {
         // Use digits that differ from member to member, so that the compressed rows are realistic.
-        let id = format!("{:012x}", (number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16);
+        let id = format!(
+            "{:012x}",
+            (number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16
+        );
         let tags = [("role", "web"), ("dc", "eu-west-1"), ("id", &id)];
         let tags = tags.map(|(key, value)| (key.to_owned(), value.to_owned()));
         let [_, b, c, d] = (number as u32).to_be_bytes();
-        Self { name: format!("web-{number:08}"), addr: [10, b, c, d], meta: tags::encode(&Tags::from(tags)) }
+        Self {
+            name: format!("web-{number:08}"),
+            addr: [10, b, c, d],
+            meta: tags::encode(&Tags::from(tags)),
+        }
     }
 
     fn alive(&self) -> Alive<'_> {
@@ -123,7 +130,10 @@ pub(crate) fn push_pull(members: &[NodeRecord]) -> Vec<u8> {
     }
     let state = PushPullState {
         ltime: 70,
-        status_ltimes: members.iter().map(|member| (member.name.as_str(), 64)).collect(),
+        status_ltimes: members
+            .iter()
+            .map(|member| (member.name.as_str(), 64))
+            .collect(),
         left_members: Some(Vec::new()),
         event_ltime: 12,
         events: Some(Vec::new()),
@@ -149,7 +159,11 @@ impl Content {
             Self::AckOf(coordinate) => {
                 let mut payload = Vec::new();
                 coordinate.encode_ack(&mut payload);
-                Ack { seq: 80_001, payload: Some(&payload) }.encode(&mut out);
+                Ack {
+                    seq: 80_001,
+                    payload: Some(&payload),
+                }
+                .encode(&mut out);
             }
         }
         out
@@ -190,7 +204,10 @@ fn decode_packet(codec: &Codec, sealed: &Bytes) -> usize {
             Message::User(payload) => {
                 black_box(SerfMessage::decode(payload).unwrap());
             }
-            Message::Ack(Ack { payload: Some(payload), .. }) => {
+            Message::Ack(Ack {
+                payload: Some(payload),
+                ..
+            }) => {
                 black_box(Coordinate::decode_ack(payload).unwrap());
             }
             other => {
@@ -204,12 +221,17 @@ fn decode_packet(codec: &Codec, sealed: &Bytes) -> usize {
 fn decode_push_pull(codec: &Codec, sealed: &Bytes) -> usize {
     let mut decoder = StreamDecoder::new(Role::Acceptor);
     for chunk in sealed.chunks(CHUNK_BYTES) {
-        let Some(message) = decoder.push(codec, chunk).unwrap() else { continue };
+        let Some(message) = decoder.push(codec, chunk).unwrap() else {
+            continue;
+        };
         let StreamMessage::PushPull(exchange) = message else {
             panic!("the decoded message differs from the one that was sent")
         };
         black_box(SerfMessage::decode(&exchange.user_state).unwrap());
-        return exchange.nodes().filter(|node| black_box(node).is_ok()).count();
+        return exchange
+            .nodes()
+            .filter(|node| black_box(node).is_ok())
+            .count();
     }
     0
 }
@@ -239,11 +261,14 @@ pub(crate) fn measure() -> (Vec<Row>, Noise) {
         }
     }
     let timings = timing::measure(&mut works);
-    let mut cells = cells.iter().zip(timings.chunks_exact(2)).map(|(bytes, timings)| Cell {
-        bytes: *bytes,
-        encode_ns: timings[0].median_ns,
-        decode_ns: timings[1].median_ns,
-    });
+    let mut cells = cells
+        .iter()
+        .zip(timings.chunks_exact(2))
+        .map(|(bytes, timings)| Cell {
+            bytes: *bytes,
+            encode_ns: timings[0].median_ns,
+            decode_ns: timings[1].median_ns,
+        });
     let rows = cases
         .iter()
         .map(|case| Row {
@@ -257,7 +282,10 @@ pub(crate) fn measure() -> (Vec<Row>, Noise) {
 fn noise(timings: &[Timing]) -> Noise {
     let mut spreads: Vec<f64> = timings.iter().map(|timing| timing.spread).collect();
     spreads.sort_by(f64::total_cmp);
-    Noise { median: spreads[spreads.len() / 2], worst: spreads[spreads.len() - 1] }
+    Noise {
+        median: spreads[spreads.len() / 2],
+        worst: spreads[spreads.len() - 1],
+    }
 }
 
 /// One codec per cipher, in the order of a row's cells.
@@ -291,7 +319,10 @@ fn cases() -> Vec<Case> {
     let full = full_packet();
     let full_name = format!("full packet: {full} alive");
     cases.push(case(&full_name, alives(full)));
-    for (name, contents) in [("ping".to_owned(), vec![Content::Gossip(ping())]), (full_name, alives(full))] {
+    for (name, contents) in [
+        ("ping".to_owned(), vec![Content::Gossip(ping())]),
+        (full_name, alives(full)),
+    ] {
         cases.push(Case {
             name: format!("{name}, compressed"),
             compression: true,
@@ -299,15 +330,25 @@ fn cases() -> Vec<Case> {
         });
     }
     for (members, compression) in [(100, false), (1_000, false), (1_000, true)] {
-        let name = format!("push/pull: {members} nodes{}", if compression { ", compressed" } else { "" });
+        let name = format!(
+            "push/pull: {members} nodes{}",
+            if compression { ", compressed" } else { "" }
+        );
         let load = Load::PushPull((0..members).map(NodeRecord::new).collect());
-        cases.push(Case { name, compression, load });
+        cases.push(Case {
+            name,
+            compression,
+            load,
+        });
     }
     cases
 }
 
 fn alives(count: usize) -> Vec<Content> {
-    (0..count).map(NodeRecord::new).map(Content::Alive).collect()
+    (0..count)
+        .map(NodeRecord::new)
+        .map(Content::Alive)
+        .collect()
 }
 
 /// The number of announcements that fit in an encrypted, uncompressed packet.
@@ -349,21 +390,46 @@ fn gossip_messages() -> Vec<(&'static str, Content)> {
     };
     vec![
         ("ping", Content::Gossip(ping())),
-        ("indirect ping", Content::Gossip(Message::IndirectPing(indirect))),
-        ("ack", Content::Gossip(Message::Ack(Ack { seq: 80_001, payload: None }))),
+        (
+            "indirect ping",
+            Content::Gossip(Message::IndirectPing(indirect)),
+        ),
+        (
+            "ack",
+            Content::Gossip(Message::Ack(Ack {
+                seq: 80_001,
+                payload: None,
+            })),
+        ),
         ("ack with a coordinate", Content::AckOf(coordinate)),
         ("nack", Content::Gossip(Message::Nack(Nack { seq: 80_001 }))),
         (
             "suspect",
-            Content::Gossip(Message::Suspect(Suspect { incarnation: 3, node: TARGET, from: SOURCE })),
+            Content::Gossip(Message::Suspect(Suspect {
+                incarnation: 3,
+                node: TARGET,
+                from: SOURCE,
+            })),
         ),
         ("alive, 3 tags", Content::Alive(NodeRecord::new(42))),
-        ("dead", Content::Gossip(Message::Dead(Dead { incarnation: 3, node: TARGET, from: SOURCE }))),
+        (
+            "dead",
+            Content::Gossip(Message::Dead(Dead {
+                incarnation: 3,
+                node: TARGET,
+                from: SOURCE,
+            })),
+        ),
     ]
 }
 
 fn serf_messages() -> Vec<(&'static str, Content)> {
-    let event = serf::UserEvent { ltime: 12, name: "deploy", payload: Some(&[b'x'; 64]), coalesce: true };
+    let event = serf::UserEvent {
+        ltime: 12,
+        name: "deploy",
+        payload: Some(&[b'x'; 64]),
+        coalesce: true,
+    };
     let query = serf::Query {
         ltime: 3,
         id: 3_405_691_582,
@@ -387,17 +453,34 @@ fn serf_messages() -> Vec<(&'static str, Content)> {
     let relay = serf::Relay {
         dest: Some(([10, 0, 0, 7], 7946).into()),
         dest_name: SOURCE,
-        inner: b"\x05 a response as it would be sent directly, about as long as this line of text is",
+        inner:
+            b"\x05 a response as it would be sent directly, about as long as this line of text is",
     };
     vec![
-        ("join intent", Content::Serf(SerfMessage::Join(serf::Join { ltime: 64, node: TARGET }))),
+        (
+            "join intent",
+            Content::Serf(SerfMessage::Join(serf::Join {
+                ltime: 64,
+                node: TARGET,
+            })),
+        ),
         (
             "leave intent",
-            Content::Serf(SerfMessage::Leave(serf::Leave { ltime: 65, node: TARGET, prune: false })),
+            Content::Serf(SerfMessage::Leave(serf::Leave {
+                ltime: 65,
+                node: TARGET,
+                prune: false,
+            })),
         ),
-        ("user event, 64 bytes", Content::Serf(SerfMessage::UserEvent(event))),
+        (
+            "user event, 64 bytes",
+            Content::Serf(SerfMessage::UserEvent(event)),
+        ),
         ("query, 64 bytes", Content::Serf(SerfMessage::Query(query))),
-        ("query response, 64 bytes", Content::Serf(SerfMessage::QueryResponse(response))),
+        (
+            "query response, 64 bytes",
+            Content::Serf(SerfMessage::QueryResponse(response)),
+        ),
         ("relay, 80 bytes", Content::Serf(SerfMessage::Relay(relay))),
     ]
 }

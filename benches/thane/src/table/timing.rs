@@ -60,5 +60,8 @@ fn run(work: &mut Work<'_>, batch: u32) -> Duration {
 fn summarise(mut samples: Vec<f64>) -> Timing {
     samples.sort_by(f64::total_cmp);
     let at = |share: usize| samples[(samples.len() - 1) * share / 4];
-    Timing { median_ns: at(2), spread: (at(3) - at(1)) / at(2) }
+    Timing {
+        median_ns: at(2),
+        spread: (at(3) - at(1)) / at(2),
+    }
 }

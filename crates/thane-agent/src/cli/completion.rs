@@ -50,37 +50,80 @@ fn push(script: &mut String, line: &str) {
 /// Returns a shell pattern that matches every `GROUP:COMMAND`.
 fn subcommand_pattern() -> String {
     let of_group = |group: &'static Command| {
-        group.subcommands().iter().map(move |sub| format!("{}:{}", group.name(), sub.name()))
+        group
+            .subcommands()
+            .iter()
+            .map(move |sub| format!("{}:{}", group.name(), sub.name()))
     };
-    COMMANDS.iter().flat_map(of_group).collect::<Vec<_>>().join("|")
+    COMMANDS
+        .iter()
+        .flat_map(of_group)
+        .collect::<Vec<_>>()
+        .join("|")
 }
 
 fn bash() -> String {
     let mut script = String::new();
     let commands: Vec<&str> = COMMANDS.iter().map(Command::name).collect();
     push(&mut script, "_thane() {");
-    push(&mut script, "    local i words subcommand= current=${COMP_WORDS[COMP_CWORD]}");
+    push(
+        &mut script,
+        "    local i words subcommand= current=${COMP_WORDS[COMP_CWORD]}",
+    );
     // Flags may precede the subcommand.
     push(&mut script, "    for ((i = 2; i < COMP_CWORD; i++)); do");
-    push(&mut script, "        case ${COMP_WORDS[1]}:${COMP_WORDS[i]} in");
-    push(&mut script, &format!("        {}) subcommand=${{COMP_WORDS[i]}}; break ;;", subcommand_pattern()));
+    push(
+        &mut script,
+        "        case ${COMP_WORDS[1]}:${COMP_WORDS[i]} in",
+    );
+    push(
+        &mut script,
+        &format!(
+            "        {}) subcommand=${{COMP_WORDS[i]}}; break ;;",
+            subcommand_pattern()
+        ),
+    );
     push(&mut script, "        esac");
     push(&mut script, "    done");
-    push(&mut script, "    case $COMP_CWORD:${COMP_WORDS[1]}:$subcommand in");
-    push(&mut script, &format!("    1:* | 2:help:*) words='{}' ;;", commands.join(" ")));
+    push(
+        &mut script,
+        "    case $COMP_CWORD:${COMP_WORDS[1]}:$subcommand in",
+    );
+    push(
+        &mut script,
+        &format!("    1:* | 2:help:*) words='{}' ;;", commands.join(" ")),
+    );
     let mut arm = |pattern: &str, mut words: Vec<String>, flags: &FlagSet| {
         words.extend(flags.infos().map(|flag| format!("-{}", flag.name)));
-        push(&mut script, &format!("    {pattern}) words='{}' ;;", words.join(" ")));
+        push(
+            &mut script,
+            &format!("    {pattern}) words='{}' ;;", words.join(" ")),
+        );
     };
     for command in COMMANDS {
         for sub in command.subcommands() {
-            arm(&format!("*:{}:{}", command.name(), sub.name()), Vec::new(), &(sub.flags)());
+            arm(
+                &format!("*:{}:{}", command.name(), sub.name()),
+                Vec::new(),
+                &(sub.flags)(),
+            );
         }
-        let names = command.subcommands().iter().map(|sub| sub.name().to_owned()).collect();
-        arm(&format!("*:{}:*", command.name()), names, &(command.flags)());
+        let names = command
+            .subcommands()
+            .iter()
+            .map(|sub| sub.name().to_owned())
+            .collect();
+        arm(
+            &format!("*:{}:*", command.name()),
+            names,
+            &(command.flags)(),
+        );
     }
     push(&mut script, "    esac");
-    push(&mut script, "    COMPREPLY=($(compgen -W \"$words\" -- \"$current\"))");
+    push(
+        &mut script,
+        "    COMPREPLY=($(compgen -W \"$words\" -- \"$current\"))",
+    );
     push(&mut script, "}");
     push(&mut script, "complete -o default -F _thane thane");
     script
@@ -88,7 +131,8 @@ fn bash() -> String {
 
 fn zsh() -> String {
     // A colon separates the word from its description.
-    let described = |word: &str, help: &str| quoted(&format!("{word}:{}", help.replace(':', r"\:")));
+    let described =
+        |word: &str, help: &str| quoted(&format!("{word}:{}", help.replace(':', r"\:")));
     let mut script = String::new();
     push(&mut script, "#compdef thane");
     push(&mut script, "_thane() {");
@@ -96,7 +140,13 @@ fn zsh() -> String {
     push(&mut script, "    local i subcommand=");
     push(&mut script, "    for ((i = 3; i < CURRENT; i++)); do");
     push(&mut script, "        case $words[2]:$words[i] in");
-    push(&mut script, &format!("        {}) subcommand=$words[i]; break ;;", subcommand_pattern()));
+    push(
+        &mut script,
+        &format!(
+            "        {}) subcommand=$words[i]; break ;;",
+            subcommand_pattern()
+        ),
+    );
     push(&mut script, "        esac");
     push(&mut script, "    done");
     push(&mut script, "    case $CURRENT:$words[2]:$subcommand in");
@@ -105,13 +155,22 @@ fn zsh() -> String {
         for word in words {
             push(&mut script, &format!("        {word}"));
         }
-        push(&mut script, &format!("        ); _describe {what} words_here ;;"));
+        push(
+            &mut script,
+            &format!("        ); _describe {what} words_here ;;"),
+        );
     };
     let named = |commands: &[Command]| -> Vec<String> {
-        commands.iter().map(|command| described(command.name(), command.synopsis())).collect()
+        commands
+            .iter()
+            .map(|command| described(command.name(), command.synopsis()))
+            .collect()
     };
     let flagged = |command: &Command| -> Vec<String> {
-        (command.flags)().infos().map(|flag| described(&format!("-{}", flag.name), flag.help)).collect()
+        (command.flags)()
+            .infos()
+            .map(|flag| described(&format!("-{}", flag.name), flag.help))
+            .collect()
     };
     arm("2:* | 3:help:*", "command", named(COMMANDS));
     for command in COMMANDS {
@@ -132,7 +191,10 @@ fn zsh() -> String {
     push(&mut script, "}");
     // When the script is autoloaded from `fpath`, zsh runs it as the body of the function on first use. Otherwise it is
     // sourced.
-    push(&mut script, "if [[ $funcstack[1] == _thane ]]; then _thane \"$@\"; else compdef _thane thane; fi");
+    push(
+        &mut script,
+        "if [[ $funcstack[1] == _thane ]]; then _thane \"$@\"; else compdef _thane thane; fi",
+    );
     script
 }
 
@@ -141,24 +203,39 @@ fn fish() -> String {
     for command in COMMANDS {
         let name = command.name();
         let synopsis = quoted(command.synopsis());
-        push(&mut script, &format!("complete -c thane -f -n __fish_use_subcommand -a {name} -d {synopsis}"));
         push(
             &mut script,
-            &format!("complete -c thane -f -n '__fish_seen_subcommand_from help' -a {name} -d {synopsis}"),
+            &format!("complete -c thane -f -n __fish_use_subcommand -a {name} -d {synopsis}"),
+        );
+        push(
+            &mut script,
+            &format!(
+                "complete -c thane -f -n '__fish_seen_subcommand_from help' -a {name} -d {synopsis}"
+            ),
         );
         let seen = format!("__fish_seen_subcommand_from {name}");
         let subcommands = command.subcommands();
         let names: Vec<&str> = subcommands.iter().map(Command::name).collect();
         let alone = match names[..] {
             [] => seen.clone(),
-            _ => format!("{seen}; and not __fish_seen_subcommand_from {}", names.join(" ")),
+            _ => format!(
+                "{seen}; and not __fish_seen_subcommand_from {}",
+                names.join(" ")
+            ),
         };
         fish_flags(&mut script, &alone, command);
         for sub in subcommands {
             let name = sub.name();
             let synopsis = quoted(sub.synopsis());
-            push(&mut script, &format!("complete -c thane -n '{alone}' -a {name} -d {synopsis}"));
-            fish_flags(&mut script, &format!("{seen}; and __fish_seen_subcommand_from {name}"), sub);
+            push(
+                &mut script,
+                &format!("complete -c thane -n '{alone}' -a {name} -d {synopsis}"),
+            );
+            fish_flags(
+                &mut script,
+                &format!("{seen}; and __fish_seen_subcommand_from {name}"),
+                sub,
+            );
         }
     }
     script
@@ -170,7 +247,10 @@ fn fish_flags(script: &mut String, condition: &str, command: &Command) {
         let value = if flag.is_switch { "" } else { " -r" };
         let name = flag.name;
         let help = quoted(flag.help);
-        push(script, &format!("complete -c thane -n '{condition}' -o {name}{value} -d {help}"));
+        push(
+            script,
+            &format!("complete -c thane -n '{condition}' -o {name}{value} -d {help}"),
+        );
     }
 }
 
@@ -183,10 +263,18 @@ mod tests {
     #[test]
     fn every_command_and_flag_is_in_every_script() {
         for script in [bash(), zsh(), fish()] {
-            for command in COMMANDS.iter().chain(COMMANDS.iter().flat_map(Command::subcommands)) {
+            for command in COMMANDS
+                .iter()
+                .chain(COMMANDS.iter().flat_map(Command::subcommands))
+            {
                 assert!(script.contains(command.name()), "{}", command.name());
                 for flag in (command.flags)().infos() {
-                    assert!(script.contains(flag.name), "-{} of {}", flag.name, command.name());
+                    assert!(
+                        script.contains(flag.name),
+                        "-{} of {}",
+                        flag.name,
+                        command.name()
+                    );
                 }
             }
         }
@@ -200,7 +288,10 @@ mod tests {
                 bash()
             );
             // Skip the check if bash is not installed.
-            let output = process::Command::new("bash").args(["--norc", "-c", &script]).output().ok()?;
+            let output = process::Command::new("bash")
+                .args(["--norc", "-c", &script])
+                .output()
+                .ok()?;
             Some(String::from_utf8(output.stdout).unwrap().trim().to_owned())
         };
         for (words, at, expected) in [
@@ -226,14 +317,21 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("thane-zsh-{}", process::id()));
         fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join("_thane"), zsh()).unwrap();
-        let script = "compdef() { print too late }; _describe() { print -l $words_here }; _files() { }
+        let script =
+            "compdef() { print too late }; _describe() { print -l $words_here }; _files() { }
                       fpath=($1); autoload -Uz _thane; words=(thane que); CURRENT=2; _thane";
-        let output = process::Command::new("zsh").args(["-f", "-c", script, "zsh"]).arg(&folder).output();
+        let output = process::Command::new("zsh")
+            .args(["-f", "-c", script, "zsh"])
+            .arg(&folder)
+            .output();
         fs::remove_dir_all(&folder).unwrap();
         // Skip the check if zsh is not installed.
         let Ok(output) = output else { return };
         let words = String::from_utf8(output.stdout).unwrap();
-        assert!(words.lines().any(|line| line.starts_with("query:")), "{words}");
+        assert!(
+            words.lines().any(|line| line.starts_with("query:")),
+            "{words}"
+        );
     }
 
     #[test]

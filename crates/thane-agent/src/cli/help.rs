@@ -41,26 +41,38 @@ impl Subject {
             [] => return Ok(None),
             [name] => (None, name),
             [group, name] => (Some(find(None, group)?), name),
-            _ => return Err(Failure::Usage("Expected at most a command and a subcommand.")),
+            _ => {
+                return Err(Failure::Usage(
+                    "Expected at most a command and a subcommand.",
+                ));
+            }
         };
-        Ok(Some(Self { group, command: find(group, name)? }))
+        Ok(Some(Self {
+            group,
+            command: find(group, name)?,
+        }))
     }
 }
 
 /// Looks up a subcommand of `group`, or a top-level command.
 fn find(group: Option<&Command>, name: &str) -> Result<&'static Command, Failure> {
     let commands = group.map_or(COMMANDS, Command::subcommands);
-    commands.iter().find(|command| command.name() == name).ok_or_else(|| {
-        let prefix = group.map(|group| format!("{} ", group.name())).unwrap_or_default();
-        let unknown = format!("Unknown command '{prefix}{}'", for_terminal(name));
-        if let Some(advice) = consul::command_advice(&format!("{prefix}{name}")) {
-            return Failure::with_hint(unknown, advice);
-        }
-        let hint = match (nearest(name, commands.iter().map(Command::name)), group) {
-            (Some(near), _) => format!("Did you mean '{prefix}{near}'?"),
-            (None, Some(group)) => format!("Run 'thane help {}' for usage.", group.name()),
-            (None, None) => "Run 'thane help' to list the commands.".to_owned(),
-        };
-        Failure::with_hint(unknown, hint)
-    })
+    commands
+        .iter()
+        .find(|command| command.name() == name)
+        .ok_or_else(|| {
+            let prefix = group
+                .map(|group| format!("{} ", group.name()))
+                .unwrap_or_default();
+            let unknown = format!("Unknown command '{prefix}{}'", for_terminal(name));
+            if let Some(advice) = consul::command_advice(&format!("{prefix}{name}")) {
+                return Failure::with_hint(unknown, advice);
+            }
+            let hint = match (nearest(name, commands.iter().map(Command::name)), group) {
+                (Some(near), _) => format!("Did you mean '{prefix}{near}'?"),
+                (None, Some(group)) => format!("Run 'thane help {}' for usage.", group.name()),
+                (None, None) => "Run 'thane help' to list the commands.".to_owned(),
+            };
+            Failure::with_hint(unknown, hint)
+        })
 }

@@ -39,21 +39,46 @@ fn push(page: &mut String, line: &str) {
 fn plain(text: &str) -> String {
     let text = text.replace('\\', r"\e").replace('-', r"\-");
     // At the start of a line, these characters introduce a troff request.
-    if text.starts_with(['.', '\'']) { format!(r"\&{text}") } else { text }
+    if text.starts_with(['.', '\'']) {
+        format!(r"\&{text}")
+    } else {
+        text
+    }
 }
 
 fn heading(page: &mut String, title: &str, synopsis: &str) {
-    push(page, &format!(".TH {} 1 \"\" \"Thane {}\"", title.to_uppercase(), env!("CARGO_PKG_VERSION")));
+    push(
+        page,
+        &format!(
+            ".TH {} 1 \"\" \"Thane {}\"",
+            title.to_uppercase(),
+            env!("CARGO_PKG_VERSION")
+        ),
+    );
     push(page, ".SH NAME");
     push(page, &format!(r"{} \- {}", plain(title), plain(synopsis)));
 }
 
 fn overview() -> String {
     let mut page = String::new();
-    heading(&mut page, "thane", "cluster membership and gossip, compatible with Serf");
-    push(&mut page, ".SH SYNOPSIS\n.B thane\n.I command\n[flags] [arguments]\n.SH COMMANDS");
+    heading(
+        &mut page,
+        "thane",
+        "cluster membership and gossip, compatible with Serf",
+    );
+    push(
+        &mut page,
+        ".SH SYNOPSIS\n.B thane\n.I command\n[flags] [arguments]\n.SH COMMANDS",
+    );
     for command in COMMANDS {
-        push(&mut page, &format!(".TP\n.B {}\n{}", plain(command.name()), plain(command.synopsis())));
+        push(
+            &mut page,
+            &format!(
+                ".TP\n.B {}\n{}",
+                plain(command.name()),
+                plain(command.synopsis())
+            ),
+        );
     }
     push(&mut page, ".SH ENVIRONMENT");
     push(
@@ -69,16 +94,28 @@ fn overview() -> String {
         ".TP\n.B THANE_OPERATOR_KEY\nFile with the operator key, unless \\-operator\\-key is given.",
     );
     push(&mut page, ".SH EXIT STATUS");
-    push(&mut page, "0 on success, 1 on failure, and 127 for an unknown command.");
+    push(
+        &mut page,
+        "0 on success, 1 on failure, and 127 for an unknown command.",
+    );
     page
 }
 
 fn page(group: Option<&Command>, command: &Command) -> String {
     let flags = (command.flags)();
     let mut page = String::new();
-    let above = group.map_or("thane".to_owned(), |group| format!("thane-{}", group.name()));
-    heading(&mut page, &format!("{above}-{}", command.name()), command.synopsis());
-    push(&mut page, &format!(".SH SYNOPSIS\n.B thane {}", plain(flags.usage_line())));
+    let above = group.map_or("thane".to_owned(), |group| {
+        format!("thane-{}", group.name())
+    });
+    heading(
+        &mut page,
+        &format!("{above}-{}", command.name()),
+        command.synopsis(),
+    );
+    push(
+        &mut page,
+        &format!(".SH SYNOPSIS\n.B thane {}", plain(flags.usage_line())),
+    );
     push(&mut page, ".SH DESCRIPTION");
     for line in flags.about().lines() {
         // troff also treats an empty line as a paragraph break.
@@ -92,14 +129,24 @@ fn page(group: Option<&Command>, command: &Command) -> String {
             push(&mut page, &format!(".SS {}", plain(heading)));
         }
         for flag in section.flags {
-            push(&mut page, &format!(".TP\n.B {}\n{}", plain(&flag.title), plain(&flag.help_and_default)));
+            push(
+                &mut page,
+                &format!(
+                    ".TP\n.B {}\n{}",
+                    plain(&flag.title),
+                    plain(&flag.help_and_default)
+                ),
+            );
         }
     }
     if !command.subcommands().is_empty() {
         push(&mut page, ".SH COMMANDS");
     }
     for sub in command.subcommands() {
-        push(&mut page, &format!(".TP\n.B {}\n{}", plain(sub.name()), plain(sub.synopsis())));
+        push(
+            &mut page,
+            &format!(".TP\n.B {}\n{}", plain(sub.name()), plain(sub.synopsis())),
+        );
     }
     if !flags.examples().is_empty() {
         push(&mut page, ".SH EXAMPLES\n.nf");
@@ -108,7 +155,10 @@ fn page(group: Option<&Command>, command: &Command) -> String {
         }
         push(&mut page, ".fi");
     }
-    push(&mut page, &format!(".SH SEE ALSO\n.BR {} (1)", plain(&above)));
+    push(
+        &mut page,
+        &format!(".SH SEE ALSO\n.BR {} (1)", plain(&above)),
+    );
     page
 }
 
@@ -123,21 +173,35 @@ mod tests {
     #[test]
     fn every_command_has_a_page_with_all_its_flags() {
         let alone = COMMANDS.iter().map(|command| (None, command));
-        let grouped =
-            COMMANDS.iter().flat_map(|group| group.subcommands().iter().map(move |sub| (Some(group), sub)));
+        let grouped = COMMANDS.iter().flat_map(|group| {
+            group
+                .subcommands()
+                .iter()
+                .map(move |sub| (Some(group), sub))
+        });
         for (group, command) in alone.chain(grouped) {
             let above = group.map_or_else(overview, |group| page(None, group));
-            assert!(above.contains(&plain(command.synopsis())), "{}", command.name());
+            assert!(
+                above.contains(&plain(command.synopsis())),
+                "{}",
+                command.name()
+            );
             let text = page(group, command);
             let name = (command.flags)().command().replace(' ', "-").to_uppercase();
             assert!(text.starts_with(&format!(".TH THANE-{name} 1")), "{text}");
             for flag in (command.flags)().infos() {
-                assert!(text.contains(&format!("\n.B {}\n", plain(&flag.title))), "{text}");
+                assert!(
+                    text.contains(&format!("\n.B {}\n", plain(&flag.title))),
+                    "{text}"
+                );
             }
             let is_request = |line: &&str| line.starts_with('.') || line.starts_with('\'');
             for line in text.lines().filter(is_request) {
                 let request = line[1..].split(' ').next().unwrap();
-                assert!(["TH", "SH", "SS", "TP", "B", "BR", "nf", "fi"].contains(&request), "{line}");
+                assert!(
+                    ["TH", "SH", "SS", "TP", "B", "BR", "nf", "fi"].contains(&request),
+                    "{line}"
+                );
             }
         }
     }
@@ -151,7 +215,10 @@ mod tests {
         for command in COMMANDS {
             pages.insert(format!("thane-{}.1", command.name()), page(None, command));
             for sub in command.subcommands() {
-                pages.insert(format!("thane-{}-{}.1", command.name(), sub.name()), page(Some(command), sub));
+                pages.insert(
+                    format!("thane-{}-{}.1", command.name(), sub.name()),
+                    page(Some(command), sub),
+                );
             }
         }
         if std::env::var_os("THANE_BLESS").is_some() {
@@ -163,7 +230,12 @@ mod tests {
         }
         let files = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap());
         let committed: BTreeMap<String, String> = files
-            .map(|file| (file.file_name().into_string().unwrap(), fs::read_to_string(file.path()).unwrap()))
+            .map(|file| {
+                (
+                    file.file_name().into_string().unwrap(),
+                    fs::read_to_string(file.path()).unwrap(),
+                )
+            })
             .collect();
         let differing: Vec<&String> = pages
             .keys()

@@ -19,7 +19,10 @@ fn sources(directory: &Path) -> Vec<PathBuf> {
         let is_test = path.ends_with("tests.rs") || path.ends_with("quoted_commands.rs");
         if path.is_dir() {
             files.extend(sources(&path));
-        } else if !is_test && path.extension().is_some_and(|extension| extension == "rs" || extension == "js")
+        } else if !is_test
+            && path
+                .extension()
+                .is_some_and(|extension| extension == "rs" || extension == "js")
         {
             files.push(path);
         }
@@ -29,10 +32,16 @@ fn sources(directory: &Path) -> Vec<PathBuf> {
 
 /// Returns the arguments of each `thane` command that follows a quote. Comments and test modules are skipped.
 fn quoted(source: &str) -> Vec<String> {
-    let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let code = source
+        .split("#[cfg(test)]\nmod tests {")
+        .next()
+        .unwrap_or_default();
     let mut text = String::new();
     for line in code.lines().map(str::trim) {
-        if ["//", "/*", "* "].into_iter().any(|comment| line.starts_with(comment)) {
+        if ["//", "/*", "* "]
+            .into_iter()
+            .any(|comment| line.starts_with(comment))
+        {
             continue;
         }
         if let Some(continued) = line.strip_suffix('\\') {
@@ -44,14 +53,22 @@ fn quoted(source: &str) -> Vec<String> {
     }
     text.match_indices("thane ")
         .filter(|(at, _)| text[..*at].ends_with(QUOTES))
-        .map(|(at, name)| text[at + name.len()..].split(ENDS).next().unwrap_or_default().to_owned())
+        .map(|(at, name)| {
+            text[at + name.len()..]
+                .split(ENDS)
+                .next()
+                .unwrap_or_default()
+                .to_owned()
+        })
         .collect()
 }
 
 /// Whether `word` is a literal name, as opposed to a placeholder or a format argument.
 fn is_literal(word: &str) -> bool {
     word.starts_with(|first: char| first.is_ascii_lowercase())
-        && word.chars().all(|character| character.is_ascii_lowercase() || character == '-')
+        && word
+            .chars()
+            .all(|character| character.is_ascii_lowercase() || character == '-')
 }
 
 /// Describes what the command line would reject in these arguments, if anything.
@@ -61,18 +78,27 @@ fn problem(arguments: &str) -> Option<String> {
     if !is_literal(name) || name == "help" {
         return None;
     }
-    let Some(group) = COMMANDS.iter().find(|command| command.name() == name.as_str()) else {
+    let Some(group) = COMMANDS
+        .iter()
+        .find(|command| command.name() == name.as_str())
+    else {
         return Some(format!("unknown command {name}"));
     };
     let subcommand: Option<&Command> = group.subcommand(rest).map(|(_, command)| command);
     // `sim` also accepts a scenario in place of a subcommand.
     let needs_subcommand = !group.subcommands().is_empty() && group.name() != "sim";
-    let word = rest.first().filter(|word| !word.starts_with('-') && word.as_str() != "COMMAND");
+    let word = rest
+        .first()
+        .filter(|word| !word.starts_with('-') && word.as_str() != "COMMAND");
     if let Some(word) = word.filter(|_| needs_subcommand && subcommand.is_none()) {
         return Some(format!("unknown subcommand {word}"));
     }
     let flags = (subcommand.unwrap_or(group).flags)();
-    let known: Vec<&str> = flags.infos().map(|flag| flag.name).chain(["h", "help"]).collect();
+    let known: Vec<&str> = flags
+        .infos()
+        .map(|flag| flag.name)
+        .chain(["h", "help"])
+        .collect();
     rest.iter()
         .take_while(|word| word.as_str() != "--")
         .filter(|word| word.starts_with('-'))
@@ -84,15 +110,28 @@ fn problem(arguments: &str) -> Option<String> {
 #[test]
 fn every_quoted_command_exists() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let directories =
-        ["agent/src", "api/src", "cli/src", "daemon/page", "daemon/src", "term/src", "tools/src"];
+    let directories = [
+        "agent/src",
+        "api/src",
+        "cli/src",
+        "daemon/page",
+        "daemon/src",
+        "term/src",
+        "tools/src",
+    ];
     let mut count = 0;
     let mut problems = Vec::new();
-    for path in directories.iter().flat_map(|directory| sources(&crates.join(format!("thane-{directory}")))) {
+    for path in directories
+        .iter()
+        .flat_map(|directory| sources(&crates.join(format!("thane-{directory}"))))
+    {
         for arguments in quoted(&std::fs::read_to_string(&path).unwrap()) {
             count += 1;
             if let Some(problem) = problem(&arguments) {
-                problems.push(format!("{}: 'thane {arguments}': {problem}", path.display()));
+                problems.push(format!(
+                    "{}: 'thane {arguments}': {problem}",
+                    path.display()
+                ));
             }
         }
     }

@@ -35,7 +35,9 @@ fn check(parsed: &Parsed, output: &mut Output, scope: Scope, verdict: &str) -> R
         0 if warnings.is_empty() => Ok(output.line(&format!("{verdict}."))?),
         0 => Ok(output.line(&format!("{verdict}, but see the warnings above."))?),
         1 => Err(Failure::Aside(format!("1 problem: {consequence}."))),
-        problems => Err(Failure::Aside(format!("{problems} problems: {consequence}."))),
+        problems => Err(Failure::Aside(format!(
+            "{problems} problems: {consequence}."
+        ))),
     }
 }
 
@@ -50,5 +52,10 @@ pub(super) fn services_flags() -> FlagSet {
 }
 
 pub(super) fn run_services(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    check(parsed, output, Scope::Definitions, "All definitions are valid")
+    check(
+        parsed,
+        output,
+        Scope::Definitions,
+        "All definitions are valid",
+    )
 }

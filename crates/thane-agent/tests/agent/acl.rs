@@ -32,13 +32,20 @@ struct Operator {
 
 impl Operator {
     fn new(test: &str) -> Self {
-        let directory = std::env::temp_dir().join(format!("thane-acl-{}-{test}", std::process::id()));
+        let directory =
+            std::env::temp_dir().join(format!("thane-acl-{}-{test}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
         let mut keygen = Command::new(env!("CARGO_BIN_EXE_thane"));
-        let output =
-            keygen.args(["operator", "keygen", "operator.key"]).current_dir(&directory).output().unwrap();
+        let output = keygen
+            .args(["operator", "keygen", "operator.key"])
+            .current_dir(&directory)
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{output:?}");
-        Self { directory, public_key: String::from_utf8(output.stdout).unwrap().trim().to_owned() }
+        Self {
+            directory,
+            public_key: String::from_utf8(output.stdout).unwrap().trim().to_owned(),
+        }
     }
 
     /// Starts an agent that enforces ACLs, on the loopback address that ends in `host`. `settings` override the defaults.
@@ -46,12 +53,21 @@ impl Operator {
         let host = crate::loopback::own_host(host);
         let config = self.configure(name, &host, settings);
         let agent = Agent::start(&[&format!("-config-file={}", config.display())]);
-        Guarded { operator: self, name: name.to_owned(), host, agent }
+        Guarded {
+            operator: self,
+            name: name.to_owned(),
+            host,
+            agent,
+        }
     }
 
     /// Like [`Self::start`], for the only voter of a cluster.
     fn start_voter(&self, name: &str, host: u8) -> Guarded<'_> {
-        let agent = self.start(name, host, &json!({ "order_voters": [name], "http_kv": "order" }));
+        let agent = self.start(
+            name,
+            host,
+            &json!({ "order_voters": [name], "http_kv": "order" }),
+        );
         wait_until("a leader", || agent.http(ROOT, "GET kv/none").status == 404);
         agent
     }
@@ -100,21 +116,41 @@ struct Response {
 impl Response {
     /// Reads a response. The body of an event stream is left in the reader.
     fn read(stream: &mut BufReader<TcpStream>) -> Self {
-        let lines = stream.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty());
+        let lines = stream
+            .by_ref()
+            .lines()
+            .map(Result::unwrap)
+            .take_while(|line| !line.is_empty());
         let head = lines.collect::<Vec<_>>().join("\n").to_lowercase();
         let mut body = Vec::new();
-        if let Some(length) = head.lines().find_map(|line| line.strip_prefix("content-length: ")) {
-            stream.take(length.parse().unwrap()).read_to_end(&mut body).unwrap();
+        if let Some(length) = head
+            .lines()
+            .find_map(|line| line.strip_prefix("content-length: "))
+        {
+            stream
+                .take(length.parse().unwrap())
+                .read_to_end(&mut body)
+                .unwrap();
         } else if !head.contains("text/event-stream") {
             stream.read_to_end(&mut body).unwrap();
         }
-        let status =
-            head.split(' ').nth(1).unwrap_or_else(|| panic!("no status in {head:?}")).parse().unwrap();
-        Self { status, head, body: String::from_utf8_lossy(&body).into_owned() }
+        let status = head
+            .split(' ')
+            .nth(1)
+            .unwrap_or_else(|| panic!("no status in {head:?}"))
+            .parse()
+            .unwrap();
+        Self {
+            status,
+            head,
+            body: String::from_utf8_lossy(&body).into_owned(),
+        }
     }
 
     fn header(&self, name: &str) -> Option<&str> {
-        self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+        self.head
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }
 
     fn is_filtered(&self) -> bool {
@@ -126,25 +162,41 @@ impl Guarded<'_> {
     /// Runs a command with a token. Returns its standard output if it succeeds, and both outputs otherwise.
     fn run(&self, token: &str, line: &str) -> Result<String, String> {
         let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
-        command.args(line.split(' ')).current_dir(&self.operator.directory);
-        command.env("SERF_RPC_ADDR", self.agent.address("RPC addr")).env("SERF_RPC_AUTH", token);
+        command
+            .args(line.split(' '))
+            .current_dir(&self.operator.directory);
+        command
+            .env("SERF_RPC_ADDR", self.agent.address("RPC addr"))
+            .env("SERF_RPC_AUTH", token);
         let output = command.output().unwrap();
-        let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
-        if output.status.success() { Ok(stdout) } else { Err(stdout + &stderr) }
+        let [stdout, stderr] =
+            [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+        if output.status.success() {
+            Ok(stdout)
+        } else {
+            Err(stdout + &stderr)
+        }
     }
 
     fn as_root(&self, line: &str) -> String {
-        self.run(ROOT, line).unwrap_or_else(|error| panic!("{line}: {error}"))
+        self.run(ROOT, line)
+            .unwrap_or_else(|error| panic!("{line}: {error}"))
     }
 
     fn set_policy(&self, name: &str, rules: &str) {
         fs::write(self.operator.directory.join("policy.hcl"), rules).unwrap();
-        self.as_root(&format!("acl policy set -operator-key=operator.key {name} policy.hcl"));
+        self.as_root(&format!(
+            "acl policy set -operator-key=operator.key {name} policy.hcl"
+        ));
     }
 
     /// Creates a token with an existing policy, and returns its secret.
     fn token_with(&self, name: &str, flags: &str) -> String {
-        self.as_root(&format!("acl token create -operator-key=operator.key {flags} {name}")).trim().to_owned()
+        self.as_root(&format!(
+            "acl token create -operator-key=operator.key {flags} {name}"
+        ))
+        .trim()
+        .to_owned()
     }
 
     /// Creates a policy and a token with the same name, and returns the secret.
@@ -154,7 +206,9 @@ impl Guarded<'_> {
     }
 
     fn revoke(&self, name: &str) {
-        self.as_root(&format!("acl token revoke -operator-key=operator.key {name}"));
+        self.as_root(&format!(
+            "acl token revoke -operator-key=operator.key {name}"
+        ));
     }
 
     /// Replaces the overriding settings, and reloads the agent.
@@ -168,11 +222,17 @@ impl Guarded<'_> {
         let (method, rest) = request.split_once(' ').unwrap();
         let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
         let base = if path.starts_with('/') { "" } else { "/v1/" };
-        let (method, accept) =
-            if method == "STREAM" { ("GET", "text/event-stream") } else { (method, "*/*") };
+        let (method, accept) = if method == "STREAM" {
+            ("GET", "text/event-stream")
+        } else {
+            (method, "*/*")
+        };
         let mut stream = TcpStream::connect((self.host.as_str(), 8500)).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
-        let head = format!("Accept: {accept}\r\nX-Consul-Token: {token}\r\nContent-Length: {}", body.len());
+        let head = format!(
+            "Accept: {accept}\r\nX-Consul-Token: {token}\r\nContent-Length: {}",
+            body.len()
+        );
         stream
             .write_all(format!("{method} {base}{path} HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes())
             .unwrap();
@@ -185,28 +245,51 @@ impl Guarded<'_> {
 
     /// Checks lines of the form `REQUEST -> STATUS [TEXT]`. The body must contain the text, or be equal to it after `=`.
     fn check(&self, token: &str, transcript: &str) {
-        for line in transcript.lines().map(str::trim).filter(|line| !line.is_empty()) {
+        for line in transcript
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty())
+        {
             let (request, expected) = line.split_once(" -> ").unwrap();
             let (status, text) = expected.split_once(' ').unwrap_or((expected, ""));
             let response = self.http(token, request);
             let has_text = text
                 .strip_prefix('=')
-                .map_or(response.body.contains(text), |all| response.body.trim() == all);
-            assert!(response.status.to_string() == status && has_text, "{line}\n{response:?}");
+                .map_or(response.body.contains(text), |all| {
+                    response.body.trim() == all
+                });
+            assert!(
+                response.status.to_string() == status && has_text,
+                "{line}\n{response:?}"
+            );
         }
     }
 
     fn rpc(&self, token: &str) -> Client {
         let mut client = self.agent.client();
-        assert_eq!(client.ask(2, &Request::Auth { key: token.to_owned() }, 1)[0]["Error"], "");
+        assert_eq!(
+            client.ask(
+                2,
+                &Request::Auth {
+                    key: token.to_owned()
+                },
+                1
+            )[0]["Error"],
+            ""
+        );
         client
     }
 
     /// Whether DNS has an address for this name.
     fn resolves(&self, name: &str) -> bool {
-        let labels = name.split('.').flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
-        let query: Vec<_> =
-            [0, 7, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0].into_iter().chain(labels).chain([0, 0, 1, 0, 1]).collect();
+        let labels = name
+            .split('.')
+            .flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
+        let query: Vec<_> = [0, 7, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0]
+            .into_iter()
+            .chain(labels)
+            .chain([0, 0, 1, 0, 1])
+            .collect();
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_read_timeout(Some(DEADLINE)).unwrap();
         socket.send_to(&query, (self.host.as_str(), 8600)).unwrap();
@@ -228,7 +311,10 @@ pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 #[test]
 fn acl_names_the_settings_that_it_requires() {
     let (status, output) = Agent::spawn(&["-acl"]).wait();
-    assert!(!status.success() && output.contains("set operator_public_keys and data_dir"), "{output}");
+    assert!(
+        !status.success() && output.contains("set operator_public_keys and data_dir"),
+        "{output}"
+    );
 }
 
 #[test]
@@ -238,11 +324,19 @@ fn a_new_agent_asks_clients_to_retry_until_it_has_the_tokens() {
     let token = a.token_with("app", "-policy=discovery");
     // A seed that accepts the connection and never responds keeps the first attempt to join pending.
     let seed = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let b = operator.start("b", 211, &json!({ "retry_join": [seed.local_addr().unwrap().to_string()] }));
+    let b = operator.start(
+        "b",
+        211,
+        &json!({ "retry_join": [seed.local_addr().unwrap().to_string()] }),
+    );
     b.check(&token, "GET agent/members -> 503 try again");
     b.as_root(&format!("join {}", a.agent.address("Bind addr")));
-    wait_until("the token", || b.http(&token, "GET agent/members").status == 200);
-    wait_until("a refusal", || b.http("unknown", "GET agent/members").status == 403);
+    wait_until("the token", || {
+        b.http(&token, "GET agent/members").status == 200
+    });
+    wait_until("a refusal", || {
+        b.http("unknown", "GET agent/members").status == 403
+    });
 }
 
 #[test]
@@ -253,10 +347,20 @@ fn dns_and_anonymous_clients_follow_their_policies_and_doctor_reports_the_gaps()
     a.as_root("services register -name=db -port=5432");
     let names = ["web.service.consul", "db.service.consul", "a.node.consul"];
     assert_eq!(names.map(|name| a.resolves(name)), [true; 3]);
-    a.check("", "GET catalog/services -> 200 ={}\n GET thane/members -> 403");
-    assert!(a.run("", "services").unwrap_err().contains("Authentication required"));
+    a.check(
+        "",
+        "GET catalog/services -> 200 ={}\n GET thane/members -> 403",
+    );
+    assert!(
+        a.run("", "services")
+            .unwrap_err()
+            .contains("Authentication required")
+    );
 
-    a.reload(ROOT, &json!({ "acl_dns_policy": "web", "acl_anonymous_policy": "discovery" }));
+    a.reload(
+        ROOT,
+        &json!({ "acl_dns_policy": "web", "acl_anonymous_policy": "discovery" }),
+    );
     assert_eq!(names.map(|name| a.resolves(name)), [false; 3]);
     a.check("", "GET catalog/services -> 200 db\n GET kv/a -> 403\n GET acl/token/self -> 403 ACL not found");
     a.check("mistyped", "GET catalog/services -> 403 =ACL not found");
@@ -265,17 +369,34 @@ fn dns_and_anonymous_clients_follow_their_policies_and_doctor_reports_the_gaps()
     let open = crate::topics::agent("open", Some(&a.agent), &[]);
     open.wait_for("[ERR] agent: this agent does not enforce ACLs, although a does");
     let (is_healthy, findings) = crate::voters::said(&open, &["doctor"]);
-    assert!(!is_healthy && findings.contains("open: this agent does not enforce ACLs"), "{findings}");
+    assert!(
+        !is_healthy && findings.contains("open: this agent does not enforce ACLs"),
+        "{findings}"
+    );
     wait_until("all findings", || {
         let findings = a.http(ROOT, "GET thane/doctor").body;
-        ["acl-anonymous-policy", "acl-policy-missing", "bypass the rules: open"]
-            .iter()
-            .all(|text| findings.contains(text))
+        [
+            "acl-anonymous-policy",
+            "acl-policy-missing",
+            "bypass the rules: open",
+        ]
+        .iter()
+        .all(|text| findings.contains(text))
     });
     open.signal("INT");
-    wait_until("the open agent to leave", || a.run(ROOT, "members -name=open").unwrap().contains("left"));
-    assert!(a.http(ROOT, "GET thane/doctor").body.contains("bypass the rules: open"), "it may be rebooting");
+    wait_until("the open agent to leave", || {
+        a.run(ROOT, "members -name=open").unwrap().contains("left")
+    });
+    assert!(
+        a.http(ROOT, "GET thane/doctor")
+            .body
+            .contains("bypass the rules: open"),
+        "it may be rebooting"
+    );
 
-    a.set_policy("web", r#"service "web" { policy = "read" } node_prefix "" { policy = "read" }"#);
+    a.set_policy(
+        "web",
+        r#"service "web" { policy = "read" } node_prefix "" { policy = "read" }"#,
+    );
     assert_eq!(names.map(|name| a.resolves(name)), [true, false, true]);
 }

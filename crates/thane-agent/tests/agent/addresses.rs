@@ -11,7 +11,10 @@ fn a_data_directory_remembers_the_members() {
     let data = format!("-data-dir={}", folders.of("seed"));
     let snapshot = format!("{}/members.snapshot", folders.of("seed"));
     let mut seed = Agent::start(&["-node=seed", &data]);
-    let other = Agent::start(&["-node=other", &format!("-join={}", seed.address("Bind addr"))]);
+    let other = Agent::start(&[
+        "-node=other",
+        &format!("-join={}", seed.address("Bind addr")),
+    ]);
     seed.wait_for("EventMemberJoin: other");
     seed.signal("TERM");
     seed.wait();
@@ -46,36 +49,78 @@ fn ambiguous_numeric_addresses_are_rejected() {
     agent.wait_for("lookup 127.1: no such host; an IPv4 address has four numbers");
     let rpc = format!("-rpc-addr={}", agent.address("RPC addr"));
     for (arguments, part) in [
-        (vec!["join", &rpc, "127.070.0.1"], "did you mean 127.70.0.1?"),
-        (vec!["join", &rpc, "2130706433:7946"], "lookup 2130706433: no such host"),
-        (vec!["members", "-rpc-addr=127.070.0.1:7373"], "did you mean 127.70.0.1?"),
         (
-            vec!["agent", "-bind=127.0.0.1:0", "-rpc-addr=127.0.0.1:0", "-join=127.070.0.1"],
+            vec!["join", &rpc, "127.070.0.1"],
             "did you mean 127.70.0.1?",
         ),
-        (vec!["agent", "-bind=0x7f.1"], "Invalid bind address: lookup 0x7f.1: no such host"),
+        (
+            vec!["join", &rpc, "2130706433:7946"],
+            "lookup 2130706433: no such host",
+        ),
+        (
+            vec!["members", "-rpc-addr=127.070.0.1:7373"],
+            "did you mean 127.70.0.1?",
+        ),
+        (
+            vec![
+                "agent",
+                "-bind=127.0.0.1:0",
+                "-rpc-addr=127.0.0.1:0",
+                "-join=127.070.0.1",
+            ],
+            "did you mean 127.70.0.1?",
+        ),
+        (
+            vec!["agent", "-bind=0x7f.1"],
+            "Invalid bind address: lookup 0x7f.1: no such host",
+        ),
         (
             vec!["agent", "-bind=127.0.0.1:0", "-advertise=127.070.0.1"],
             "Invalid advertise address: lookup 127.070.0.1",
         ),
         (
-            vec!["agent", "-bind=127.0.0.1:0", "-rpc-addr=127.0.0.1:0", "-advertise-network=a=127.070.0.1"],
+            vec![
+                "agent",
+                "-bind=127.0.0.1:0",
+                "-rpc-addr=127.0.0.1:0",
+                "-advertise-network=a=127.070.0.1",
+            ],
             "did you mean 127.70.0.1?",
         ),
         (
-            vec!["agent", "-bind=127.0.0.1:0", "-rpc-addr=127.0.0.1:0", "-advertise-network=a=010.0.0.0/8"],
+            vec![
+                "agent",
+                "-bind=127.0.0.1:0",
+                "-rpc-addr=127.0.0.1:0",
+                "-advertise-network=a=010.0.0.0/8",
+            ],
             "010.0.0.0/8 is not a valid network",
         ),
-        (vec!["agent", "-bind=127.0.0.1:0", "-rpc-addr=127.1:7373"], "lookup 127.1: no such host"),
-        (vec!["agent", "-bind=127.0.0.1:0", "-metrics-addr=127.1:9373"], "lookup 127.1: no such host"),
         (
-            vec!["agent", "-bind=127.0.0.1:0", "-rpc-addr=127.0.0.1:0", "-dns-server=127.1"],
+            vec!["agent", "-bind=127.0.0.1:0", "-rpc-addr=127.1:7373"],
+            "lookup 127.1: no such host",
+        ),
+        (
+            vec!["agent", "-bind=127.0.0.1:0", "-metrics-addr=127.1:9373"],
+            "lookup 127.1: no such host",
+        ),
+        (
+            vec![
+                "agent",
+                "-bind=127.0.0.1:0",
+                "-rpc-addr=127.0.0.1:0",
+                "-dns-server=127.1",
+            ],
             "Invalid DNS server '127.1'",
         ),
     ] {
-        let output = Command::new(env!("CARGO_BIN_EXE_thane")).args(&arguments).output().unwrap();
-        let said =
-            [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
+        let output = Command::new(env!("CARGO_BIN_EXE_thane"))
+            .args(&arguments)
+            .output()
+            .unwrap();
+        let said = [output.stdout, output.stderr]
+            .map(|text| String::from_utf8_lossy(&text).into_owned())
+            .concat();
         assert_eq!(output.status.code(), Some(1), "{arguments:?}: {said}");
         assert!(said.contains(part), "{arguments:?}: {said}");
     }
@@ -89,9 +134,18 @@ fn an_agent_starts_without_proc_on_an_address_with_a_label() {
         eprintln!("skipped: this machine cannot create network namespaces with interfaces");
         return;
     };
-    let script = "ip address add 10.9.8.7/24 dev v0 label v0:1 && mount -t tmpfs none /proc && exec \"$@\"";
-    let agent = ["-c", script, "sh", env!("CARGO_BIN_EXE_thane"), "agent", "-iface=v0", "-discover=x"]
-        .map(String::from);
+    let script =
+        "ip address add 10.9.8.7/24 dev v0 label v0:1 && mount -t tmpfs none /proc && exec \"$@\"";
+    let agent = [
+        "-c",
+        script,
+        "sh",
+        env!("CARGO_BIN_EXE_thane"),
+        "agent",
+        "-iface=v0",
+        "-discover=x",
+    ]
+    .map(String::from);
     let agent = Agent::run(host.start("", "sh", &agent));
     let said = agent.wait_for("Log data will now stream in");
     for part in ["Node name: 'serfhost'", "Bind addr: '10.9.8.7:7946'"] {

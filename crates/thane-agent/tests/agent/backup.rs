@@ -12,9 +12,16 @@ use crate::topics::agent;
 use crate::voters::{Folders, output_of, refused_on_terminal, said, wait_until_said};
 
 fn voter(folders: &Folders, name: &str) -> Agent {
-    let flags = [format!("-order-voters={name}"), format!("-data-dir={}", folders.of(name))];
+    let flags = [
+        format!("-order-voters={name}"),
+        format!("-data-dir={}", folders.of(name)),
+    ];
     let voter = agent(name, None, &[&flags[0], &flags[1]]);
-    wait_until_said(&voter, &["order", "status", "-format=json"], r#""works": true"#);
+    wait_until_said(
+        &voter,
+        &["order", "status", "-format=json"],
+        r#""works": true"#,
+    );
     voter
 }
 
@@ -41,7 +48,10 @@ fn import(agent: &Agent, folders: &Folders, flags: &str, text: &str) {
 }
 
 fn fencing_token(agent: &Agent) -> u64 {
-    run(agent, "lock probe printenv THANE_FENCE").trim().parse().unwrap()
+    run(agent, "lock probe printenv THANE_FENCE")
+        .trim()
+        .parse()
+        .unwrap()
 }
 
 #[test]
@@ -50,36 +60,72 @@ fn a_restore_rolls_back_a_running_cluster_without_taking_a_lock_away() {
     let a = voter(&folders, "a");
     let b = agent("b", Some(&a), &[]);
     // Together these need more than one log entry.
-    let large = |key| format!(r#"{{"key":"{key}","value":"{}","flags":"42"}}"#, "x".repeat(300 << 10)) + "\n";
+    let large = |key| {
+        format!(
+            r#"{{"key":"{key}","value":"{}","flags":"42"}}"#,
+            "x".repeat(300 << 10)
+        ) + "\n"
+    };
     let keys = large("first") + &large("second");
     import(&a, &folders, "-consistent ", &keys);
     run(&b, "kv put color blue");
     let file = folders.of("backup");
     run(&b, &format!("backup save {file}"));
 
-    for change in
-        ["kv -consistent delete first", "kv -consistent put added 1", "kv put color red", "kv put added 1"]
-    {
+    for change in [
+        "kv -consistent delete first",
+        "kv -consistent put added 1",
+        "kv put color red",
+        "kv put added 1",
+    ] {
         run(&b, change);
     }
     let mut holder = Command::new(env!("CARGO_BIN_EXE_thane"));
-    holder.args(["lock", "job", "sh", "-c", "echo $THANE_FENCE; read line; true"]);
-    holder.env("SERF_RPC_ADDR", b.address("RPC addr")).stdin(Stdio::piped()).stdout(Stdio::piped());
+    holder.args([
+        "lock",
+        "job",
+        "sh",
+        "-c",
+        "echo $THANE_FENCE; read line; true",
+    ]);
+    holder
+        .env("SERF_RPC_ADDR", b.address("RPC addr"))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
     let mut holder = holder.spawn().unwrap();
-    let token = BufReader::new(holder.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+    let token = BufReader::new(holder.stdout.as_mut().unwrap())
+        .lines()
+        .next()
+        .unwrap()
+        .unwrap();
 
     run(&b, &format!("backup restore {file}"));
-    assert_eq!(output_of(&a, &["lock", "-wait=100ms", "job", "true"]).status.code(), Some(75));
+    assert_eq!(
+        output_of(&a, &["lock", "-wait=100ms", "job", "true"])
+            .status
+            .code(),
+        Some(75)
+    );
     assert!(holder.wait().unwrap().success());
     assert!(fencing_token(&b) > token.parse().unwrap());
     for member in [&a, &b] {
-        assert!(run(member, "kv -consistent export") == keys, "{}", run(member, "kv -consistent list"));
+        assert!(
+            run(member, "kv -consistent export") == keys,
+            "{}",
+            run(member, "kv -consistent list")
+        );
     }
-    assert_eq!(run(&b, "kv export"), "{\"key\":\"color\",\"value\":\"blue\"}\n");
+    assert_eq!(
+        run(&b, "kv export"),
+        "{\"key\":\"color\",\"value\":\"blue\"}\n"
+    );
 
     drop(a);
     let a = voter(&folders, "a");
-    assert!(run(&a, "kv -consistent export") == keys, "the restore did not survive a restart");
+    assert!(
+        run(&a, "kv -consistent export") == keys,
+        "the restore did not survive a restart"
+    );
 }
 
 #[test]
@@ -106,13 +152,25 @@ fn a_new_cluster_gets_all_sections_and_higher_fencing_tokens_than_a_clock_would_
     let new = voter(&folders, "new");
     assert_eq!(json(&new, &format!("backup restore {file}"))["messages"], 2);
     assert!(fencing_token(&new) > last_token);
-    assert_eq!([run(&new, "kv -consistent get limit"), run(&new, "kv get visits")], ["100\n", "1\n"]);
+    assert_eq!(
+        [
+            run(&new, "kv -consistent get limit"),
+            run(&new, "kv get visits")
+        ],
+        ["100\n", "1\n"]
+    );
     assert_eq!(json(&new, &format!("backup restore {file}"))["messages"], 0);
     run(&new, "publish ledger third");
-    assert_eq!(json(&new, &format!("backup restore -only=topics {file}"))["kept_topics"][0], "ledger");
+    assert_eq!(
+        json(&new, &format!("backup restore -only=topics {file}"))["kept_topics"][0],
+        "ledger"
+    );
     let history = run(&new, "subscribe ledger -from=oldest -count=3");
     assert_eq!(
-        history.lines().filter_map(|line| line.split(' ').next_back()).collect::<Vec<_>>(),
+        history
+            .lines()
+            .filter_map(|line| line.split(' ').next_back())
+            .collect::<Vec<_>>(),
         ["first", "second", "third"]
     );
 }
@@ -133,16 +191,39 @@ fn a_backup_that_cannot_be_restored_changes_nothing() {
     }
     let bytes = fs::read(&file).unwrap();
     fs::write(&damaged, &bytes[..bytes.len() - 1]).unwrap();
-    fails(&a, &format!("backup inspect {damaged}"), "damaged or incomplete");
-    fails(&a, &format!("backup restore {damaged}"), "Nothing was changed");
-    fails(&a, &format!("backup restore -only=keys {file}"), "unknown section");
-    fails(&a, &format!("backup restore -above={} {file}", i64::MAX), "must be below");
+    fails(
+        &a,
+        &format!("backup inspect {damaged}"),
+        "damaged or incomplete",
+    );
+    fails(
+        &a,
+        &format!("backup restore {damaged}"),
+        "Nothing was changed",
+    );
+    fails(
+        &a,
+        &format!("backup restore -only=keys {file}"),
+        "unknown section",
+    );
+    fails(
+        &a,
+        &format!("backup restore -above={} {file}", i64::MAX),
+        "must be below",
+    );
     assert_eq!(run(&a, "kv get color"), "red\n");
 
     let without_voters = agent("b", None, &[]);
-    fails(&without_voters, &format!("backup restore {file}"), "no voters");
+    fails(
+        &without_voters,
+        &format!("backup restore {file}"),
+        "no voters",
+    );
     assert_eq!(run(&without_voters, "kv list"), "");
-    run(&without_voters, &format!("backup restore -only=store {file}"));
+    run(
+        &without_voters,
+        &format!("backup restore -only=store {file}"),
+    );
     assert_eq!(run(&without_voters, "kv get color"), "blue\n");
 }
 
@@ -153,31 +234,59 @@ fn a_backup_is_private_and_a_failed_save_keeps_the_previous_one() {
     let a = agent("a", None, &[]);
     let file = folders.of("backup");
     fs::create_dir_all(folders.of("")).unwrap();
-    assert_eq!(json(&a, &format!("backup save {file}"))["consistent"], Value::Null);
-    assert_eq!(std::os::unix::fs::MetadataExt::mode(&fs::metadata(&file).unwrap()) & 0o777, 0o600);
+    assert_eq!(
+        json(&a, &format!("backup save {file}"))["consistent"],
+        Value::Null
+    );
+    assert_eq!(
+        std::os::unix::fs::MetadataExt::mode(&fs::metadata(&file).unwrap()) & 0o777,
+        0o600
+    );
     let previous = fs::read(&file).unwrap();
 
     run(&a, "kv put .thane/restore-in-progress now");
     fails(&a, &format!("backup save {file}"), "was interrupted");
-    assert!(said(&a, &["doctor", "-format=json"]).1.contains("restore-incomplete"));
-    assert_eq!((fs::read(&file).unwrap(), fs::read_dir(folders.of("")).unwrap().count()), (previous, 1));
+    assert!(
+        said(&a, &["doctor", "-format=json"])
+            .1
+            .contains("restore-incomplete")
+    );
+    assert_eq!(
+        (
+            fs::read(&file).unwrap(),
+            fs::read_dir(folders.of("")).unwrap().count()
+        ),
+        (previous, 1)
+    );
 }
 
 #[test]
 fn the_data_of_another_cluster_replaces_neither_a_backup_nor_a_store() {
     let folders = Folders::new("unrelated");
-    let (a, other, file) = (agent("a", None, &[]), agent("a", None, &[]), folders.of("backup"));
+    let (a, other, file) = (
+        agent("a", None, &[]),
+        agent("a", None, &[]),
+        folders.of("backup"),
+    );
     fs::create_dir_all(folders.of("")).unwrap();
     run(&a, "kv put color blue");
     run(&a, &format!("backup save {file}"));
     refused_on_terminal(&other, &["backup", "save", &file], "has none of its keys");
     run(&other, "kv put size 1");
     refused_on_terminal(&other, &["backup", "save", &file], "has none of its keys");
-    fails(&other, &format!("backup restore {file}"), r#"every key of this one (1 in all, such as "size")"#);
+    fails(
+        &other,
+        &format!("backup restore {file}"),
+        r#"every key of this one (1 in all, such as "size")"#,
+    );
     run(&a, &format!("backup restore {file}"));
     let earlier = fs::read(&file).unwrap();
     run(&other, &format!("backup save {file}"));
-    assert_eq!(fs::read(format!("{file}.previous")).unwrap(), earlier, "a script loses nothing");
+    assert_eq!(
+        fs::read(format!("{file}.previous")).unwrap(),
+        earlier,
+        "a script loses nothing"
+    );
 }
 
 #[test]
@@ -190,7 +299,10 @@ fn an_agent_that_cannot_reach_its_cluster_saves_only_with_stale() {
     let file = folders.of("backup");
     fs::create_dir_all(folders.of("")).unwrap();
     fails(&a, &format!("backup save {file}"), "-stale");
-    assert_eq!(json(&a, &format!("backup save -stale {file}"))["stale"], true);
+    assert_eq!(
+        json(&a, &format!("backup save -stale {file}"))["stale"],
+        true
+    );
     fails(&a, &format!("backup restore {file}"), "cut off");
     let export = output_of(&a, &["kv", "export"]);
     assert!(
@@ -206,7 +318,10 @@ fn flags_survive_the_way_from_consul_through_the_store_to_the_consistent_keys() 
     let of_consul = "[\n\t{\"key\": \"app/lock\", \"flags\": 3304740253564472344, \"value\": \"aGVsbG8=\"},\n\t{\"key\": \"app/\", \"flags\": 0, \"value\": \"\"}\n]";
     let exported = "{\"key\":\"app/\",\"value\":\"\"}\n{\"key\":\"app/lock\",\"value\":\"hello\",\"flags\":\"3304740253564472344\"}\n";
     import(&a, &folders, "", of_consul);
-    assert_eq!([run(&a, "kv export"), run(&a, "kv export app/")], [exported; 2]);
+    assert_eq!(
+        [run(&a, "kv export"), run(&a, "kv export app/")],
+        [exported; 2]
+    );
     import(&a, &folders, "-consistent ", exported);
     assert_eq!(run(&a, "kv -consistent export"), exported);
 }
@@ -220,23 +335,39 @@ fn an_export_of_consistent_keys_is_from_one_revision_however_slowly_it_is_read()
     let keys = line("a", &"x".repeat(300 << 10)) + &line("z", "before");
     import(&a, &folders, "-consistent ", &keys);
     let mut export = Command::new(env!("CARGO_BIN_EXE_thane"));
-    export.args(["kv", "-consistent", "export"]).env("SERF_RPC_ADDR", a.address("RPC addr"));
+    export
+        .args(["kv", "-consistent", "export"])
+        .env("SERF_RPC_ADDR", a.address("RPC addr"));
     let mut export = export.stdout(Stdio::piped()).spawn().unwrap();
     let mut output = BufReader::new(export.stdout.take().unwrap());
     output.fill_buf().unwrap();
     run(&a, "kv -consistent put z after");
     let mut text = String::new();
     output.read_to_string(&mut text).unwrap();
-    assert!(export.wait().unwrap().success() && text == keys, "{:?}", text.lines().last());
+    assert!(
+        export.wait().unwrap().success() && text == keys,
+        "{:?}",
+        text.lines().last()
+    );
 }
 
 #[test]
 fn an_export_warns_if_it_omits_the_keys_of_consul_clients() {
     let folders = Folders::new("export-warning");
     let data = format!("-data-dir={}", folders.of("a"));
-    let a = Served::start(231, &["-node=a", "-order-voters=a", "-http-kv=order", &data]).agent;
+    let a = Served::start(
+        231,
+        &["-node=a", "-order-voters=a", "-http-kv=order", &data],
+    )
+    .agent;
     let (succeeded, warning) = said(&a, &["kv", "export"]);
-    assert!(succeeded && warning.contains("omits the keys behind /v1/kv"), "{warning}");
+    assert!(
+        succeeded && warning.contains("omits the keys behind /v1/kv"),
+        "{warning}"
+    );
     assert_eq!(run(&a, "kv export"), "");
-    assert_eq!(said(&a, &["kv", "-consistent", "export"]), (true, String::new()));
+    assert_eq!(
+        said(&a, &["kv", "-consistent", "export"]),
+        (true, String::new())
+    );
 }

@@ -21,12 +21,22 @@ fn every_acknowledged_event_reaches_all_members() {
     seed.wait_for("EventMemberJoin: 127.0.55.3");
     let listeners = others.each_ref().map(|other| {
         let mut client = other.client();
-        client.ask(2, &Request::Stream { filter: "user".to_owned(), immediate: false }, 1);
+        client.ask(
+            2,
+            &Request::Stream {
+                filter: "user".to_owned(),
+                immediate: false,
+            },
+            1,
+        );
         thread::spawn(move || {
             let mut heard = BTreeSet::new();
             while heard.len() < EVENTS as usize {
                 let record = client.take_until(|value| value["Event"] == "user");
-                assert!(heard.insert(record["Name"].to_string()), "{record} came twice");
+                assert!(
+                    heard.insert(record["Name"].to_string()),
+                    "{record} came twice"
+                );
             }
         })
     });
@@ -40,7 +50,11 @@ fn every_acknowledged_event_reaches_all_members() {
     let members = seed.client().ask(2, &Request::Members, 2);
     assert_eq!(members[1]["Members"].as_array().unwrap().len(), 3);
     for number in 0..EVENTS {
-        assert_eq!(sender.take(1), [json!({"Error": "", "Seq": 2 + number})], "responses arrive in order");
+        assert_eq!(
+            sender.take(1),
+            [json!({"Error": "", "Seq": 2 + number})],
+            "responses arrive in order"
+        );
     }
     for listener in listeners {
         listener.join().expect("a member receives every event");

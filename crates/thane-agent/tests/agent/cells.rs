@@ -37,49 +37,98 @@ fn wait_for(agent: &Agent, line: &str, wanted: &str) {
 fn commands_run_in_other_cells_and_name_those_that_they_miss() {
     let handled = Scratch::new("cells");
     let folders = Folders::new("cells");
-    let handler =
-        format!("-event-handler=user,shared:config/*=echo \"$SERF_EVENT $(cat)\" >> {}", handled.path());
+    let handler = format!(
+        "-event-handler=user,shared:config/*=echo \"$SERF_EVENT $(cat)\" >> {}",
+        handled.path()
+    );
     let data = format!("-data-dir={}", folders.of("b"));
     let a = agent("a", None, &["-cell=eu"]);
-    let flags =
-        ["-cell=us", "-tag=role=db", &handler, "-event-handler=query=echo up", "-order-voters=b", &data];
+    let flags = [
+        "-cell=us",
+        "-tag=role=db",
+        &handler,
+        "-event-handler=query=echo up",
+        "-order-voters=b",
+        &data,
+    ];
     let mut b = agent("b", Some(&a), &flags);
     wait_for(&a, "cells", "2 cells");
     wait_for(&b, "cells", "2 cells");
 
     let found = document(&a, "members -all-cells -tag role=db -format=json");
-    assert_eq!((&found["members"][0]["cell"], &found["members"][1]), (&json!("us"), &Value::Null));
+    assert_eq!(
+        (&found["members"][0]["cell"], &found["members"][1]),
+        (&json!("us"), &Value::Null)
+    );
     assert_eq!(succeeds(&a, "members").lines().count(), 1);
     assert!(
         succeeds(&a, "event -all-cells -coalesce=false deploy v42")
             .contains("\nus  Event 'deploy' dispatched")
     );
     assert!(succeeds(&a, "query -cell=us uptime").contains("us  Response from 'b': up\n"));
-    assert_eq!(document(&a, "info -all-cells -format=json")[1]["agent"]["name"], "b");
+    assert_eq!(
+        document(&a, "info -all-cells -format=json")[1]["agent"]["name"],
+        "b"
+    );
     succeeds(&a, "topics create -all-cells deploys");
-    assert_eq!(document(&a, "publish -cell=us -format=json deploys v1")["cell"], "us");
+    assert_eq!(
+        document(&a, "publish -cell=us -format=json deploys v1")["cell"],
+        "us"
+    );
     succeeds(&a, "kv -cell=us put limit 100");
     assert_eq!(succeeds(&a, "kv get -cell=us -raw limit"), "100");
-    fails(&a, "kv get -all-cells limit", "us  100\neu: There is no key");
+    fails(
+        &a,
+        "kv get -all-cells limit",
+        "us  100\neu: There is no key",
+    );
     assert_eq!(succeeds(&a, "lock -cell=us backup echo held"), "held\n");
     succeeds(&a, "kv -shared put config/color blue");
     assert_eq!(handled.wait_for("shared blue\n"), "user v42\nshared blue\n");
     assert_eq!(succeeds(&b, "kv -shared export").lines().count(), 1);
 
-    fails(&a, &format!("join {}", b.address("Bind addr")), "b is in cell us and a is in cell eu");
-    fails(&a, "kv -shared put cells/us x", "is reserved for the directory");
-    fails(&a, &format!("kv -shared put long {}", "x".repeat(65_537)), "the limit is 65536");
+    fails(
+        &a,
+        &format!("join {}", b.address("Bind addr")),
+        "b is in cell us and a is in cell eu",
+    );
+    fails(
+        &a,
+        "kv -shared put cells/us x",
+        "is reserved for the directory",
+    );
+    fails(
+        &a,
+        &format!("kv -shared put long {}", "x".repeat(65_537)),
+        "the limit is 65536",
+    );
     fails(&a, "members -cell=mars", "no cell is named \"mars\"");
     fails(&a, "event -cell= deploy", "no cell is named \"\"");
     b.kill();
-    fails(&a, "members -all-cells", "us: Error retrieving members: none of its contacts responds");
-    assert_eq!(document(&a, "cells -format=json")["cells"][1]["status"], "unreachable");
-    assert_eq!(said(&a, &["doctor", "-format=json"]).1.matches("refused the connection").count(), 1);
+    fails(
+        &a,
+        "members -all-cells",
+        "us: Error retrieving members: none of its contacts responds",
+    );
+    assert_eq!(
+        document(&a, "cells -format=json")["cells"][1]["status"],
+        "unreachable"
+    );
+    assert_eq!(
+        said(&a, &["doctor", "-format=json"])
+            .1
+            .matches("refused the connection")
+            .count(),
+        1
+    );
 
     // Without a seed and at another address, it finds the fleet by its disk, and gets what it has missed.
     succeeds(&a, "kv -shared put config/color red");
     let (status, refusal) = Agent::spawn(&["-node=b", "-cell=us", "-fleet=test", &data]).wait();
-    assert!(!status.success() && refusal.contains("shared keys of the fleet \"\""), "{refusal}");
+    assert!(
+        !status.success() && refusal.contains("shared keys of the fleet \"\""),
+        "{refusal}"
+    );
     let b = agent("b", None, &flags);
     wait_for(&b, "kv -shared get config/color", "red");
     wait_for(&a, "members -cell=us", "alive");
@@ -88,7 +137,14 @@ fn commands_run_in_other_cells_and_name_those_that_they_miss() {
 #[test]
 fn an_agent_without_a_fleet_does_not_take_its_own_cell_for_all() {
     let a = agent("a", None, &["-cell=eu", "-fleet=test"]);
-    let b = agent("b", None, &["-cell=eu", &format!("-retry-join={}", a.address("Bind addr"))]);
+    let b = agent(
+        "b",
+        None,
+        &[
+            "-cell=eu",
+            &format!("-retry-join={}", a.address("Bind addr")),
+        ],
+    );
     fails(&b, "event -all-cells deploy", "has not found its fleet");
     fails(&b, "doctor", "could not find its fleet");
     b.wait_for("a is in cell eu of fleet test and b is in cell eu;");
@@ -109,7 +165,15 @@ fn a_cluster_is_divided_while_it_runs() {
     wait_for(&a, "doctor", "without a cell: c, rest");
     succeeds(&c, "leave");
     c.wait();
-    let c = agent("c", None, &["-cell=us", &data, &format!("-retry-join={}", rest.address("Bind addr"))]);
+    let c = agent(
+        "c",
+        None,
+        &[
+            "-cell=us",
+            &data,
+            &format!("-retry-join={}", rest.address("Bind addr")),
+        ],
+    );
     wait_for(&a, "kv get -all-cells color", "eu  blue\nus  blue\n");
     assert_eq!(succeeds(&c, "members").lines().count(), 1);
     assert_eq!(succeeds(&rest, "members -status=alive").lines().count(), 2);
@@ -120,10 +184,18 @@ fn a_member_that_moves_sets_the_data_of_its_old_cell_aside() {
     let folders = Folders::new("moved");
     let data = format!("-data-dir={}", folders.of("mover"));
     let us = agent("us", None, &["-cell=us", "-services"]);
-    let mover = agent("mover", Some(&us), &["-cell=eu", "-services", "-order-voters=mover", &data]);
+    let mover = agent(
+        "mover",
+        Some(&us),
+        &["-cell=eu", "-services", "-order-voters=mover", &data],
+    );
     succeeds(&us, "kv put db us");
-    for line in ["kv put db eu", "kv put paused yes", "topics create deploys", "services register -name=web"]
-    {
+    for line in [
+        "kv put db eu",
+        "kv put paused yes",
+        "topics create deploys",
+        "services register -name=web",
+    ] {
         succeeds(&mover, line);
     }
     wait_for(&mover, "lock -wait=3s job echo held", "held\n");
@@ -183,14 +255,22 @@ fn a_rebuilt_seed_reaches_all_cells_and_a_dead_cell_can_be_removed() {
     fails(&seed, "cells remove mars", "no cell is named");
     shop.kill();
     fails(&seed, "members -all-cells", "thane cells remove shop");
-    assert_eq!(succeeds(&seed, "cells remove shop"), "Removed cell 'shop'.\n");
+    assert_eq!(
+        succeeds(&seed, "cells remove shop"),
+        "Removed cell 'shop'.\n"
+    );
     succeeds(&seed, "event -all-cells deploy v43");
 }
 
 pub(crate) fn http(address: &str, request: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
-    write!(stream, "{request} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    write!(
+        stream,
+        "{request} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    )
+    .unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
     answer
@@ -201,21 +281,47 @@ fn a_cell_is_a_datacenter_also_through_a_gateway() {
     let free = [(); 2].map(|()| TcpListener::bind("127.0.24.1:0").unwrap());
     let [web, dns] = free.map(|listener| listener.local_addr().unwrap().to_string());
     let gateway = agent("gateway", None, &["-cell=eu", "-cell-gateway"]);
-    let a =
-        agent("a", Some(&gateway), &["-cell=eu", &format!("-http-addr={web}"), &format!("-dns-addr={dns}")]);
+    let a = agent(
+        "a",
+        Some(&gateway),
+        &[
+            "-cell=eu",
+            &format!("-http-addr={web}"),
+            &format!("-dns-addr={dns}"),
+        ],
+    );
     let b = agent("b", Some(&gateway), &["-cell=us", "-services"]);
-    succeeds(&b, "services register -name=web -address=10.1.2.3 -port=8080");
+    succeeds(
+        &b,
+        "services register -name=web -address=10.1.2.3 -port=8080",
+    );
     wait_for(&a, "cells", "2 cells");
     for (request, body, wanted) in [
         ("GET /v1/catalog/datacenters", "", r#"["eu","us"]"#),
-        ("GET /v1/health/service/web?dc=us", "", r#""Datacenter":"us""#),
+        (
+            "GET /v1/health/service/web?dc=us",
+            "",
+            r#""Datacenter":"us""#,
+        ),
         ("GET /v1/health/service/web", "", "\r\n\r\n[]"),
-        ("GET /v1/health/service/web?dc=mars", "", "No path to datacenter"),
+        (
+            "GET /v1/health/service/web?dc=mars",
+            "",
+            "No path to datacenter",
+        ),
         ("GET /v1/agent/self?dc=us", "", r#""NodeName":"a""#),
         ("PUT /v1/kv/color?dc=us", "blue", "true"),
         ("GET /v1/thane/cells", "", r#""name":"us","status":"alive""#),
-        ("GET /v1/thane/cells/members?name=b", "", r#""cell":"us","name":"b""#),
-        ("POST /v1/thane/cells/events/deploy", "v42", r#""cells":["eu","us"]"#),
+        (
+            "GET /v1/thane/cells/members?name=b",
+            "",
+            r#""cell":"us","name":"b""#,
+        ),
+        (
+            "POST /v1/thane/cells/events/deploy",
+            "v42",
+            r#""cells":["eu","us"]"#,
+        ),
         ("PUT /v1/thane/shared/size", "large", "204"),
     ] {
         let answer = http(&web, request, body);
@@ -229,13 +335,28 @@ fn a_cell_is_a_datacenter_also_through_a_gateway() {
     }
     let large = http(&web, "GET /v1/kv/large/?dc=us&recurse", "");
     let large: Vec<Value> = serde_json::from_str(large.split_once("\r\n\r\n").unwrap().1).unwrap();
-    assert_eq!(large.iter().filter(|key| key["Value"].as_str().unwrap().len() > value.len()).count(), 4);
+    assert_eq!(
+        large
+            .iter()
+            .filter(|key| key["Value"].as_str().unwrap().len() > value.len())
+            .count(),
+        4
+    );
     assert!(http(&web, "GET /metrics", "").contains("thane_cell_links{direction=\"out\"} 1"));
 
     let first = http(&web, "GET /v1/kv/color?dc=us", "").to_lowercase();
-    let index = first.lines().find_map(|line| line.strip_prefix("x-consul-index: ")).unwrap();
+    let index = first
+        .lines()
+        .find_map(|line| line.strip_prefix("x-consul-index: "))
+        .unwrap();
     std::thread::scope(|threads| {
-        let blocked = threads.spawn(|| http(&web, &format!("GET /v1/kv/color?dc=us&raw&index={index}"), ""));
+        let blocked = threads.spawn(|| {
+            http(
+                &web,
+                &format!("GET /v1/kv/color?dc=us&raw&index={index}"),
+                "",
+            )
+        });
         succeeds(&b, "kv put color red");
         assert!(blocked.join().unwrap().ends_with("red"));
     });
@@ -243,27 +364,48 @@ fn a_cell_is_a_datacenter_also_through_a_gateway() {
     let socket = UdpSocket::bind("127.0.24.1:0").unwrap();
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
     socket
-        .send_to(b"\0\x07\0\0\0\x01\0\0\0\0\0\0\x03web\x07service\x02us\x06consul\0\0\x01\0\x01", dns)
+        .send_to(
+            b"\0\x07\0\0\0\x01\0\0\0\0\0\0\x03web\x07service\x02us\x06consul\0\0\x01\0\x01",
+            dns,
+        )
         .unwrap();
     let mut answer = [0; 512];
     let length = socket.recv(&mut answer).unwrap();
-    assert!(answer[..length].windows(4).any(|it| it == [10, 1, 2, 3]), "{:?}", &answer[..length]);
+    assert!(
+        answer[..length].windows(4).any(|it| it == [10, 1, 2, 3]),
+        "{:?}",
+        &answer[..length]
+    );
 }
 
 /// Follows "Sites behind NAT" in the manual. The gateway's public address leads nowhere from inside its site.
 #[test]
 fn members_behind_nat_reach_their_gateway_at_its_private_address() {
     let router = TcpListener::bind("127.0.24.2:0").unwrap();
-    let private = TcpListener::bind("127.0.24.3:0").unwrap().local_addr().unwrap();
+    let private = TcpListener::bind("127.0.24.3:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
     let far = agent("far", None, &["-cell=us"]);
     let addresses = format!(
         "-bind={private} -advertise={} -advertise-network=eu={private} -retry-join={}",
         router.local_addr().unwrap(),
         far.address("Bind addr")
     );
-    let _gateway = agent("gateway", None, &words(&format!("-cell=eu -cell-gateway {addresses}")));
-    let inner =
-        agent("inner", None, &["-cell=eu", "-advertise-network=eu", &format!("-retry-join={private}")]);
+    let _gateway = agent(
+        "gateway",
+        None,
+        &words(&format!("-cell=eu -cell-gateway {addresses}")),
+    );
+    let inner = agent(
+        "inner",
+        None,
+        &[
+            "-cell=eu",
+            "-advertise-network=eu",
+            &format!("-retry-join={private}"),
+        ],
+    );
     wait_for(&inner, "members -cell=us", "far");
 }
 
@@ -274,12 +416,17 @@ fn a_hung_cell_does_not_hold_back_the_results_of_other_cells() {
     wait_for(&a, "members -cell=us", "alive");
     b.signal("STOP");
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_thane"));
-    command.args(["event", "-all-cells", "deploy"]).env("SERF_RPC_ADDR", a.address("RPC addr"));
+    command
+        .args(["event", "-all-cells", "deploy"])
+        .env("SERF_RPC_ADDR", a.address("RPC addr"));
     let event = Agent::run(command);
     event.wait_for("eu  Event 'deploy' dispatched");
     b.signal("CONT");
     let (status, printed) = event.wait();
-    assert!(status.success() && printed.contains("us  Event 'deploy' dispatched"), "{printed}");
+    assert!(
+        status.success() && printed.contains("us  Event 'deploy' dispatched"),
+        "{printed}"
+    );
 }
 
 #[test]
@@ -291,27 +438,54 @@ fn the_backup_of_another_cell_needs_confirmation_and_deletions_are_reported() {
     let us = agent("b", None, &["-cell=us"]);
     succeeds(&eu, &format!("backup save {file}"));
     succeeds(&us, "kv put color blue");
-    fails(&us, &format!("backup restore {file}"), "is of cell eu, and would replace the data of cell us");
+    fails(
+        &us,
+        &format!("backup restore {file}"),
+        "is of cell eu, and would replace the data of cell us",
+    );
     assert_eq!(succeeds(&us, "kv get color"), "blue\n");
     let report = succeeds(&us, &format!("backup restore -only=store {file}"));
-    assert!(report.ends_with("does not contain: 1 key of the store.\n"), "{report}");
+    assert!(
+        report.ends_with("does not contain: 1 key of the store.\n"),
+        "{report}"
+    );
     assert!(!succeeds(&eu, &format!("backup restore {file}")).contains("Deleted"));
 }
 
 #[test]
 fn a_gateway_that_has_lost_most_of_its_cell_does_not_report_services_as_gone() {
-    let web = TcpListener::bind("127.0.24.4:0").unwrap().local_addr().unwrap().to_string();
-    let gateway = agent("gateway", None, &["-cell=us", "-cell-gateway", "-services", "-profile=local"]);
-    let mut members =
-        ["b", "c"].map(|name| agent(name, Some(&gateway), &["-cell=us", "-services", "-profile=local"]));
-    let a = agent("a", Some(&gateway), &["-cell=eu", &format!("-http-addr={web}")]);
+    let web = TcpListener::bind("127.0.24.4:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .to_string();
+    let gateway = agent(
+        "gateway",
+        None,
+        &["-cell=us", "-cell-gateway", "-services", "-profile=local"],
+    );
+    let mut members = ["b", "c"].map(|name| {
+        agent(
+            name,
+            Some(&gateway),
+            &["-cell=us", "-services", "-profile=local"],
+        )
+    });
+    let a = agent(
+        "a",
+        Some(&gateway),
+        &["-cell=eu", &format!("-http-addr={web}")],
+    );
     succeeds(&gateway, "services register -name=proxy -port=80");
     succeeds(&members[0], "services register -name=web -port=80");
     wait_for(&gateway, "services", "web");
     wait_for(&a, "members -cell=us", "gateway");
     let query = r#"{"Name":"web","Service":{"Service":"web","Failover":{"Datacenters":["us"]}}}"#;
     assert!(http(&web, "POST /v1/query", query).contains("200 OK"));
-    let lookups = ["GET /v1/health/service/web?dc=us&passing", "GET /v1/query/web/execute"];
+    let lookups = [
+        "GET /v1/health/service/web?dc=us&passing",
+        "GET /v1/query/web/execute",
+    ];
 
     for member in &mut members {
         member.kill();

@@ -8,7 +8,11 @@ use thane_wire::rpc::Request;
 use crate::harness::{Agent, DEADLINE};
 
 fn event(name: &str, payload: Vec<u8>) -> Request {
-    Request::Event { name: name.to_owned(), payload: Some(payload), coalesce: false }
+    Request::Event {
+        name: name.to_owned(),
+        payload: Some(payload),
+        coalesce: false,
+    }
 }
 
 fn ok(seq: u64) -> Value {
@@ -19,10 +23,16 @@ fn ok(seq: u64) -> Value {
 fn streams_get_each_event_once_until_they_are_stopped() {
     let agent = Agent::start(&["-node=alpha"]);
     let mut client = agent.client();
-    let stream = |filter: &str| Request::Stream { filter: filter.to_owned(), immediate: false };
+    let stream = |filter: &str| Request::Stream {
+        filter: filter.to_owned(),
+        immediate: false,
+    };
     assert_eq!(client.ask(2, &stream("user"), 1), [ok(2)]);
     let again = client.ask(2, &stream("user"), 1);
-    assert_eq!(again, [json!({"Error": "Stream with given sequence exists", "Seq": 2})]);
+    assert_eq!(
+        again,
+        [json!({"Error": "Stream with given sequence exists", "Seq": 2})]
+    );
     assert_eq!(client.ask(3, &stream("user:deploy,user"), 1), [ok(3)]);
     assert_eq!(client.ask(4, &stream("query"), 1), [ok(4)]);
     let mut found = client.ask(5, &event("deploy", vec![0, 1, 255]), 5);
@@ -43,27 +53,64 @@ fn streams_report_member_events_and_suspicions_are_opt_in() {
     alpha.wait_for("agent: Received event: member-join");
     let mut client = alpha.client();
     for (seq, filter) in [(2, "*"), (3, "member-suspect")] {
-        let stream = Request::Stream { filter: filter.to_owned(), immediate: true };
+        let stream = Request::Stream {
+            filter: filter.to_owned(),
+            immediate: true,
+        };
         assert_eq!(client.ask(seq, &stream, 1), [ok(seq)]);
     }
-    let beta =
-        Agent::start(&["-node=beta", "-tag=role=db", &format!("-join={}", alpha.address("Bind addr"))]);
+    let beta = Agent::start(&[
+        "-node=beta",
+        "-tag=role=db",
+        &format!("-join={}", alpha.address("Bind addr")),
+    ]);
     let joined = client.take(2);
-    assert_eq!((&joined[0], &joined[1]["Event"]), (&ok(2), &json!("member-join")));
+    assert_eq!(
+        (&joined[0], &joined[1]["Event"]),
+        (&ok(2), &json!("member-join"))
+    );
     let member = &joined[1]["Members"][0];
-    assert_eq!((&member["Name"], &member["Status"]), (&json!("beta"), &json!("alive")));
-    assert_eq!((&member["Addr"], &member["Tags"]), (&json!({"$bin": "7f000001"}), &json!({"role": "db"})));
+    assert_eq!(
+        (&member["Name"], &member["Status"]),
+        (&json!("beta"), &json!("alive"))
+    );
+    assert_eq!(
+        (&member["Addr"], &member["Tags"]),
+        (&json!({"$bin": "7f000001"}), &json!({"role": "db"}))
+    );
     // The agent is killed without leaving.
     drop(beta);
     let suspected = client.take(2);
-    assert_eq!((&suspected[0], &suspected[1]["Event"]), (&ok(3), &json!("member-suspect")));
-    assert_eq!((&suspected[1]["By"], &suspected[1]["Members"][0]["Name"]), (&json!("alpha"), &json!("beta")));
+    assert_eq!(
+        (&suspected[0], &suspected[1]["Event"]),
+        (&ok(3), &json!("member-suspect"))
+    );
+    assert_eq!(
+        (&suspected[1]["By"], &suspected[1]["Members"][0]["Name"]),
+        (&json!("alpha"), &json!("beta"))
+    );
     let failed = client.take(2);
-    assert_eq!((&failed[0], &failed[1]["Event"]), (&ok(2), &json!("member-failed")));
+    assert_eq!(
+        (&failed[0], &failed[1]["Event"]),
+        (&ok(2), &json!("member-failed"))
+    );
     assert_eq!(failed[1]["Members"][0]["Status"], json!("failed"));
-    client.ask(4, &Request::ForceLeave { node: "beta".to_owned(), prune: true }, 0);
-    assert_eq!(client.take_until(|value| value.get("Event").is_some())["Event"], json!("member-leave"));
-    assert_eq!(client.take_until(|value| value.get("Event").is_some())["Event"], json!("member-reap"));
+    client.ask(
+        4,
+        &Request::ForceLeave {
+            node: "beta".to_owned(),
+            prune: true,
+        },
+        0,
+    );
+    assert_eq!(
+        client.take_until(|value| value.get("Event").is_some())["Event"],
+        json!("member-leave")
+    );
+    assert_eq!(
+        client.take_until(|value| value.get("Event").is_some())["Event"],
+        json!("member-reap")
+    );
     alpha.wait_for("EventMemberFailed: beta 127.0.0.1");
     alpha.wait_for("agent: Force leaving node (prune): beta");
 }
@@ -76,7 +123,10 @@ fn member_events_are_coalesced_unless_a_stream_is_immediate() {
     let mut held = alpha.client();
     let mut at_once = alpha.client();
     for (client, immediate) in [(&mut held, false), (&mut at_once, true)] {
-        let stream = Request::Stream { filter: "member-join,member-update".to_owned(), immediate };
+        let stream = Request::Stream {
+            filter: "member-join,member-update".to_owned(),
+            immediate,
+        };
         assert_eq!(client.ask(2, &stream, 1), [ok(2)]);
     }
     // Coalescing replaces the first change with the second.
@@ -96,12 +146,21 @@ fn member_events_are_coalesced_unless_a_stream_is_immediate() {
         // On a machine this slow, the changes fall into two coalescing windows.
         told = held.take_until(|value| value.get("Event").is_some());
     }
-    assert_eq!((&told["Event"], told["Members"].as_array().unwrap().len()), (&json!("member-update"), 1));
+    assert_eq!(
+        (&told["Event"], told["Members"].as_array().unwrap().len()),
+        (&json!("member-update"), 1)
+    );
     assert_eq!(told["Members"][0]["Tags"], json!({"role": "db"}));
     // A delivered event is not repeated with the next event. (Serf repeats it every time.)
-    let beta = Agent::start(&["-node=beta", &format!("-join={}", alpha.address("Bind addr"))]);
+    let beta = Agent::start(&[
+        "-node=beta",
+        &format!("-join={}", alpha.address("Bind addr")),
+    ]);
     let told = held.take_until(|value| value.get("Event").is_some());
-    assert_eq!((&told["Event"], &told["Members"][0]["Name"]), (&json!("member-join"), &json!("beta")));
+    assert_eq!(
+        (&told["Event"], &told["Members"][0]["Name"]),
+        (&json!("member-join"), &json!("beta"))
+    );
     let tags = Some([("role".to_owned(), "cache".to_owned())].into());
     held.ask(5, &Request::Tags { tags, delete: None }, 1);
     let told = held.take_until(|value| value.get("Event").is_some());
@@ -113,27 +172,60 @@ fn member_events_are_coalesced_unless_a_stream_is_immediate() {
 fn coalescing_delivers_only_the_newest_user_event_of_a_name() {
     let agent = Agent::start(&["-node=alpha"]);
     let mut client = agent.client();
-    assert_eq!(client.ask(2, &Request::Stream { filter: "user".to_owned(), immediate: false }, 1), [ok(2)]);
+    assert_eq!(
+        client.ask(
+            2,
+            &Request::Stream {
+                filter: "user".to_owned(),
+                immediate: false
+            },
+            1
+        ),
+        [ok(2)]
+    );
     // Send them in one write, so that all three arrive during the second for which the first is held.
     let mut bytes = Vec::new();
-    for (seq, name, coalesce) in [(3, "deploy", true), (4, "deploy", true), (5, "at once", false)] {
-        Request::Event { name: name.to_owned(), payload: None, coalesce }.encode(seq, &mut bytes);
+    for (seq, name, coalesce) in [
+        (3, "deploy", true),
+        (4, "deploy", true),
+        (5, "at once", false),
+    ] {
+        Request::Event {
+            name: name.to_owned(),
+            payload: None,
+            coalesce,
+        }
+        .encode(seq, &mut bytes);
     }
     client.send(&bytes);
     let mut next = || {
         let told = client.take_until(|value| value.get("Event").is_some());
-        (told["Name"].as_str().unwrap().to_owned(), told["LTime"].as_u64().unwrap())
+        (
+            told["Name"].as_str().unwrap().to_owned(),
+            told["LTime"].as_u64().unwrap(),
+        )
     };
-    assert_eq!([next(), next()], [("at once".to_owned(), 3), ("deploy".to_owned(), 2)]);
+    assert_eq!(
+        [next(), next()],
+        [("at once".to_owned(), 3), ("deploy".to_owned(), 2)]
+    );
 }
 
 #[test]
 fn a_monitor_gets_the_backlog_and_what_follows() {
     let agent = Agent::start(&["-node=alpha", "-log-level=err"]);
     let mut client = agent.client();
-    let monitor = |level: &str| Request::Monitor { log_level: level.to_owned() };
-    for (level, message) in [("verbose", "Unknown log level: VERBOSE"), ("", "Unknown log level: ")] {
-        assert_eq!(client.ask(2, &monitor(level), 1), [json!({"Error": message, "Seq": 2})]);
+    let monitor = |level: &str| Request::Monitor {
+        log_level: level.to_owned(),
+    };
+    for (level, message) in [
+        ("verbose", "Unknown log level: VERBOSE"),
+        ("", "Unknown log level: "),
+    ] {
+        assert_eq!(
+            client.ask(2, &monitor(level), 1),
+            [json!({"Error": message, "Seq": 2})]
+        );
     }
     assert_eq!(client.ask(3, &monitor("debug"), 1), [ok(3)]);
     let has = |text: &'static str| {
@@ -148,18 +240,43 @@ fn a_monitor_gets_the_backlog_and_what_follows() {
     client.take_until(has(
         "[DEBUG] agent: Requesting user event send: deploy. Coalesced: false. Payload: \"x\"",
     ));
-    assert!(!agent.said().contains("[INFO]"), "the agent's own log level is unchanged: {}", agent.said());
+    assert!(
+        !agent.said().contains("[INFO]"),
+        "the agent's own log level is unchanged: {}",
+        agent.said()
+    );
 }
 
 #[test]
 fn coordinates_are_returned_for_members_that_have_one() {
     let agent = Agent::start(&["-node=alpha"]);
     let mut client = agent.client();
-    let own = client.ask(2, &Request::GetCoordinate { node: "alpha".to_owned() }, 2);
+    let own = client.ask(
+        2,
+        &Request::GetCoordinate {
+            node: "alpha".to_owned(),
+        },
+        2,
+    );
     let fresh = json!({"Adjustment": 0.0, "Error": 1.5, "Height": 1e-5, "Vec": vec![0.0; 8]});
-    assert_eq!(own, [json!({"Error": "", "Seq": 2}), json!({"Coord": fresh, "Ok": true})]);
-    let nobody = client.ask(3, &Request::GetCoordinate { node: "nobody".to_owned() }, 2);
-    assert_eq!((&nobody[0]["Error"], &nobody[1]["Ok"]), (&json!(""), &json!(false)));
+    assert_eq!(
+        own,
+        [
+            json!({"Error": "", "Seq": 2}),
+            json!({"Coord": fresh, "Ok": true})
+        ]
+    );
+    let nobody = client.ask(
+        3,
+        &Request::GetCoordinate {
+            node: "nobody".to_owned(),
+        },
+        2,
+    );
+    assert_eq!(
+        (&nobody[0]["Error"], &nobody[1]["Ok"]),
+        (&json!(""), &json!(false))
+    );
 }
 
 #[test]
@@ -173,8 +290,14 @@ fn stats_have_serfs_sections_and_keys() {
     let stats = agent.client().ask(2, &Request::Stats, 2).remove(1);
     assert_eq!(stats["agent"], json!({"name": "alpha"}));
     assert_eq!(stats["tags"], json!({"role": "web"}));
-    assert_eq!(stats["event_handlers"], json!({"*:": "true", "user:deploy": "true"}));
-    assert_eq!((&stats["serf"]["members"], &stats["serf"]["encrypted"]), (&json!("1"), &json!("false")));
+    assert_eq!(
+        stats["event_handlers"],
+        json!({"*:": "true", "user:deploy": "true"})
+    );
+    assert_eq!(
+        (&stats["serf"]["members"], &stats["serf"]["encrypted"]),
+        (&json!("1"), &json!("false"))
+    );
     let keys = |section: &str| stats[section].as_object().unwrap().len();
     assert_eq!((keys("runtime"), keys("serf")), (6, 12));
 }
@@ -183,10 +306,19 @@ fn stats_have_serfs_sections_and_keys() {
 fn a_bad_expression_gets_an_error_and_the_connection_stays_open() {
     let agent = Agent::start(&["-node=alpha"]);
     let mut client = agent.client();
-    let filtered =
-        |name: &str| Request::MembersFiltered { tags: None, status: String::new(), name: name.to_owned() };
+    let filtered = |name: &str| Request::MembersFiltered {
+        tags: None,
+        status: String::new(),
+        name: name.to_owned(),
+    };
     let refused = client.ask(2, &filtered("["), 2);
-    assert!(refused[0]["Error"].as_str().unwrap().starts_with("Failed to compile regex: "), "{refused:?}");
+    assert!(
+        refused[0]["Error"]
+            .as_str()
+            .unwrap()
+            .starts_with("Failed to compile regex: "),
+        "{refused:?}"
+    );
     assert_eq!(refused[1], json!({"Members": []}));
     let found = client.ask(3, &filtered("al.*"), 2);
     assert_eq!(found[1]["Members"][0]["Name"], json!("alpha"));
@@ -196,7 +328,12 @@ fn a_bad_expression_gets_an_error_and_the_connection_stays_open() {
 fn hostile_bytes_cost_their_connection_and_nothing_else() {
     let agent = Agent::start(&["-node=alpha"]);
     // Declared lengths of 4 GiB, unbounded nesting, and a key of the wrong type.
-    let large_text = [&[0x82, 0xa7][..], b"Command", &[0xdb, 0xff, 0xff, 0xff, 0xff]].concat();
+    let large_text = [
+        &[0x82, 0xa7][..],
+        b"Command",
+        &[0xdb, 0xff, 0xff, 0xff, 0xff],
+    ]
+    .concat();
     for bytes in [
         vec![0xdd; 64],
         vec![0x91; 4096],
@@ -210,7 +347,14 @@ fn hostile_bytes_cost_their_connection_and_nothing_else() {
         drop(client);
     }
     let mut endless = agent.connect();
-    endless.send(&[&[0x82, 0xa7][..], b"Command", &[0xdb, 0x7f, 0xff, 0xff, 0xff]].concat());
+    endless.send(
+        &[
+            &[0x82, 0xa7][..],
+            b"Command",
+            &[0xdb, 0x7f, 0xff, 0xff, 0xff],
+        ]
+        .concat(),
+    );
     for _chunk in 0..40 {
         endless.send(&vec![b'x'; 64 << 10]);
     }
@@ -223,14 +367,34 @@ fn hostile_bytes_cost_their_connection_and_nothing_else() {
 fn a_client_that_does_not_read_is_disconnected_without_affecting_others() {
     let agent = Agent::start(&["-node=alpha", "-log-level=info"]);
     let mut idle = agent.client();
-    idle.ask(2, &Request::Stream { filter: "*".to_owned(), immediate: false }, 1);
-    idle.ask(3, &Request::Monitor { log_level: "debug".to_owned() }, 0);
+    idle.ask(
+        2,
+        &Request::Stream {
+            filter: "*".to_owned(),
+            immediate: false,
+        },
+        1,
+    );
+    idle.ask(
+        3,
+        &Request::Monitor {
+            log_level: "debug".to_owned(),
+        },
+        0,
+    );
     let mut busy = agent.client();
     let payload = vec![b'x'; 400];
     let mut seq = 2;
     let deadline = Instant::now() + 2 * DEADLINE;
-    while !agent.said().contains("has read nothing for 10s; closing its connection") {
-        assert!(Instant::now() < deadline, "the client was not disconnected:\n{}", agent.said().len());
+    while !agent
+        .said()
+        .contains("has read nothing for 10s; closing its connection")
+    {
+        assert!(
+            Instant::now() < deadline,
+            "the client was not disconnected:\n{}",
+            agent.said().len()
+        );
         for _burst in 0..50 {
             seq += 1;
             assert_eq!(busy.ask(seq, &event("load", payload.clone()), 1), [ok(seq)]);

@@ -41,10 +41,22 @@ fn a_token_from_a_file_is_required() {
     let agent = Agent::start(&[&format!("-config-file={file}")]);
     let mut client = agent.client();
     let refused = client.ask(2, &Request::Members, 1);
-    assert_eq!(refused, [json!({"Error": error_text::AUTH_REQUIRED, "Seq": 2})]);
-    let accepted = client.ask(3, &Request::Auth { key: "sesame".to_owned() }, 1);
+    assert_eq!(
+        refused,
+        [json!({"Error": error_text::AUTH_REQUIRED, "Seq": 2})]
+    );
+    let accepted = client.ask(
+        3,
+        &Request::Auth {
+            key: "sesame".to_owned(),
+        },
+        1,
+    );
     assert_eq!(accepted, [json!({"Error": "", "Seq": 3})]);
-    assert_eq!(client.ask(4, &Request::Members, 2)[1]["Members"][0]["Name"], "guarded");
+    assert_eq!(
+        client.ask(4, &Request::Members, 2)[1]["Members"][0]["Name"],
+        "guarded"
+    );
 }
 
 #[test]
@@ -63,14 +75,26 @@ fn a_reload_replaces_handlers_level_and_tags_and_names_what_needs_a_restart() {
     let mut client = agent.client();
     let mut event = |seq| {
         let payload = Vec::new().into();
-        let sent = client.ask(seq, &Request::Event { name: "go".into(), payload, coalesce: false }, 1);
+        let sent = client.ask(
+            seq,
+            &Request::Event {
+                name: "go".into(),
+                payload,
+                coalesce: false,
+            },
+            1,
+        );
         assert_eq!(sent, [json!({"Error": "", "Seq": seq})]);
     };
     event(2);
     let deadline = Instant::now() + DEADLINE;
     let wait_for = |file: &PathBuf| {
         while !file.exists() {
-            assert!(Instant::now() < deadline, "{} was not written", file.display());
+            assert!(
+                Instant::now() < deadline,
+                "{} was not written",
+                file.display()
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
     };
@@ -89,16 +113,26 @@ fn a_reload_replaces_handlers_level_and_tags_and_names_what_needs_a_restart() {
     );
     event(3);
     wait_for(&new);
-    assert_eq!(fs::read_to_string(&old).unwrap(), "ran\n", "the old handler is gone");
+    assert_eq!(
+        fs::read_to_string(&old).unwrap(),
+        "ran\n",
+        "the old handler is gone"
+    );
     agent.wait_for("[DEBUG]");
     let stats = agent.client().ask(2, &Request::Stats, 2);
     assert_eq!(stats[1]["tags"], json!({"v": "2"}));
-    assert_eq!(stats[1]["event_handlers"], json!({"user:go": handler(&new).split_once('=').unwrap().1}));
+    assert_eq!(
+        stats[1]["event_handlers"],
+        json!({"user:go": handler(&new).split_once('=').unwrap().1})
+    );
     // The reloaded setting takes effect: the agent now leaves on SIGTERM.
     agent.signal("TERM");
     let (status, output) = agent.wait();
     assert_eq!(status.code(), Some(0), "{output}");
-    assert!(output.contains("==> Gracefully shutting down agent...\n"), "{output}");
+    assert!(
+        output.contains("==> Gracefully shutting down agent...\n"),
+        "{output}"
+    );
 }
 
 /// A reload keeps the tags from a tags file, and oversized tags are never written to it.
@@ -116,11 +150,17 @@ fn a_tags_file_survives_reloads_and_tags_that_do_not_fit() {
     let kept = "{\n  \"a\": \"1\",\n  \"b\": \"2\"\n}";
     assert_eq!(fs::read_to_string(&file).unwrap(), kept);
     let refused = "Encoded length of tags exceeds limit of 512 bytes";
-    assert_eq!(set(3, &"y".repeat(600)), [json!({"Error": refused, "Seq": 3})]);
+    assert_eq!(
+        set(3, &"y".repeat(600)),
+        [json!({"Error": refused, "Seq": 3})]
+    );
     agent.signal("HUP");
     agent.wait_for("agent: configuration reloaded");
     assert_eq!(fs::read_to_string(&file).unwrap(), kept);
-    assert_eq!(agent.client().ask(2, &Request::Stats, 2)[1]["tags"], json!({"a": "1", "b": "2"}));
+    assert_eq!(
+        agent.client().ask(2, &Request::Stats, 2)[1]["tags"],
+        json!({"a": "1", "b": "2"})
+    );
 }
 
 #[test]
@@ -141,13 +181,28 @@ fn a_keyring_file_enables_encryption() {
     let file = directory.write("k.json", keys);
     let first = Agent::start(&["-node=first", &format!("-keyring-file={file}")]);
     let output = first.wait_for("[INFO] agent: Restored keyring with 2 keys from ");
-    assert!(output.contains("                      Encrypted: true\n"), "{output}");
+    assert!(
+        output.contains("                      Encrypted: true\n"),
+        "{output}"
+    );
     let join = format!("-join={}", first.address("Bind addr"));
-    Agent::start(&["-node=second", "-encrypt=ZWTL+bgjHyQPhJRKcFe3ccirc2SFHmc/Nw67l8NQfdk=", &join])
-        .wait_for("Synced with 1");
+    Agent::start(&[
+        "-node=second",
+        "-encrypt=ZWTL+bgjHyQPhJRKcFe3ccirc2SFHmc/Nw67l8NQfdk=",
+        &join,
+    ])
+    .wait_for("Synced with 1");
     let (status, _output) = Agent::spawn(&["-node=third", &join]).wait();
-    assert_eq!(status.code(), Some(1), "an agent without the key cannot join");
-    assert_eq!(fs::read_to_string(&file).unwrap(), keys, "an unchanged file is not rewritten");
+    assert_eq!(
+        status.code(),
+        Some(1),
+        "an agent without the key cannot join"
+    );
+    assert_eq!(
+        fs::read_to_string(&file).unwrap(),
+        keys,
+        "an unchanged file is not rewritten"
+    );
 }
 
 #[test]
@@ -156,8 +211,14 @@ fn metrics_go_to_statsd_and_are_served_to_prometheus() {
     let statsd = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     statsd.set_read_timeout(Some(DEADLINE)).unwrap();
     // The port was free a moment ago, and no other test uses this address.
-    let free = std::net::TcpListener::bind("127.0.0.9:0").unwrap().local_addr().unwrap();
-    let text = format!(r#"{{"statsd_addr": "{}", "metrics_addr": "{free}"}}"#, statsd.local_addr().unwrap());
+    let free = std::net::TcpListener::bind("127.0.0.9:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
+    let text = format!(
+        r#"{{"statsd_addr": "{}", "metrics_addr": "{free}"}}"#,
+        statsd.local_addr().unwrap()
+    );
     let file = directory.write("c.json", &text);
     let agent = Agent::start(&[&format!("-config-file={file}")]);
     drop(agent.client());
@@ -173,7 +234,8 @@ fn metrics_go_to_statsd_and_are_served_to_prometheus() {
         }
     }
     let mut page = std::net::TcpStream::connect(free).unwrap();
-    page.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
+    page.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+        .unwrap();
     let mut answer = String::new();
     page.read_to_string(&mut answer).unwrap();
     assert!(
@@ -200,7 +262,15 @@ fn sigusr1_writes_the_last_minute_to_standard_error() {
     let agent = Agent::run(command);
     agent.wait_for("Log data will now stream in");
     let payload = Vec::new().into();
-    agent.client().ask(2, &Request::Event { name: "deploy now".into(), payload, coalesce: false }, 1);
+    agent.client().ask(
+        2,
+        &Request::Event {
+            name: "deploy now".into(),
+            payload,
+            coalesce: false,
+        },
+        1,
+    );
     let deadline = Instant::now() + DEADLINE;
     let wanted = [
         "[C] 'serf-agent.agent.ipc.accept': Count: 1 Sum: 1.000 LastUpdated: ",
@@ -225,11 +295,16 @@ fn sigusr1_writes_the_last_minute_to_standard_error() {
 fn the_banner_names_the_cluster_to_discover() {
     let agent = Agent::start(&["-discover=a cluster of its own"]);
     let banner = agent.wait_for("mDNS cluster");
-    assert!(banner.contains("\n                   mDNS cluster: a cluster of its own\n"), "{banner}");
+    assert!(
+        banner.contains("\n                   mDNS cluster: a cluster of its own\n"),
+        "{banner}"
+    );
     let (status, output) = Agent::spawn(&["-discover=x", "-mdns-iface=nosuch0"]).wait();
     assert_eq!(status.code(), Some(1), "{output}");
     assert!(
-        output.starts_with("==> Invalid mDNS network interface: route ip+net: no such network interface"),
+        output.starts_with(
+            "==> Invalid mDNS network interface: route ip+net: no such network interface"
+        ),
         "{output}"
     );
 }
@@ -242,7 +317,13 @@ fn a_snapshot_finds_the_cluster_again() {
     let first = Agent::start(&["-node=first"]);
     let join = format!("-join={}", first.address("Bind addr"));
     let second = Agent::start(&["-node=second", &snapshot, &join]);
-    assert!(second.said().contains("                       Snapshot: true\n"), "{}", second.said());
+    assert!(
+        second
+            .said()
+            .contains("                       Snapshot: true\n"),
+        "{}",
+        second.said()
+    );
     first.wait_for("EventMemberJoin: second");
     second.signal("TERM");
     assert_eq!(second.wait().0.code(), Some(1));

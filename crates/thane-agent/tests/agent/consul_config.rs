@@ -17,8 +17,14 @@ const KEY: &str = "cg8StVXbQJ0gPvMd9o7yrg==";
 
 /// Runs a command that needs no agent, and returns whether it succeeded and all that it printed.
 fn thane(words: &[&str]) -> (bool, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_thane")).args(words).output().unwrap();
-    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    let output = Command::new(env!("CARGO_BIN_EXE_thane"))
+        .args(words)
+        .output()
+        .unwrap();
+    (
+        output.status.success(),
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+    )
 }
 
 fn write(path: &str, text: &str) {
@@ -27,7 +33,19 @@ fn write(path: &str, text: &str) {
 }
 
 fn migrate(from: &str, to: &str, flags: &[&str]) -> (bool, String) {
-    thane(&[&["migrate", "consul-config", "-acl=false", &format!("-out={to}"), from], flags].concat())
+    thane(
+        &[
+            &[
+                "migrate",
+                "consul-config",
+                "-acl=false",
+                &format!("-out={to}"),
+                from,
+            ],
+            flags,
+        ]
+        .concat(),
+    )
 }
 
 /// Starts an agent with nothing but its configuration directory.
@@ -62,13 +80,22 @@ fn a_translated_server_and_client_form_a_cluster() {
     assert!(resolves(&format!("{server}:8600"), "web.service.eu.consul"));
     wait_until_said(&agents[1], &["order", "status"], "leads");
     let put = || http(&format!("{client}:8500"), "PUT /v1/kv/a?cas=0");
-    assert_eq!([put(), put()].map(|response| response.trim_end().ends_with("true")), [true, false]);
+    assert_eq!(
+        [put(), put()].map(|response| response.trim_end().ends_with("true")),
+        [true, false]
+    );
 }
 
 #[test]
 fn the_example_of_the_reference_gives_its_report() {
-    let block =
-        |language: &str| PAGE.split_once(&format!("```{language}\n")).unwrap().1.split_once("```").unwrap().0;
+    let block = |language: &str| {
+        PAGE.split_once(&format!("```{language}\n"))
+            .unwrap()
+            .1
+            .split_once("```")
+            .unwrap()
+            .0
+    };
     let folders = Folders::new("consul-config-example");
     write(&folders.of("consul.d/consul.hcl"), block("hcl"));
     let (command, shown) = block("console").split_once('\n').unwrap();
@@ -77,7 +104,10 @@ fn the_example_of_the_reference_gives_its_report() {
     let (succeeded, report) = thane(&command.split(' ').skip(2).collect::<Vec<_>>());
     // The page shows the report as a terminal wraps it.
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-    assert_eq!((succeeded, words(&report.replace(&root, "/etc/"))), (true, words(shown)));
+    assert_eq!(
+        (succeeded, words(&report.replace(&root, "/etc/"))),
+        (true, words(shown))
+    );
 }
 
 #[test]
@@ -85,11 +115,16 @@ fn every_recorded_definition_is_translated() {
     let folders = Folders::new("consul-config-definitions");
     let block = Block::take();
     let host = block.address(1).to_string();
-    let vectors: Value =
-        serde_json::from_str(include_str!("../../../thane-services/tests/vectors/definitions.json")).unwrap();
+    let vectors: Value = serde_json::from_str(include_str!(
+        "../../../thane-services/tests/vectors/definitions.json"
+    ))
+    .unwrap();
     for (name, text) in vectors["files"].as_object().unwrap() {
-        let text =
-            text.as_str().unwrap().replace("$backend_ip", &host).replace("$backend", &format!("{host}:1"));
+        let text = text
+            .as_str()
+            .unwrap()
+            .replace("$backend_ip", &host)
+            .replace("$backend", &format!("{host}:1"));
         write(&folders.of(&format!("consul.d/{name}")), &text);
     }
     let (succeeded, report) = migrate(&folders.of("consul.d"), &folders.of("thane.d"), &[]);
@@ -101,7 +136,10 @@ fn every_recorded_definition_is_translated() {
             "-http-addr=127.0.0.1:0",
         ]);
         let listed = said(&agent, &["services"]).1;
-        listed.lines().map(|line| line.split(' ').next().unwrap().to_owned()).collect::<Vec<_>>()
+        listed
+            .lines()
+            .map(|line| line.split(' ').next().unwrap().to_owned())
+            .collect::<Vec<_>>()
     };
     let translated = services("thane.d");
     assert!(translated.len() > 10, "{translated:?}");
@@ -121,15 +159,24 @@ fn nothing_is_overwritten_and_nothing_is_written_after_an_error() {
     ] {
         write(&from, text);
         let (succeeded, report) = migrate(&from, &to, flags);
-        assert!(succeeded == (flags == ["-dry-run"]) && report.contains(expected), "{text}: {report}");
+        assert!(
+            succeeded == (flags == ["-dry-run"]) && report.contains(expected),
+            "{text}: {report}"
+        );
         assert!(!Path::new(&folders.of("new")).exists(), "{text}");
     }
     write(&from, &format!("encrypt = \"{KEY}\""));
     write(&format!("{to}/secrets.json"), "{}");
     let (succeeded, report) = migrate(&from, &to, &[]);
-    assert!(!succeeded && report.contains("secrets.json already exists"), "{report}");
+    assert!(
+        !succeeded && report.contains("secrets.json already exists"),
+        "{report}"
+    );
     assert_eq!(fs::read_dir(&to).unwrap().count(), 1);
-    assert_eq!(fs::read_to_string(format!("{to}/secrets.json")).unwrap(), "{}");
+    assert_eq!(
+        fs::read_to_string(format!("{to}/secrets.json")).unwrap(),
+        "{}"
+    );
 }
 
 #[test]
@@ -145,7 +192,11 @@ fn an_ignored_consul_key_is_reported_everywhere_until_thane_has_a_key() {
     );
     let agent = Agent::start(&[&format!("-config-dir={directory}")]);
     agent.wait_for(what);
-    assert!(said(&agent, &["doctor", "-format=json"]).1.contains("consul-config-ignored"));
+    assert!(
+        said(&agent, &["doctor", "-format=json"])
+            .1
+            .contains("consul-config-ignored")
+    );
     write(&folders.of("key.toml"), &format!("encrypt_key = \"{KEY}\""));
     assert!(thane(&["validate", &directory]).0);
 }
@@ -157,19 +208,38 @@ fn a_reload_reports_its_result_to_the_caller() {
     write(&file, "log_level = \"INFO\"");
     let agent = Agent::start(&[&format!("-config-file={file}")]);
     for (text, succeeds, expected) in [
-        ("[tags]\nrole = \"web\"", true, "Reloaded the configuration.\n"),
+        (
+            "[tags]\nrole = \"web\"",
+            true,
+            "Reloaded the configuration.\n",
+        ),
         (
             "profile = \"wan\"\n[tags]\nrole = \"db\"",
             true,
             "Restart the agent to apply changes to profile.\n",
         ),
-        ("log_level = \"loud\"\n[tags]\nrole = \"db\"", false, "Invalid log level: LOUD"),
-        ("profile = \"far\"\n[tags]\nrole = \"db\"", false, "A restart would fail: Unknown profile: far"),
-        ("\nnod_name = \"a\"", false, "agent.toml:2:1: did you mean node_name?"),
+        (
+            "log_level = \"loud\"\n[tags]\nrole = \"db\"",
+            false,
+            "Invalid log level: LOUD",
+        ),
+        (
+            "profile = \"far\"\n[tags]\nrole = \"db\"",
+            false,
+            "A restart would fail: Unknown profile: far",
+        ),
+        (
+            "\nnod_name = \"a\"",
+            false,
+            "agent.toml:2:1: did you mean node_name?",
+        ),
     ] {
         write(&file, text);
         let (succeeded, printed) = said(&agent, &["reload"]);
-        assert!(succeeded == succeeds && printed.contains(expected), "{text}: {printed}");
+        assert!(
+            succeeded == succeeds && printed.contains(expected),
+            "{text}: {printed}"
+        );
     }
     assert!(said(&agent, &["members"]).1.contains("role=db"));
 }
@@ -180,10 +250,18 @@ fn the_modes_do_not_depend_on_the_umask() {
     let [from, to] = ["consul.hcl", "thane.d"].map(|name| folders.of(name));
     write(&from, &format!("encrypt = \"{KEY}\""));
     let script = r#"umask 077; exec "$0" migrate consul-config -acl=false -out="$1" "$2""#;
-    let output =
-        Command::new("sh").args(["-c", script, env!("CARGO_BIN_EXE_thane"), &to, &from]).output().unwrap();
+    let output = Command::new("sh")
+        .args(["-c", script, env!("CARGO_BIN_EXE_thane"), &to, &from])
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{output:?}");
-    let mode = |name| fs::metadata(format!("{to}/{name}")).unwrap().permissions().mode() & 0o777;
+    let mode = |name| {
+        fs::metadata(format!("{to}/{name}"))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o777
+    };
     assert_eq!(["agent.json", "secrets.json"].map(mode), [0o644, 0o600]);
 }
 
@@ -195,7 +273,8 @@ fn an_existing_file_that_opens_the_agent_is_pointed_out() {
     write(&format!("{to}/trial.toml"), "rpc_addr = \"0.0.0.0:7373\"");
     let (succeeded, report) = migrate(&from, &to, &[]);
     assert!(
-        succeeded && report.contains("trial.toml sets rpc_addr, so the agent may be less protected"),
+        succeeded
+            && report.contains("trial.toml sets rpc_addr, so the agent may be less protected"),
         "{report}"
     );
 }

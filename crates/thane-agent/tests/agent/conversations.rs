@@ -22,8 +22,13 @@ struct Recordings(BTreeMap<String, Value>);
 
 impl Recordings {
     fn load() -> Self {
-        let all: Vec<Value> = serde_json::from_str(include_str!("vectors/conversations.json")).unwrap();
-        Self(all.into_iter().map(|one| (one["name"].as_str().unwrap().to_owned(), one)).collect())
+        let all: Vec<Value> =
+            serde_json::from_str(include_str!("vectors/conversations.json")).unwrap();
+        Self(
+            all.into_iter()
+                .map(|one| (one["name"].as_str().unwrap().to_owned(), one))
+                .collect(),
+        )
     }
 
     fn steps(&self, name: &str) -> Vec<Value> {
@@ -47,7 +52,9 @@ impl Pair {
         let join = format!("-join={host}:7946");
         let beta = Agent::start(&[&["-node=beta", &beta_bind, &join][..], beta].concat());
         for agent in [&alpha, &beta] {
-            agent.wait_until("two members", |said| said.matches("EventMemberJoin: ").count() == 2);
+            agent.wait_until("two members", |said| {
+                said.matches("EventMemberJoin: ").count() == 2
+            });
         }
         // Both join events are held for a second, and may arrive together or separately. They are not part of the recording.
         alpha.wait_until("beta's join event", |said| {
@@ -55,7 +62,11 @@ impl Pair {
             after.contains("Received event: member-join")
         });
         let beta_address = format!("{host}:7947");
-        Self { alpha, beta, beta_address }
+        Self {
+            alpha,
+            beta,
+            beta_address,
+        }
     }
 
     fn replay(&self, recordings: &Recordings, name: &str) {
@@ -80,7 +91,10 @@ struct Replay {
 
 impl Replay {
     fn new(agent: &Agent, beta_address: &str) -> Self {
-        Self { client: agent.connect(), beta_address: beta_address.to_owned() }
+        Self {
+            client: agent.connect(),
+            beta_address: beta_address.to_owned(),
+        }
     }
 
     fn run(&mut self, steps: &[Value], name: &str, mut at: impl FnMut(&str)) {
@@ -91,13 +105,22 @@ impl Replay {
             if let Some(bytes) = step["send"].as_str() {
                 answers.extend(monitors(&unhex(bytes)).into_iter().map(|seq| (seq, 0)));
                 let ours = hex(self.beta_address.as_bytes());
-                self.client.send(&unhex(&bytes.replace(&hex(RECORDED_BETA.as_bytes()), &ours)));
+                self.client.send(&unhex(
+                    &bytes.replace(&hex(RECORDED_BETA.as_bytes()), &ours),
+                ));
             } else if let Some(expected) = step["expect"].as_array() {
                 let (expected, logs) = without_logs(expected, &mut answers);
-                self.expect(&expected, logs, &mut answers, &format!("step {number} of {name}"), &mut at);
+                self.expect(
+                    &expected,
+                    logs,
+                    &mut answers,
+                    &format!("step {number} of {name}"),
+                    &mut at,
+                );
             } else {
                 let rest: Vec<Value> = self.client.until_closed();
-                let is_log = |value: &Value| value.get("Log").is_some() || value["Error"] == json!("");
+                let is_log =
+                    |value: &Value| value.get("Log").is_some() || value["Error"] == json!("");
                 assert!(rest.iter().all(is_log), "step {number} of {name}: {rest:?}");
             }
         }
@@ -115,8 +138,13 @@ impl Replay {
         let mut found = Vec::new();
         let deadline = Instant::now() + DEADLINE;
         while found.len() < expected.len() || !logs.is_empty() {
-            assert!(Instant::now() < deadline, "{what}: {found:?}, still without {logs:?}");
-            let next = expected.get(found.len() + 1).and_then(|value| value["Event"].as_str());
+            assert!(
+                Instant::now() < deadline,
+                "{what}: {found:?}, still without {logs:?}"
+            );
+            let next = expected
+                .get(found.len() + 1)
+                .and_then(|value| value["Event"].as_str());
             if let Some(event) = next {
                 at(event);
             }
@@ -148,11 +176,17 @@ fn monitors(bytes: &[u8]) -> Vec<u64> {
     let mut decoder = RequestDecoder::new();
     decoder.push(bytes);
     let requests = std::iter::from_fn(|| decoder.next_request().ok().flatten());
-    requests.filter(|(_, request)| matches!(request, Request::Monitor { .. })).map(|(seq, _)| seq).collect()
+    requests
+        .filter(|(_, request)| matches!(request, Request::Monitor { .. }))
+        .map(|(seq, _)| seq)
+        .collect()
 }
 
 /// Splits the expected values into log lines and everything else. Also counts the responses for each sequence number that has a monitor.
-fn without_logs(expected: &[Value], answers: &mut BTreeMap<u64, usize>) -> (Vec<Value>, Vec<String>) {
+fn without_logs(
+    expected: &[Value],
+    answers: &mut BTreeMap<u64, usize>,
+) -> (Vec<Value>, Vec<String>) {
     let mut values = Vec::<Value>::new();
     let mut logs = Vec::new();
     for value in expected {
@@ -166,7 +200,10 @@ fn without_logs(expected: &[Value], answers: &mut BTreeMap<u64, usize>) -> (Vec<
         }
     }
     for (seq, left) in answers {
-        *left += values.iter().filter(|value| value["Seq"].as_u64() == Some(*seq)).count();
+        *left += values
+            .iter()
+            .filter(|value| value["Seq"].as_u64() == Some(*seq))
+            .count();
     }
     (values, logs)
 }
@@ -206,7 +243,10 @@ fn steady(mut value: Value) -> Value {
 
 /// Prints the number of matching recordings, for the table of `cargo xtask compat`.
 fn tell(what: &str, same: usize, listed: usize) {
-    eprintln!("compat: RPC conversations, {what} | cases={} same={same} listed={listed}", same + listed);
+    eprintln!(
+        "compat: RPC conversations, {what} | cases={} same={same} listed={listed}",
+        same + listed
+    );
 }
 
 #[test]
@@ -216,7 +256,11 @@ fn an_agent_with_a_token_admits_clients_that_present_it() {
     let file = folder.0.join("auth.json");
     std::fs::write(&file, json!({"rpc_auth": "sesame"}).to_string()).unwrap();
     let bind = format!("-bind={}:7946", short_host());
-    let alpha = Agent::start(&["-node=alpha", &bind, &format!("-config-file={}", file.display())]);
+    let alpha = Agent::start(&[
+        "-node=alpha",
+        &bind,
+        &format!("-config-file={}", file.display()),
+    ]);
     let same = [
         "auth_empty",
         "auth_required_no_body_command",
@@ -240,7 +284,10 @@ fn an_agent_with_a_token_admits_clients_that_present_it() {
 #[test]
 fn two_agents_answer_as_recorded() {
     let recordings = Recordings::load();
-    let pair = Pair::start(&["-tag=role=web", "-tag=dc=east"], &["-tag=role=db", "-tag=dc=west"]);
+    let pair = Pair::start(
+        &["-tag=role=web", "-tag=dc=east"],
+        &["-tag=role=db", "-tag=dc=west"],
+    );
     let same = [
         "edge_nil_fields",
         "force_leave",
@@ -263,7 +310,11 @@ fn two_agents_answer_as_recorded() {
         assert_eq!(steps.pop(), Some(json!({"closed": true})));
         let mut replay = Replay::new(&pair.alpha, &pair.beta_address);
         replay.run(&steps, name, |_moment| {});
-        assert_eq!(replay.client.take(1), [json!({"Error": "", "Seq": seq})], "{name}");
+        assert_eq!(
+            replay.client.take(1),
+            [json!({"Error": "", "Seq": seq})],
+            "{name}"
+        );
     }
     // Differs from Serf, which closes the connection without a response.
     let mut steps = recordings.steps("members_filtered_bad_regex");
@@ -271,7 +322,13 @@ fn two_agents_answer_as_recorded() {
     let mut replay = Replay::new(&pair.alpha, &pair.beta_address);
     replay.run(&steps, "members_filtered_bad_regex", |_moment| {});
     let [header, body] = replay.client.take(2).try_into().unwrap();
-    assert!(header["Error"].as_str().unwrap().starts_with("Failed to compile regex: "), "{header}");
+    assert!(
+        header["Error"]
+            .as_str()
+            .unwrap()
+            .starts_with("Failed to compile regex: "),
+        "{header}"
+    );
     assert_eq!(body, json!({"Members": []}));
     tell("two agents", same.len(), 3);
 }
@@ -281,7 +338,13 @@ fn an_ipv6_address_has_sixteen_bytes() {
     let six = Agent::start(&["-node=six", "-bind=[::1]:0"]);
     let mut steps = Recordings::load().steps("members_ipv6");
     // The port varies between runs.
-    let port: u64 = six.address("Bind addr").rsplit(':').next().unwrap().parse().unwrap();
+    let port: u64 = six
+        .address("Bind addr")
+        .rsplit(':')
+        .next()
+        .unwrap()
+        .parse()
+        .unwrap();
     steps[3]["expect"][1]["Members"][0]["Port"] = port.into();
     Replay::new(&six, RECORDED_BETA).run(&steps, "members_ipv6", |_moment| {});
     tell("IPv6", 1, 0);
@@ -292,7 +355,13 @@ fn a_query_lasts_as_long_as_the_profile_says() {
     let alpha = Agent::start(&["-node=alpha"]);
     let mut began = Instant::now();
     let steps = Recordings::load().steps("query_default_timeout");
-    let last_send = format!("send {}", steps.iter().rposition(|step| step["send"].is_string()).unwrap());
+    let last_send = format!(
+        "send {}",
+        steps
+            .iter()
+            .rposition(|step| step["send"].is_string())
+            .unwrap()
+    );
     Replay::new(&alpha, RECORDED_BETA).run(&steps, "query_default_timeout", |moment| {
         if moment == last_send {
             began = Instant::now();
@@ -301,7 +370,11 @@ fn a_query_lasts_as_long_as_the_profile_says() {
             std::thread::sleep(Duration::from_millis(310));
         }
     });
-    assert!(began.elapsed() >= Duration::from_millis(3200), "the query ended after {:?}", began.elapsed());
+    assert!(
+        began.elapsed() >= Duration::from_millis(3200),
+        "the query ended after {:?}",
+        began.elapsed()
+    );
     tell("the default timeout", 1, 0);
 }
 
@@ -329,12 +402,16 @@ fn leaving_agents_answer_as_recorded() {
     // With this profile a leave takes about five seconds, which is enough for the concurrent steps even on a busy machine.
     let slow_leave = ["-profile=wan"];
     let pair = Pair::start(&slow_leave, &slow_leave);
-    pair.replay_with(&recordings.steps("commands_while_leaving"), "commands_while_leaving", |moment| {
-        if moment == "send 2" {
-            pair.alpha.signal("INT");
-            pair.alpha.wait_for("Gracefully shutting down agent...");
-        }
-    });
+    pair.replay_with(
+        &recordings.steps("commands_while_leaving"),
+        "commands_while_leaving",
+        |moment| {
+            if moment == "send 2" {
+                pair.alpha.signal("INT");
+                pair.alpha.wait_for("Gracefully shutting down agent...");
+            }
+        },
+    );
 
     let pair = Pair::start(&slow_leave, &slow_leave);
     let [mut first, mut second] = [(); 2].map(|()| Replay::new(&pair.alpha, RECORDED_BETA));
@@ -343,8 +420,15 @@ fn leaving_agents_answer_as_recorded() {
     assert_eq!(steps.pop(), Some(json!({"closed": true})));
     first.run(&steps, "leave_first_client", |_moment| {});
     pair.alpha.wait_for("Graceful leave triggered");
-    second.run(&recordings.steps("leave_second_client"), "leave_second_client", |_moment| {});
-    assert_eq!(first.client.until_closed(), [json!({"Error": "", "Seq": 2})]);
+    second.run(
+        &recordings.steps("leave_second_client"),
+        "leave_second_client",
+        |_moment| {},
+    );
+    assert_eq!(
+        first.client.until_closed(),
+        [json!({"Error": "", "Seq": 2})]
+    );
     assert_eq!(pair.alpha.wait().0.code(), Some(0));
     tell("leaving", 3, 1);
 }
@@ -352,11 +436,16 @@ fn leaving_agents_answer_as_recorded() {
 /// Keeps only the events about one member. Differs from Serf, which keeps repeating updates about other members.
 fn only_of(member: &str, mut steps: Vec<Value>) -> Vec<Value> {
     for step in &mut steps {
-        let Some(expected) = step["expect"].as_array_mut() else { continue };
+        let Some(expected) = step["expect"].as_array_mut() else {
+            continue;
+        };
         let mut kept = Vec::<Value>::new();
         for mut value in std::mem::take(expected) {
             if value.get("Event").is_some() {
-                value["Members"].as_array_mut().unwrap().retain(|told| told["Name"] == member);
+                value["Members"]
+                    .as_array_mut()
+                    .unwrap()
+                    .retain(|told| told["Name"] == member);
                 if value["Members"] == json!([]) {
                     kept.pop();
                     continue;
@@ -372,7 +461,10 @@ fn only_of(member: &str, mut steps: Vec<Value>) -> Vec<Value> {
 #[test]
 fn membership_changes_are_reported_as_recorded() {
     let recordings = Recordings::load();
-    let pair = Pair::start(&["-tag=role=web", "-tag=dc=east"], &["-tag=role=db", "-tag=dc=west"]);
+    let pair = Pair::start(
+        &["-tag=role=web", "-tag=dc=east"],
+        &["-tag=role=db", "-tag=dc=west"],
+    );
     let host = pair.beta_address.strip_suffix(":7947").unwrap().to_owned();
     let mut gamma = None;
     let steps = only_of("gamma", recordings.steps("stream_member"));
@@ -384,7 +476,12 @@ fn membership_changes_are_reported_as_recorded() {
             "member-join" if gamma.is_none() => {
                 let bind = format!("-bind={host}:7948");
                 let join = format!("-join={host}:7946");
-                gamma = Some(Agent::start(&["-node=gamma", "-tag=role=cache", &bind, &join]));
+                gamma = Some(Agent::start(&[
+                    "-node=gamma",
+                    "-tag=role=cache",
+                    &bind,
+                    &join,
+                ]));
             }
             "member-update" => {
                 let tags = Some([("x".to_owned(), "1".to_owned())].into());
@@ -439,11 +536,19 @@ fn keys_are_managed_as_recorded() {
     let (cut_off, rest) = steps.split_at(6);
     let mut replay = Replay::new(&pair.alpha, &pair.beta_address);
     replay.run(&cut_off[..2], "keys_errors", |_moment| {});
-    for (step, error) in [(2, "1/2 nodes reported failure"), (4, "2/2 nodes reported failure")] {
-        replay.client.send(&unhex(cut_off[step]["send"].as_str().unwrap()));
+    for (step, error) in [
+        (2, "1/2 nodes reported failure"),
+        (4, "2/2 nodes reported failure"),
+    ] {
+        replay
+            .client
+            .send(&unhex(cut_off[step]["send"].as_str().unwrap()));
         let [header, body] = replay.client.take(2).try_into().unwrap();
         assert_eq!(header["Error"], error, "{body}");
-        assert_eq!(body["Messages"]["beta"], "requested key is not in the keyring", "{body}");
+        assert_eq!(
+            body["Messages"]["beta"], "requested key is not in the keyring",
+            "{body}"
+        );
     }
     // From this point on, beta is cut off in the recording.
     pair.beta.kill();

@@ -13,7 +13,10 @@ use crate::voters::{Folders, said};
 
 #[test]
 fn everything_works_from_the_first_connection_and_nothing_is_left_behind() {
-    if !entered(module_path!(), "everything_works_from_the_first_connection_and_nothing_is_left_behind") {
+    if !entered(
+        module_path!(),
+        "everything_works_from_the_first_connection_and_nothing_is_left_behind",
+    ) {
         return;
     }
     let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
@@ -25,23 +28,39 @@ fn everything_works_from_the_first_connection_and_nothing_is_left_behind() {
         std::thread::sleep(Duration::from_millis(1));
     }
     let session = http("127.0.0.1:8500", "PUT /v1/session/create");
-    let id = session.split('"').nth(3).unwrap_or_else(|| panic!("{session}"));
-    assert!(http("127.0.0.1:8500", &format!("PUT /v1/kv/job?acquire={id}")).trim_end().ends_with("true"));
+    let id = session
+        .split('"')
+        .nth(3)
+        .unwrap_or_else(|| panic!("{session}"));
+    assert!(
+        http("127.0.0.1:8500", &format!("PUT /v1/kv/job?acquire={id}"))
+            .trim_end()
+            .ends_with("true")
+    );
     assert!(http("127.0.0.1:8500", "GET /ui/").contains(" 200 OK"));
     assert!(resolves("127.0.0.1:8600", "a.node.consul"));
     assert_eq!(agent.address("Bind addr"), "127.0.0.1:7946");
-    assert_eq!(said(&agent, &["reload"]), (true, "Reloaded the configuration.\n".to_owned()));
+    assert_eq!(
+        said(&agent, &["reload"]),
+        (true, "Reloaded the configuration.\n".to_owned())
+    );
 
     let data_dir = agent.address("Data dir");
     assert!(Path::new(&data_dir).is_dir());
     agent.signal("TERM");
     let (status, output) = agent.wait();
-    assert!(status.success() && !Path::new(&data_dir).exists(), "{output}");
+    assert!(
+        status.success() && !Path::new(&data_dir).exists(),
+        "{output}"
+    );
 }
 
 #[test]
 fn signals_during_the_start_leave_nothing_behind() {
-    if !entered(module_path!(), "signals_during_the_start_leave_nothing_behind") {
+    if !entered(
+        module_path!(),
+        "signals_during_the_start_leave_nothing_behind",
+    ) {
         return;
     }
     let folders = Folders::new("dev-signals");
@@ -50,7 +69,9 @@ fn signals_during_the_start_leave_nothing_behind() {
     let is_empty = || fs::read_dir(&temporary).unwrap().next().is_none();
     for signal in ["HUP", "INT"] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
-        command.args(["agent", "-dev", "-node=a"]).env("TMPDIR", &temporary);
+        command
+            .args(["agent", "-dev", "-node=a"])
+            .env("TMPDIR", &temporary);
         let agent = Agent::run(command);
         let deadline = Instant::now() + DEADLINE;
         while is_empty() {

@@ -36,7 +36,10 @@ impl Drop for Directory {
 
 /// Builds a request that sets one tag.
 fn set(key: &str, value: &str) -> Request {
-    Request::Tags { tags: Some([(key.to_owned(), value.to_owned())].into()), delete: None }
+    Request::Tags {
+        tags: Some([(key.to_owned(), value.to_owned())].into()),
+        delete: None,
+    }
 }
 
 fn count(text: &str, part: &str) -> usize {
@@ -75,7 +78,11 @@ impl OnFullDisk {
 fn a_full_disk_logs_one_line_per_file_and_loses_no_saved_data() {
     let directory = Directory::new("full");
     let [snapshot, ring, tags] = ["snapshot", "ring", "tags"].map(|name| directory.path(name));
-    let before = ["event-clock: 7\nclock: 4\n", &format!("[\"{}\"]", KEYS[0]), "{\"a\": \"1\"}"];
+    let before = [
+        "event-clock: 7\nclock: 4\n",
+        &format!("[\"{}\"]", KEYS[0]),
+        "{\"a\": \"1\"}",
+    ];
     for (path, content) in [&snapshot, &ring, &tags].into_iter().zip(before) {
         fs::write(path, content).unwrap();
     }
@@ -92,16 +99,33 @@ fn a_full_disk_logs_one_line_per_file_and_loses_no_saved_data() {
     agent.0.wait_for(&told);
 
     let mut client = agent.0.client();
-    let refused = client.ask(2, &set("b", "2"), 1)[0]["Error"].as_str().unwrap().to_owned();
-    let expected = format!("Failed to write tags file: open {tags}: file too large; the tags are unchanged");
+    let refused = client.ask(2, &set("b", "2"), 1)[0]["Error"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let expected =
+        format!("Failed to write tags file: open {tags}: file too large; the tags are unchanged");
     assert!(refused.starts_with(&expected), "{refused}");
     let members = client.ask(3, &Request::Members, 2);
-    assert_eq!(members[1]["Members"][0]["Tags"], json!({"a": "1"}), "{members:?}");
+    assert_eq!(
+        members[1]["Members"][0]["Tags"],
+        json!({"a": "1"}),
+        "{members:?}"
+    );
 
-    let installed = client.ask(4, &Request::InstallKey { key: KEYS[1].to_owned() }, 2);
+    let installed = client.ask(
+        4,
+        &Request::InstallKey {
+            key: KEYS[1].to_owned(),
+        },
+        2,
+    );
     assert_eq!(installed[0]["Error"], "1/1 nodes reported failure");
     let why = installed[1]["Messages"]["a"].as_str().unwrap();
-    assert_eq!(why, format!("Failed to write keyring file: open {ring}: file too large"));
+    assert_eq!(
+        why,
+        format!("Failed to write keyring file: open {ring}: file too large")
+    );
     let told_ring = format!(
         "[ERR] serf: Failed to write keyring file: open {ring}: file too large; free some disk space"
     );
@@ -112,9 +136,16 @@ fn a_full_disk_logs_one_line_per_file_and_loses_no_saved_data() {
     assert_eq!(contents(), before, "previously saved data is preserved");
 
     agent.release();
-    agent.0.wait_for(&format!("the snapshot {snapshot} is writable again"));
-    agent.0.wait_for(&format!("the keyring file {ring} is writable again"));
-    assert_eq!(client.ask(6, &set("b", "2"), 1), [json!({"Error": "", "Seq": 6})]);
+    agent
+        .0
+        .wait_for(&format!("the snapshot {snapshot} is writable again"));
+    agent
+        .0
+        .wait_for(&format!("the keyring file {ring} is writable again"));
+    assert_eq!(
+        client.ask(6, &set("b", "2"), 1),
+        [json!({"Error": "", "Seq": 6})]
+    );
     let [snapshot_now, ring_now, tags_now] = contents();
     assert!(
         snapshot_now.starts_with(before[0]) && snapshot_now.contains("alive: a 127.0.0.1:"),
@@ -138,10 +169,15 @@ fn files_that_cannot_be_used_are_named_at_the_start() {
     for (flag, reason) in [
         (
             "-snapshot",
-            format!("Failed to setup snapshot: failed to open snapshot: open {here}: is a directory"),
+            format!(
+                "Failed to setup snapshot: failed to open snapshot: open {here}: is a directory"
+            ),
         ),
         ("-keyring-file", format!("{here}: is a directory")),
-        ("-tags-file", format!("Failed to read tags file: open {here}: is a directory")),
+        (
+            "-tags-file",
+            format!("Failed to read tags file: open {here}: is a directory"),
+        ),
     ] {
         let (status, said) = Agent::spawn(&[&format!("{flag}={here}")]).wait();
         assert_eq!(status.code(), Some(1), "{said}");
@@ -154,14 +190,20 @@ fn files_that_cannot_be_used_are_named_at_the_start() {
 fn two_agents_cannot_share_a_file() {
     let directory = Directory::new("shared");
     let [snapshot, tags] = ["snapshot", "tags"].map(|name| directory.path(name));
-    let flags = [format!("-snapshot={snapshot}"), format!("-tags-file={tags}")];
+    let flags = [
+        format!("-snapshot={snapshot}"),
+        format!("-tags-file={tags}"),
+    ];
     let first = Agent::start(&["-node=first", &flags[0], &flags[1]]);
-    let seconds = flags.each_ref().map(|flag| Agent::spawn(&["-node=second", flag]));
+    let seconds = flags
+        .each_ref()
+        .map(|flag| Agent::spawn(&["-node=second", flag]));
     for (second, path) in seconds.into_iter().zip([&snapshot, &tags]) {
         let (status, said) = second.wait();
         assert_eq!(status.code(), Some(1), "{said}");
-        let reason =
-            format!("{path} is in use by another agent or node on this machine; give each its own file");
+        let reason = format!(
+            "{path} is in use by another agent or node on this machine; give each its own file"
+        );
         assert!(said.contains(&reason), "{said}");
     }
     // However an agent exits, the next agent can claim its files.
@@ -186,9 +228,16 @@ fn a_tags_file_is_replaced_whole_even_by_an_agent_that_is_killed() {
                 let mut answered = last;
                 // Keep setting tags until the agent is killed.
                 for step in last + 1.. {
-                    let tags = [("step".to_owned(), step.to_string()), ("pad".to_owned(), pad.clone())];
+                    let tags = [
+                        ("step".to_owned(), step.to_string()),
+                        ("pad".to_owned(), pad.clone()),
+                    ];
                     let mut bytes = Vec::new();
-                    Request::Tags { tags: Some(tags.into()), delete: None }.encode(step + 2, &mut bytes);
+                    Request::Tags {
+                        tags: Some(tags.into()),
+                        delete: None,
+                    }
+                    .encode(step + 2, &mut bytes);
                     client.send(&bytes);
                     match client.first() {
                         Some(answer) => assert_eq!(answer["Error"], "", "{answer}"),

@@ -4,7 +4,13 @@ use crate::dns_server::{DnsServer, Record};
 use crate::harness::Agent;
 
 fn port(agent: &Agent) -> u16 {
-    agent.address("Bind addr").rsplit_once(':').unwrap().1.parse().unwrap()
+    agent
+        .address("Bind addr")
+        .rsplit_once(':')
+        .unwrap()
+        .1
+        .parse()
+        .unwrap()
 }
 
 #[test]
@@ -12,7 +18,12 @@ fn sf_305_retry_join_resolves_its_names_again_and_heals_through_them() {
     let dns = DnsServer::start("127.0.0.1");
     dns.set("here.test", [Record::address("127.0.0.1")]);
     let server = format!("-dns-server={}", dns.addr());
-    let c = Agent::start(&["-node=c", &server, "-retry-join=_serf._tcp.test", "-retry-interval=1s"]);
+    let c = Agent::start(&[
+        "-node=c",
+        &server,
+        "-retry-join=_serf._tcp.test",
+        "-retry-interval=1s",
+    ]);
     c.wait_for("Join failed: ");
     let reason = format!(
         "Failed to resolve _serf._tcp.test: lookup _serf._tcp.test on {}: no such host; check the spelling",

@@ -16,14 +16,18 @@ fn report(agent: &Agent, wanted: &[&str]) -> String {
         if wanted.iter().all(|wanted| words.contains(wanted)) {
             return words;
         }
-        assert!(Instant::now() < until, "{wanted:?} never appeared in:\n{report}");
+        assert!(
+            Instant::now() < until,
+            "{wanted:?} never appeared in:\n{report}"
+        );
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
 }
 
 #[test]
 fn failing_scripts_and_unwritable_files_are_reported() {
-    let folder = std::env::temp_dir().join(format!("thane-agent-test-{}-doctor", std::process::id()));
+    let folder =
+        std::env::temp_dir().join(format!("thane-agent-test-{}-doctor", std::process::id()));
     fs::create_dir_all(&folder).unwrap();
     let snapshot = folder.join("snapshot");
     let ring = folder.join("keys.json");
@@ -39,7 +43,13 @@ fn failing_scripts_and_unwritable_files_are_reported() {
     // Simulate a volume that disappears.
     fs::remove_dir_all(&folder).unwrap();
     assert!(thane(&agent, &["event", "deploy"]).0 && thane(&agent, &["event", "other"]).0);
-    thane(&agent, &["keys", "-install=T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s="]);
+    thane(
+        &agent,
+        &[
+            "keys",
+            "-install=T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=",
+        ],
+    );
     let handler = "handler 'echo; echo no such host; exit 3': failed once, most recently";
     let report = report(
         &agent,
@@ -62,7 +72,10 @@ fn a_wrong_key_is_not_blamed_on_the_network() {
     let other = "-encrypt=T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=";
     let second = agent("second", None, &[other, &join, "-retry-interval=1s"]);
     let report = report(&second, &["use a different gossip key"]);
-    assert!(!report.contains("firewall") && !report.contains("blocked"), "{report}");
+    assert!(
+        !report.contains("firewall") && !report.contains("blocked"),
+        "{report}"
+    );
 }
 
 #[test]

@@ -24,8 +24,10 @@ fn an_interrupt_leaves_and_exits_with_0() {
         "[INFO] agent: requesting serf shutdown\n",
         "[INFO] agent: shutdown complete\n",
     ] {
-        rest =
-            rest.split_once(text).unwrap_or_else(|| panic!("{text:?} is missing or misplaced:\n{output}")).1;
+        rest = rest
+            .split_once(text)
+            .unwrap_or_else(|| panic!("{text:?} is missing or misplaced:\n{output}"))
+            .1;
     }
     assert!(!output.contains("Shutdown without a Leave"), "{output}");
 }
@@ -36,16 +38,25 @@ fn a_terminated_agent_does_not_leave_and_exits_with_1() {
     agent.signal("TERM");
     let (status, output) = agent.wait();
     assert_eq!(status.code(), Some(1), "{output}");
-    assert!(output.contains("==> Caught signal: terminated\n"), "{output}");
-    assert!(output.contains("[WARN] serf: Shutdown without a Leave\n"), "{output}");
+    assert!(
+        output.contains("==> Caught signal: terminated\n"),
+        "{output}"
+    );
+    assert!(
+        output.contains("[WARN] serf: Shutdown without a Leave\n"),
+        "{output}"
+    );
     assert!(!output.contains("graceful leave"), "{output}");
 }
 
 #[test]
 fn a_second_signal_ends_a_leave_with_1() {
     let first = Agent::start(&["-node=first", SLOW_LEAVE]);
-    let second =
-        Agent::start(&["-node=second", SLOW_LEAVE, &format!("-join={}", first.address("Bind addr"))]);
+    let second = Agent::start(&[
+        "-node=second",
+        SLOW_LEAVE,
+        &format!("-join={}", first.address("Bind addr")),
+    ]);
     second.signal("INT");
     second.wait_for("requesting graceful leave from Serf");
     second.signal("TERM");
@@ -58,7 +69,10 @@ fn sighup_reloads_and_discards_tags_set_over_rpc() {
     let agent = Agent::start(&["-node=alone", "-tag=a=1"]);
     let mut client = agent.client();
     let tags = Some([("b".to_owned(), "2".to_owned())].into());
-    assert_eq!(client.ask(2, &Request::Tags { tags, delete: None }, 1), [json!({"Error": "", "Seq": 2})]);
+    assert_eq!(
+        client.ask(2, &Request::Tags { tags, delete: None }, 1),
+        [json!({"Error": "", "Seq": 2})]
+    );
     agent.signal("HUP");
     agent.wait_for("==> Caught signal: hangup\n==> Reloading configuration...\n");
     agent.wait_for("agent: configuration reloaded");
@@ -70,18 +84,27 @@ fn sighup_reloads_and_discards_tags_set_over_rpc() {
 fn a_leave_over_rpc_is_answered_before_the_agent_ends_with_0() {
     let agent = Agent::start(&["-node=alone"]);
     let mut client = agent.client();
-    assert_eq!(client.ask(2, &Request::Leave, 1), [json!({"Error": "", "Seq": 2})]);
+    assert_eq!(
+        client.ask(2, &Request::Leave, 1),
+        [json!({"Error": "", "Seq": 2})]
+    );
     assert_eq!(client.until_closed(), Vec::<serde_json::Value>::new());
     let (status, output) = agent.wait();
     assert_eq!(status.code(), Some(0), "{output}");
-    assert!(output.contains("[INFO] agent.ipc: Graceful leave triggered\n"), "{output}");
+    assert!(
+        output.contains("[INFO] agent.ipc: Graceful leave triggered\n"),
+        "{output}"
+    );
 }
 
 #[test]
 fn a_second_leave_is_refused_and_the_first_one_completes() {
     let first = Agent::start(&["-node=first", SLOW_LEAVE]);
-    let second =
-        Agent::start(&["-node=second", SLOW_LEAVE, &format!("-join={}", first.address("Bind addr"))]);
+    let second = Agent::start(&[
+        "-node=second",
+        SLOW_LEAVE,
+        &format!("-join={}", first.address("Bind addr")),
+    ]);
     first.wait_for("EventMemberJoin: second");
     let mut one = second.client();
     let mut other = second.client();
@@ -90,7 +113,10 @@ fn a_second_leave_is_refused_and_the_first_one_completes() {
     one.send(&bytes);
     second.wait_for("requesting graceful leave from Serf");
     let refused = other.ask(2, &Request::Leave, 1);
-    assert_eq!(refused, [json!({"Error": "Leave already in progress", "Seq": 2})]);
+    assert_eq!(
+        refused,
+        [json!({"Error": "Leave already in progress", "Seq": 2})]
+    );
     assert_eq!(one.take(1), [json!({"Error": "", "Seq": 2})]);
     let (status, output) = second.wait();
     assert_eq!(status.code(), Some(0), "{output}");
@@ -109,10 +135,20 @@ fn a_leave_continues_after_its_client_disconnects_and_joins_are_refused_meanwhil
     one.send(&bytes);
     second.wait_for("requesting graceful leave from Serf");
     drop(one);
-    let refused = other.ask(2, &Request::Join { existing: Some(vec![address]), replay: false }, 2);
+    let refused = other.ask(
+        2,
+        &Request::Join {
+            existing: Some(vec![address]),
+            replay: false,
+        },
+        2,
+    );
     assert_eq!(
         refused,
-        [json!({"Error": "Serf can't Join after Leave or Shutdown", "Seq": 2}), json!({"Num": 0})]
+        [
+            json!({"Error": "Serf can't Join after Leave or Shutdown", "Seq": 2}),
+            json!({"Num": 0})
+        ]
     );
     let (status, output) = second.wait();
     assert_eq!(status.code(), Some(0), "{output}");
@@ -147,10 +183,16 @@ fn an_agent_with_a_duplicate_name_exits_with_1_and_prints_a_fix() {
     let (status, output) = second.wait();
     assert_eq!(status.code(), Some(1), "{output}");
     let own = first.address("Bind addr");
-    for text in
-        [&format!("the name box belongs to {own}; stopping this node"), "-node=NAME", "docker run --hostname"]
-    {
+    for text in [
+        &format!("the name box belongs to {own}; stopping this node"),
+        "-node=NAME",
+        "docker run --hostname",
+    ] {
         assert!(output.contains(text), "{text:?} is missing:\n{output}");
     }
-    assert!(!first.said().contains("stopping this node"), "{}", first.said());
+    assert!(
+        !first.said().contains("stopping this node"),
+        "{}",
+        first.said()
+    );
 }

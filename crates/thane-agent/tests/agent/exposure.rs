@@ -21,9 +21,11 @@ fn a_key_file_is_reported_for_as_long_as_others_can_read_it() {
     set_mode(&keyring, 0o644);
     let agent = Agent::start(&[&format!("-keyring-file={keyring}")]);
     agent.wait_for("keyring.json contains a secret");
-    for (directory_mode, file_mode, is_reported) in
-        [(0o755, 0o644, true), (0o750, 0o644, false), (0o755, 0o640, false)]
-    {
+    for (directory_mode, file_mode, is_reported) in [
+        (0o755, 0o644, true),
+        (0o750, 0o644, false),
+        (0o755, 0o640, false),
+    ] {
         set_mode(&directory, directory_mode);
         set_mode(&keyring, file_mode);
         let (_, report) = said(&agent, &["doctor", "-format=json"]);
@@ -40,12 +42,16 @@ fn a_key_file_is_reported_for_as_long_as_others_can_read_it() {
 fn a_reload_reads_the_certificate_again_and_reports_a_broken_one() {
     let folders = Folders::new("certificate");
     fs::create_dir_all(folders.of("")).unwrap();
-    let [certificate, key, config] = ["certificate.pem", "key.pem", "a.json"].map(|name| folders.of(name));
+    let [certificate, key, config] =
+        ["certificate.pem", "key.pem", "a.json"].map(|name| folders.of(name));
     let valid = include_str!("../../../thane-http/tests/tls/certificate.pem");
     fs::write(&certificate, valid).unwrap();
     fs::write(&key, include_str!("../../../thane-http/tests/tls/key.pem")).unwrap();
-    fs::write(&config, format!(r#"{{"http_cert_file": {certificate:?}, "http_key_file": {key:?}}}"#))
-        .unwrap();
+    fs::write(
+        &config,
+        format!(r#"{{"http_cert_file": {certificate:?}, "http_key_file": {key:?}}}"#),
+    )
+    .unwrap();
     let agent = Agent::start(&["-http-addr=127.0.0.1:0", &format!("-config-file={config}")]);
 
     fs::write(&certificate, &valid[..valid.len() / 2]).unwrap();

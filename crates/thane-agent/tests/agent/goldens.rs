@@ -98,13 +98,19 @@ const DIFFERENT: &[Different] = &[
     Different {
         name: "bind_port0",
         why: "the banner shows the bound port, which differs on each run",
-        differences: &["serfhost 127.0.0.1:", "Bind addr: '127.0.0.1:0'\" is missing"],
+        differences: &[
+            "serfhost 127.0.0.1:",
+            "Bind addr: '127.0.0.1:0'\" is missing",
+        ],
         says: "Bind addr: '127.0.0.1:",
     },
     Different {
         name: "bind_port_only",
         why: "a port alone means 0.0.0.0, and a private address is announced",
-        differences: &["Bind addr: ':7950'\" is missing", "EventMemberJoin: serfhost ::\" is missing"],
+        differences: &[
+            "Bind addr: ':7950'\" is missing",
+            "EventMemberJoin: serfhost ::\" is missing",
+        ],
         says: "EventMemberJoin: serfhost 10.11.12.13",
     },
     Different {
@@ -122,7 +128,9 @@ const DIFFERENT: &[Different] = &[
     Different {
         name: "sig_usr1",
         why: "an agent does not count its own announcement as a received message",
-        differences: &["\"[C] 'serf-agent.memberlist.msg.alive': Count: \" is missing on standard error"],
+        differences: &[
+            "\"[C] 'serf-agent.memberlist.msg.alive': Count: \" is missing on standard error",
+        ],
         says: "agent: shutdown complete",
     },
     Different {
@@ -152,7 +160,10 @@ impl Different {
         if found.is_empty() {
             Some("matches the recording; remove it from the list")
         } else if found.len() != self.differences.len()
-            || !found.iter().zip(self.differences).all(|(found, listed)| found.contains(listed))
+            || !found
+                .iter()
+                .zip(self.differences)
+                .all(|(found, listed)| found.contains(listed))
         {
             Some("differs, but not in the listed way")
         } else if !outcome.output.contains(self.says) {
@@ -164,7 +175,12 @@ impl Different {
 }
 
 /// Log lines that may be absent, or may appear at a different time.
-const VOLATILE: &[&str] = &["Received event", "Serf shutdown detected", "EventMemberUpdate", "script output"];
+const VOLATILE: &[&str] = &[
+    "Received event",
+    "Serf shutdown detected",
+    "EventMemberUpdate",
+    "script output",
+];
 
 /// The line that marks the end of startup.
 const IS_UP: &str = "==> Log data will now stream in as it occurs:";
@@ -180,7 +196,10 @@ fn agents_match_the_serf_recordings() {
     let goldens: Vec<Value> = serde_json::from_str(include_str!("vectors/agent.json")).unwrap();
     assert!(goldens.len() > 100);
     for Different { name, .. } in DIFFERENT {
-        assert!(goldens.iter().any(|golden| golden["name"] == *name), "there is no recording {name}");
+        assert!(
+            goldens.iter().any(|golden| golden["name"] == *name),
+            "there is no recording {name}"
+        );
     }
     let own_host = OwnHost::possible();
     let next = AtomicUsize::new(0);
@@ -220,7 +239,13 @@ fn agents_match_the_serf_recordings() {
     });
     let wrong = wrong.into_inner().unwrap();
     let left_out = left_out.into_inner();
-    assert!(wrong.is_empty(), "{} of {}:\n{}", wrong.len(), goldens.len(), wrong.join("\n\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} of {}:\n{}",
+        wrong.len(),
+        goldens.len(),
+        wrong.join("\n\n")
+    );
     let cases = goldens.len();
     let listed = DIFFERENT.len();
     let same = cases - listed - left_out;
@@ -246,7 +271,9 @@ fn replay(golden: &Value, own_host: Option<OwnHost>, listed: &'static [&'static 
     for (name, text) in golden["files"].as_object().unwrap() {
         host.write(name, text.as_str().unwrap());
     }
-    let _taken = golden["taken"].as_str().map(|address| TcpListener::bind(host.ours(address)).unwrap());
+    let _taken = golden["taken"]
+        .as_str()
+        .map(|address| TcpListener::bind(host.ours(address)).unwrap());
     let agent = host.start(golden);
     let expected = golden["stdout"].as_str().unwrap();
     let mut differences = Vec::new();
@@ -288,11 +315,15 @@ fn replay(golden: &Value, own_host: Option<OwnHost>, listed: &'static [&'static 
         let complaints = host.complaints();
         let lines = golden["stderr"].as_str().unwrap_or_default().lines();
         let missing = lines.filter(|line| !complaints.contains(line));
-        differences
-            .extend(missing.map(|line| format!("{line:?} is missing on standard error:\n{complaints}")));
+        differences.extend(
+            missing.map(|line| format!("{line:?} is missing on standard error:\n{complaints}")),
+        );
         differences.extend(missing_lines(expected, &output));
     }
-    Outcome { differences, output }
+    Outcome {
+        differences,
+        output,
+    }
 }
 
 /// Returns the expected lines that are missing from the output.
@@ -305,22 +336,34 @@ fn missing_lines(expected: &str, output: &str) -> Vec<String> {
             None => missing.push(format!("{line:?} is missing or misplaced")),
         }
     }
-    let log = log_lines(expected).into_iter().filter(|line| !output.contains(line));
+    let log = log_lines(expected)
+        .into_iter()
+        .filter(|line| !output.contains(line));
     missing.extend(log.map(|line| format!("{line:?} is missing")));
     missing
 }
 
 /// Returns the lines that the agent prints directly, up to the usage text, whose wording is Thane's own.
 fn own_lines(expected: &str) -> Vec<&str> {
-    let is_log = |line: &str| ["    [", "\t", ", "].iter().any(|start| line.starts_with(start));
-    let lines = expected.lines().filter(|line| !line.is_empty() && !is_log(line));
-    lines.map(|line| line.split("<usage text").next().unwrap_or_default()).collect()
+    let is_log = |line: &str| {
+        ["    [", "\t", ", "]
+            .iter()
+            .any(|start| line.starts_with(start))
+    };
+    let lines = expected
+        .lines()
+        .filter(|line| !line.is_empty() && !is_log(line));
+    lines
+        .map(|line| line.split("<usage text").next().unwrap_or_default())
+        .collect()
 }
 
 /// Returns the log lines that must appear.
 fn log_lines(expected: &str) -> Vec<&str> {
     let lines = expected.lines().filter(|line| line.starts_with("    ["));
-    lines.filter(|line| !VOLATILE.iter().any(|volatile| line.contains(volatile))).collect()
+    lines
+        .filter(|line| !VOLATILE.iter().any(|volatile| line.contains(volatile)))
+        .collect()
 }
 
 /// A stand-in for Serf's host: a directory, plus a dedicated loopback address or network namespace, so that every agent
@@ -342,7 +385,12 @@ impl Host {
             Some(_own) => "127.0.0.1".to_owned(),
             None => crate::loopback::fresh_host(),
         };
-        Self { directory, address, own, listed }
+        Self {
+            directory,
+            address,
+            own,
+            listed,
+        }
     }
 
     /// Starts the agent of a recording.
@@ -351,11 +399,18 @@ impl Host {
         let argv = argv.map(|argument| self.ours(argument.as_str().unwrap()));
         let mut command = if let Some(own) = self.own {
             let arguments: Vec<String> = std::iter::once("agent".to_owned()).chain(argv).collect();
-            let v0 = if golden["host"] == "two interfaces" { "10.11.12.13/24" } else { "" };
+            let v0 = if golden["host"] == "two interfaces" {
+                "10.11.12.13/24"
+            } else {
+                ""
+            };
             own.start(v0, env!("CARGO_BIN_EXE_thane"), &arguments)
         } else {
             let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
-            command.arg("agent").arg(format!("-rpc-addr={}:7373", self.address)).args(argv);
+            command
+                .arg("agent")
+                .arg(format!("-rpc-addr={}:7373", self.address))
+                .args(argv);
             command
         };
         command.current_dir(&self.directory);
@@ -397,11 +452,20 @@ impl Host {
             text.push('\n');
         }
         let text = text.replace(&self.address, "127.0.0.1");
-        ["Node name: '", "EventMemberJoin: ", "EventMemberLeave: ", "EventMemberUpdate: ", "Ack from '"]
-            .iter()
-            .fold(text, |text, label| {
-                text.replace(&format!("{label}{}", name.trim()), &format!("{label}{}", own_host::NAME))
-            })
+        [
+            "Node name: '",
+            "EventMemberJoin: ",
+            "EventMemberLeave: ",
+            "EventMemberUpdate: ",
+            "Ack from '",
+        ]
+        .iter()
+        .fold(text, |text, label| {
+            text.replace(
+                &format!("{label}{}", name.trim()),
+                &format!("{label}{}", own_host::NAME),
+            )
+        })
     }
 
     fn step(&self, agent: &Agent, step: &Value) -> Result<(), String> {
@@ -412,16 +476,27 @@ impl Host {
         } else if let Some(name) = step["file"].as_str() {
             self.check_file(name, step)?;
         } else {
-            let argv =
-                step["cli"].as_array().unwrap().iter().skip(1).map(|argument| argument.as_str().unwrap());
+            let argv = step["cli"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .skip(1)
+                .map(|argument| argument.as_str().unwrap());
             // On a busy machine, a response takes longer than it did in the recording.
-            let argv =
-                argv.map(|argument| if argument == "-timeout=300ms" { "-timeout=3s" } else { argument });
+            let argv = argv.map(|argument| {
+                if argument == "-timeout=300ms" {
+                    "-timeout=3s"
+                } else {
+                    argument
+                }
+            });
             let mut command = match self.own {
                 Some(own) => own.beside(agent.id(), env!("CARGO_BIN_EXE_thane")),
                 None => Command::new(env!("CARGO_BIN_EXE_thane")),
             };
-            let command = command.args(argv).env("SERF_RPC_ADDR", format!("{}:7373", self.address));
+            let command = command
+                .args(argv)
+                .env("SERF_RPC_ADDR", format!("{}:7373", self.address));
             let output = command.output().unwrap();
             let host_name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
             let found = self.seen(&String::from_utf8_lossy(&output.stdout));
@@ -431,8 +506,11 @@ impl Host {
             };
             let expected = words(step["stdout"].as_str().unwrap());
             let is_stats = step["cli"][1] == "info";
-            let same =
-                if is_stats { found.contains(&handlers_of(&expected)) } else { found.starts_with(&expected) };
+            let same = if is_stats {
+                found.contains(&handlers_of(&expected))
+            } else {
+                found.starts_with(&expected)
+            };
             if !same || output.status.code().map(i64::from) != step["exit_code"].as_i64() {
                 return Err(format!(
                     "{}: {:?}:\n{found}\ninstead of\n{expected}",
@@ -460,7 +538,11 @@ impl Host {
                 let all = ["serf.member.join'", "memberlist.gossip'"];
                 let deadline = Instant::now() + 2 * DEADLINE;
                 while !all.iter().all(|name| self.complaints().contains(name)) {
-                    assert!(Instant::now() < deadline, "no metrics were written:\n{}", self.complaints());
+                    assert!(
+                        Instant::now() < deadline,
+                        "no metrics were written:\n{}",
+                        self.complaints()
+                    );
                     agent.signal(signal);
                     thread::sleep(Duration::from_millis(100));
                 }
@@ -482,8 +564,8 @@ impl Host {
             let content = fs::read_to_string(&path).ok();
             let found = fs::metadata(&path).ok();
             let mode = found.map(|found| format!("0o{:o}", found.permissions().mode() & 0o777));
-            let is_same =
-                content.as_deref() == step["content"].as_str() && mode.as_deref() == step["mode"].as_str();
+            let is_same = content.as_deref() == step["content"].as_str()
+                && mode.as_deref() == step["mode"].as_str();
             let found = format!("{name} has mode {mode:?} and {content:?}");
             let is_listed = self.listed.iter().any(|listed| found.contains(listed));
             let is_late = Instant::now() >= deadline;
@@ -510,13 +592,18 @@ fn words(text: &str) -> String {
         tags.sort_unstable();
         tags.join(",")
     };
-    text.split_whitespace().map(sorted).collect::<Vec<_>>().join(" ")
+    text.split_whitespace()
+        .map(sorted)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// Returns the part of the stats that does not vary between runs.
 fn handlers_of(stats: &str) -> String {
     let from = stats.find("event_handlers:").unwrap();
-    stats[from..stats.find("runtime:").unwrap()].trim().to_owned()
+    stats[from..stats.find("runtime:").unwrap()]
+        .trim()
+        .to_owned()
 }
 
 impl Drop for Host {

@@ -29,7 +29,11 @@ fn a_rotation_warns_of_a_member_that_has_left_and_survives_a_restart() {
         assert!(text.contains("Skipped failed members: b."), "{text}");
     }
     drop(a);
-    let (_, keys) = wait_until_said(&agent("a", None, &[&key, &data]), &["keys", "-list"], "[1/1]");
+    let (_, keys) = wait_until_said(
+        &agent("a", None, &[&key, &data]),
+        &["keys", "-list"],
+        "[1/1]",
+    );
     assert!(keys.contains(NEW) && !keys.contains(OLD), "{keys}");
 }
 
@@ -42,6 +46,10 @@ fn an_agent_that_has_not_reached_its_seeds_changes_no_keys() {
         // The seed has no key, so it rejects the join.
         let a = agent("a", None, &[&key, &join, store]);
         a.wait_for("Join failed");
-        refused(&a, &["keys", "-install", NEW], "has not reached its cluster");
+        refused(
+            &a,
+            &["keys", "-install", NEW],
+            "has not reached its cluster",
+        );
     }
 }

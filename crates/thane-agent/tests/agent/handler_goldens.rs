@@ -53,7 +53,8 @@ struct Folder(PathBuf);
 
 impl Folder {
     fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("thane-handlers-{}-{name}", std::process::id()));
+        let path =
+            std::env::temp_dir().join(format!("thane-handlers-{}-{name}", std::process::id()));
         _ = fs::remove_dir_all(&path);
         fs::create_dir_all(&path).unwrap();
         Self(path)
@@ -121,7 +122,10 @@ fn handlers_match_the_serf_recordings() {
     };
     let cases = count(&mut recorded.iter());
     let listed = count(&mut recorded.iter().filter(|case| differs(&case.name).is_some()));
-    eprintln!("compat: agent event handlers | cases={cases} same={} listed={listed}", cases - listed);
+    eprintln!(
+        "compat: agent event handlers | cases={cases} same={} listed={listed}",
+        cases - listed
+    );
 }
 
 /// The result of replaying a case.
@@ -135,9 +139,17 @@ impl Replay {
     fn of(case: &Behaviour) -> Self {
         let folder = Folder::new(&case.name);
         let mut command = Agent::command(&["-node=alpha", "-log-level=debug"]);
-        command.args(case.handlers.iter().map(|handler| format!("-event-handler={handler}")));
+        command.args(
+            case.handlers
+                .iter()
+                .map(|handler| format!("-event-handler={handler}")),
+        );
         if case.name == "query_output_truncated" {
-            fs::write(folder.0.join("limit.json"), r#"{"query_response_size_limit": 9000}"#).unwrap();
+            fs::write(
+                folder.0.join("limit.json"),
+                r#"{"query_response_size_limit": 9000}"#,
+            )
+            .unwrap();
             command.arg("-config-file=limit.json");
         }
         command.current_dir(&folder.0);
@@ -145,8 +157,16 @@ impl Replay {
         // In the recordings, the first command was sent after the handlers had received the initial join.
         agent.wait_for("Received event: member-join");
         let rpc = agent.address("RPC addr");
-        let stdouts: Vec<String> = case.actions.iter().map(|action| act(action, &rpc, &case.name)).collect();
-        let wanted = case.log.iter().filter(|line| !is_by_luck(line, case)).count();
+        let stdouts: Vec<String> = case
+            .actions
+            .iter()
+            .map(|action| act(action, &rpc, &case.name))
+            .collect();
+        let wanted = case
+            .log
+            .iter()
+            .filter(|line| !is_by_luck(line, case))
+            .count();
         let told = |said: &str| {
             let mut log = told(said);
             log.retain(|line| !is_by_luck(line, case));
@@ -160,14 +180,19 @@ impl Replay {
             Some(Differs::TruncationTold) => log.len() > wanted,
             _ => log.len() >= wanted,
         };
-        agent.wait_until(&format!("the log of {}: {:#?}", case.name, case.log), |said| enough(&told(said)));
+        agent.wait_until(
+            &format!("the log of {}: {:#?}", case.name, case.log),
+            |said| enough(&told(said)),
+        );
         let deadline = Instant::now() + DEADLINE;
         let files = loop {
             let names = case.files.keys();
-            let files: BTreeMap<String, String> =
-                names.map(|name| (name.clone(), folder.read(name))).collect();
-            let lengths =
-                |files: &BTreeMap<String, String>| -> usize { files.values().map(String::len).sum() };
+            let files: BTreeMap<String, String> = names
+                .map(|name| (name.clone(), folder.read(name)))
+                .collect();
+            let lengths = |files: &BTreeMap<String, String>| -> usize {
+                files.values().map(String::len).sum()
+            };
             if lengths(&files) >= lengths(&case.files) || Instant::now() > deadline {
                 break files;
             }
@@ -176,7 +201,11 @@ impl Replay {
         // The lines of a multi-line message arrive one by one, so read the log again at the end.
         agent.signal("TERM");
         let (_status, said) = agent.wait();
-        Self { stdouts, files, log: told(&said) }
+        Self {
+            stdouts,
+            files,
+            log: told(&said),
+        }
     }
 
     fn check(&self, case: &Behaviour) {
@@ -205,20 +234,37 @@ impl Replay {
             }
             Some(Differs::Lanes) => {
                 // Strip the timestamp.
-                let letters: String =
-                    self.files["log"].lines().filter_map(|line| line.chars().next()).collect();
-                assert_eq!(letters.replace('C', ""), "ABAB", "each lane keeps its order");
+                let letters: String = self.files["log"]
+                    .lines()
+                    .filter_map(|line| line.chars().next())
+                    .collect();
+                assert_eq!(
+                    letters.replace('C', ""),
+                    "ABAB",
+                    "each lane keeps its order"
+                );
                 assert_eq!(letters.matches('C').count(), 2, "{letters}");
             }
             Some(Differs::NotHeldUp) => {
                 let answered = |stdout: &&String| stdout.contains("Response from 'alpha': hi\n");
-                assert_eq!(self.stdouts.iter().filter(answered).count(), 2, "{:?}", self.stdouts);
+                assert_eq!(
+                    self.stdouts.iter().filter(answered).count(),
+                    2,
+                    "{:?}",
+                    self.stdouts
+                );
                 let late = |line: &String| line.contains("response is past the deadline");
                 expected.retain(|line| !late(line));
             }
             Some(Differs::FirstDone) => {
-                let answers = ["Response from 'alpha': first\n", "Response from 'alpha': second\n"];
-                let answered = answers.iter().filter(|answer| self.stdouts[0].contains(**answer)).count();
+                let answers = [
+                    "Response from 'alpha': first\n",
+                    "Response from 'alpha': second\n",
+                ];
+                let answered = answers
+                    .iter()
+                    .filter(|answer| self.stdouts[0].contains(**answer))
+                    .count();
                 assert_eq!(answered, 1, "{:?}", self.stdouts);
                 assert!(self.stdouts[0].contains("Total Responses: 1\n"));
             }
@@ -240,7 +286,11 @@ impl Replay {
 /// Whether this line reports a slow script only because of machine load. A script is reliably slow only if it sleeps
 /// for more than the one-second threshold, and was also slow in the recording.
 fn is_by_luck(line: &str, case: &Behaviour) -> bool {
-    let is_certain = || case.log.iter().any(|recorded| recorded == line && !line.contains("sleep 1"));
+    let is_certain = || {
+        case.log
+            .iter()
+            .any(|recorded| recorded == line && !line.contains("sleep 1"))
+    };
     line.contains("slow, execution exceeding") && !is_certain()
 }
 
@@ -259,7 +309,12 @@ fn act(action: &Action, rpc: &str, name: &str) -> String {
         .args(rest.iter().map(patient))
         .output()
         .unwrap();
-    assert_eq!(output.status.code(), Some(action.exit_code), "{:?} of {name}", action.argv);
+    assert_eq!(
+        output.status.code(),
+        Some(action.exit_code),
+        "{:?} of {name}",
+        action.argv
+    );
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -273,7 +328,9 @@ fn lines(text: &str) -> Vec<&str> {
 /// Returns the log lines about events and scripts, including their continuation lines.
 fn told(said: &str) -> Vec<String> {
     let mut told: Vec<String> = Vec::new();
-    let log = said.split_once("as it occurs:\n\n").map_or("", |(_start, log)| log);
+    let log = said
+        .split_once("as it occurs:\n\n")
+        .map_or("", |(_start, log)| log);
     for line in log.lines() {
         // `    2026/11/21 19:45:38 [INFO] agent: text`
         let is_first = line.starts_with("    2") && line.get(24..25) == Some("[");
@@ -286,10 +343,18 @@ fn told(said: &str) -> Vec<String> {
             _ => {}
         }
     }
-    let about =
-        ["Script '", "Event '", "Error invoking", "Failed to respond", "Received event", "Requesting "];
+    let about = [
+        "Script '",
+        "Event '",
+        "Error invoking",
+        "Failed to respond",
+        "Received event",
+        "Requesting ",
+    ];
     told.retain(|line| {
-        let text = line.split_once("] agent: ").map_or("", |(_level, text)| text);
+        let text = line
+            .split_once("] agent: ")
+            .map_or("", |(_level, text)| text);
         about.iter().any(|start| text.starts_with(start))
     });
     told.iter().map(|line| steady(line)).collect()
@@ -298,7 +363,9 @@ fn told(said: &str) -> Vec<String> {
 /// Each shell words its "command not found" error differently.
 fn steady(line: &str) -> String {
     match line.split_once("script output: /bin/sh: ") {
-        Some((start, end)) if end.ends_with("not found") => format!("{start}script output: not found"),
+        Some((start, end)) if end.ends_with("not found") => {
+            format!("{start}script output: not found")
+        }
         _ => line.to_owned(),
     }
 }
@@ -306,21 +373,43 @@ fn steady(line: &str) -> String {
 fn query(name: &str, payload: &[u8], timeout: Duration) -> Request {
     let payload = (!payload.is_empty()).then(|| payload.to_vec());
     let timeout_ns = timeout.as_nanos() as i64;
-    Request::Query(Query { name: name.to_owned(), payload, timeout_ns, ..Query::default() })
+    Request::Query(Query {
+        name: name.to_owned(),
+        payload,
+        timeout_ns,
+        ..Query::default()
+    })
 }
 
 /// In Serf, a client's stream receives a query only after the handlers have finished. In Thane, the client gets it first.
 #[test]
 fn the_first_response_wins_between_a_client_and_a_handler() {
-    let agent =
-        Agent::start(&["-node=alpha", "-log-level=debug", "-event-handler=query=sleep 3; echo handler"]);
+    let agent = Agent::start(&[
+        "-node=alpha",
+        "-log-level=debug",
+        "-event-handler=query=sleep 3; echo handler",
+    ]);
     let mut client = agent.client();
-    client.ask(2, &Request::Stream { filter: "query".to_owned(), immediate: false }, 1);
+    client.ask(
+        2,
+        &Request::Stream {
+            filter: "query".to_owned(),
+            immediate: false,
+        },
+        1,
+    );
     let mut asker = agent.client();
     asker.ask(2, &query("q", b"", Duration::from_secs(30)), 1);
     let event = client.take_until(|value| value["Event"] == "query");
     let id = event["ID"].as_u64().unwrap();
-    let answer = client.ask(3, &Request::Respond { id, payload: Some(b"client".to_vec()) }, 1);
+    let answer = client.ask(
+        3,
+        &Request::Respond {
+            id,
+            payload: Some(b"client".to_vec()),
+        },
+        1,
+    );
     assert_eq!(answer, [serde_json::json!({"Error": "", "Seq": 3})]);
     let response = asker.take_until(|value| value["Type"] == "response");
     assert_eq!(response["Payload"]["$bin"], hex(b"client"));
@@ -343,10 +432,15 @@ fn script_input_matches_the_serf_recordings() {
         "-tag=a-b=1",
         "-tag=a_b=2",
     ]);
-    command.arg(format!("-event-handler={}", DUMP.replacen('{', "*={", 1))).current_dir(&folder.0);
+    command
+        .arg(format!("-event-handler={}", DUMP.replacen('{', "*={", 1)))
+        .current_dir(&folder.0);
     let alpha = Agent::run(command);
     let mut client = alpha.client();
-    let mut story = Story { folder: &folder, seen: 0 };
+    let mut story = Story {
+        folder: &folder,
+        seen: 0,
+    };
     let recorded = recorded().environments;
     let mut same = 0;
     let mut expect = |names: &[&str]| {
@@ -357,17 +451,29 @@ fn script_input_matches_the_serf_recordings() {
         }
     };
     expect(&["member-join_self"]);
-    let beta =
-        Agent::start(&["-node=be ta", "-tag=role=d\tb", "-tag=note=line1\nline2\tx", "-tag=comma=a,b=c"]);
+    let beta = Agent::start(&[
+        "-node=be ta",
+        "-tag=role=d\tb",
+        "-tag=note=line1\nline2\tx",
+        "-tag=comma=a,b=c",
+    ]);
     let gamma = Agent::start(&["-node=gamma"]);
     // These two join each other first, so that alpha learns of both at the same time.
-    let join = || Request::Join { existing: Some(vec![beta.address("Bind addr")]), replay: false };
-    assert_eq!(gamma.client().ask(2, &join(), 2)[1], serde_json::json!({"Num": 1}));
+    let join = || Request::Join {
+        existing: Some(vec![beta.address("Bind addr")]),
+        replay: false,
+    };
+    assert_eq!(
+        gamma.client().ask(2, &join(), 2)[1],
+        serde_json::json!({"Num": 1})
+    );
     beta.wait_for("EventMemberJoin: gamma");
     assert_eq!(client.ask(2, &join(), 2)[1], serde_json::json!({"Num": 1}));
     expect(&["member-join_two"]);
     let tags = Some([("x".to_owned(), "1".to_owned())].into());
-    gamma.client().ask(2, &Request::Tags { tags, delete: None }, 1);
+    gamma
+        .client()
+        .ask(2, &Request::Tags { tags, delete: None }, 1);
     expect(&["member-update"]);
     tell_events(&mut client, &mut expect);
     for (seq, payload, name) in [(20, &b"15m"[..], "query"), (21, b"", "query_nopayload")] {
@@ -377,22 +483,44 @@ fn script_input_matches_the_serf_recordings() {
     }
     drop(beta);
     expect(&["member-failed"]);
-    client.ask(30, &Request::ForceLeave { node: "be ta".to_owned(), prune: false }, 1);
+    client.ask(
+        30,
+        &Request::ForceLeave {
+            node: "be ta".to_owned(),
+            prune: false,
+        },
+        1,
+    );
     expect(&["member-leave_forced"]);
-    client.ask(31, &Request::ForceLeave { node: "be ta".to_owned(), prune: true }, 1);
+    client.ask(
+        31,
+        &Request::ForceLeave {
+            node: "be ta".to_owned(),
+            prune: true,
+        },
+        1,
+    );
     expect(&["member-reap"]);
     gamma.signal("INT");
     expect(&["member-leave"]);
     alpha.signal("INT");
     // Serf's agent exits before the script has read its input, if the script runs at all. Thane's agent waits for the script.
-    let own_leave = recorded.iter().find(|case| case.name == "member-leave_self").unwrap();
+    let own_leave = recorded
+        .iter()
+        .find(|case| case.name == "member-leave_self")
+        .unwrap();
     assert_eq!(own_leave.stdin, "");
     let stdin = hex(b"alpha\t127.0.0.1\tweb\tDc=east=1,a-b=1,a_b=2,my-tag.x=v 1,role=web\n");
-    story.next(&Environment { stdin, ..own_leave.clone() });
+    story.next(&Environment {
+        stdin,
+        ..own_leave.clone()
+    });
     let cases: usize = recorded.iter().map(|case| case.versions.len()).sum();
     let listed = own_leave.versions.len();
     assert_eq!(same + listed, cases, "no case is left out");
-    eprintln!("compat: agent event handlers, what scripts see | cases={cases} same={same} listed={listed}");
+    eprintln!(
+        "compat: agent event handlers, what scripts see | cases={cases} same={same} listed={listed}"
+    );
 }
 
 fn tell_events(client: &mut Client, expect: &mut impl FnMut(&[&str])) {
@@ -407,7 +535,15 @@ fn tell_events(client: &mut Client, expect: &mut impl FnMut(&[&str])) {
     for (seq, (case, name, payload, coalesce)) in (10..).zip(events) {
         // One event has no payload, and another has an empty payload.
         let payload = (case != "user_nopayload").then(|| payload.to_vec());
-        client.ask(seq, &Request::Event { name: name.to_owned(), payload, coalesce }, 1);
+        client.ask(
+            seq,
+            &Request::Event {
+                name: name.to_owned(),
+                payload,
+                coalesce,
+            },
+            1,
+        );
         expect(&[case]);
     }
 }
@@ -423,31 +559,50 @@ impl Story<'_> {
         let deadline = Instant::now() + DEADLINE;
         let dump = loop {
             let all = self.folder.read("dump");
-            let mut dumps = all.split_inclusive("===\n").filter(|dump| dump.ends_with("===\n"));
+            let mut dumps = all
+                .split_inclusive("===\n")
+                .filter(|dump| dump.ends_with("===\n"));
             if let Some(dump) = dumps.nth(self.seen) {
                 break dump.to_owned();
             }
-            assert!(Instant::now() < deadline, "no script ran for {}:\n{all}", case.name);
+            assert!(
+                Instant::now() < deadline,
+                "no script ran for {}:\n{all}",
+                case.name
+            );
             thread::sleep(Duration::from_millis(10));
         };
         self.seen += 1;
         let (environ, stdin) = dump.trim_end_matches("===\n").split_once("---\n").unwrap();
         // Two tags map to the same variable, and either may win.
         let variables = |variables: &mut dyn Iterator<Item = String>| -> Vec<String> {
-            let mut variables: Vec<String> =
-                variables.map(|variable| variable.replace("SERF_TAG_A_B=2", "SERF_TAG_A_B=1")).collect();
+            let mut variables: Vec<String> = variables
+                .map(|variable| variable.replace("SERF_TAG_A_B=2", "SERF_TAG_A_B=1"))
+                .collect();
             variables.sort();
             variables
         };
         let found = variables(&mut environ.lines().map(str::to_owned));
-        assert_eq!(found, variables(&mut case.environ.iter().cloned()), "{}", case.name);
+        assert_eq!(
+            found,
+            variables(&mut case.environ.iter().cloned()),
+            "{}",
+            case.name
+        );
         let sorted = |bytes: Vec<u8>| -> Vec<Vec<u8>> {
             // Tags come in any order. A tag may contain a comma, but it is then split the same way on both sides.
-            let mut parts: Vec<Vec<u8>> =
-                bytes.split(|byte| matches!(byte, b',' | b'\t' | b'\n')).map(<[u8]>::to_vec).collect();
+            let mut parts: Vec<Vec<u8>> = bytes
+                .split(|byte| matches!(byte, b',' | b'\t' | b'\n'))
+                .map(<[u8]>::to_vec)
+                .collect();
             parts.sort();
             parts
         };
-        assert_eq!(sorted(unhex(stdin.trim_end())), sorted(unhex(&case.stdin)), "{}", case.name);
+        assert_eq!(
+            sorted(unhex(stdin.trim_end())),
+            sorted(unhex(&case.stdin)),
+            "{}",
+            case.name
+        );
     }
 }

@@ -31,7 +31,10 @@ impl Scratch {
             if found.contains(text) {
                 return found;
             }
-            assert!(Instant::now() < deadline, "{text:?} never appeared in:\n{found}");
+            assert!(
+                Instant::now() < deadline,
+                "{text:?} never appeared in:\n{found}"
+            );
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -45,7 +48,11 @@ impl Drop for Scratch {
 }
 
 pub(crate) fn event(name: &str, payload: &str) -> Request {
-    Request::Event { name: name.to_owned(), payload: Some(payload.as_bytes().to_vec()), coalesce: false }
+    Request::Event {
+        name: name.to_owned(),
+        payload: Some(payload.as_bytes().to_vec()),
+        coalesce: false,
+    }
 }
 
 #[test]
@@ -64,7 +71,10 @@ fn a_script_sees_its_event_in_environment_and_input() {
     let answer = agent.client().ask(2, &event("na me=x", "payload"), 1);
     assert_eq!(answer, [json!({"Error": "", "Seq": 2})]);
     let found = file.wait_for("end");
-    assert_eq!(found, "user|alpha|web|v 1|na me=x|1|inherited\npayload\nend\n");
+    assert_eq!(
+        found,
+        "user|alpha|web|v 1|na me=x|1|inherited\npayload\nend\n"
+    );
 }
 
 #[test]
@@ -73,8 +83,14 @@ fn an_immediate_handler_runs_once_for_each_event_that_coalescing_would_merge() {
     let merged = Scratch::new("merged");
     let agent = Agent::start(&[
         "-node=alpha",
-        &format!("-event-handler=immediate,member-update,user=cut -f4 >> {}", file.path()),
-        &format!("-event-handler=member-join,member-update=cut -f4 >> {}", merged.path()),
+        &format!(
+            "-event-handler=immediate,member-update,user=cut -f4 >> {}",
+            file.path()
+        ),
+        &format!(
+            "-event-handler=member-join,member-update=cut -f4 >> {}",
+            merged.path()
+        ),
     ]);
     let mut client = agent.client();
     for (seq, version) in [(2, "1"), (3, "2")] {
@@ -91,7 +107,10 @@ fn members_are_passed_as_lines_and_a_failing_script_is_logged() {
     let file = Scratch::new("members");
     let script = format!("-event-handler=member-join=cat >> {}; exit 7", file.path());
     let agent = Agent::start(&["-node=alpha", "-tag=role=web", "-tag=dc=east", &script]);
-    assert_eq!(file.wait_for("alpha"), "alpha\t127.0.0.1\tweb\tdc=east,role=web\n");
+    assert_eq!(
+        file.wait_for("alpha"),
+        "alpha\t127.0.0.1\tweb\tdc=east,role=web\n"
+    );
     let output = agent.wait_for("[ERR] agent: Error invoking script 'cat >> ");
     assert!(output.contains("; exit 7': exit status 7"), "{output}");
 }
@@ -101,12 +120,25 @@ fn a_slow_script_delays_neither_other_scripts_nor_streams() {
     let slow = Scratch::new("slow");
     let fast = Scratch::new("fast");
     let agent = Agent::start(&[
-        &format!("-event-handler=user=echo begun >> {}; exec sleep 60", slow.path()),
-        &format!("-event-handler=user=echo $SERF_USER_EVENT >> {}", fast.path()),
+        &format!(
+            "-event-handler=user=echo begun >> {}; exec sleep 60",
+            slow.path()
+        ),
+        &format!(
+            "-event-handler=user=echo $SERF_USER_EVENT >> {}",
+            fast.path()
+        ),
     ]);
     let mut client = agent.client();
     assert_eq!(
-        client.ask(2, &Request::Stream { filter: "user".to_owned(), immediate: false }, 1),
+        client.ask(
+            2,
+            &Request::Stream {
+                filter: "user".to_owned(),
+                immediate: false
+            },
+            1
+        ),
         [json!({"Error": "", "Seq": 2})]
     );
     client.ask(3, &event("one", ""), 3);
@@ -127,11 +159,24 @@ pub(crate) struct Hang {
 
 impl Hang {
     pub(crate) fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("thane-agent-test-{}-hang-{name}", std::process::id()));
+        let path = std::env::temp_dir().join(format!(
+            "thane-agent-test-{}-hang-{name}",
+            std::process::id()
+        ));
         _ = fs::remove_file(&path);
-        assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
+        assert!(
+            Command::new("mkfifo")
+                .arg(&path)
+                .status()
+                .unwrap()
+                .success()
+        );
         // Open for both reading and writing, so that neither side blocks.
-        let held = fs::OpenOptions::new().read(true).write(true).open(&path).unwrap();
+        let held = fs::OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(&path)
+            .unwrap();
         Self { path, held }
     }
 
@@ -150,7 +195,9 @@ impl Drop for Hang {
 fn metrics(address: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+    stream
+        .write_all(b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n")
+        .unwrap();
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
     text
@@ -159,12 +206,18 @@ fn metrics(address: &str) -> String {
 /// Returns the value of the sample with this prefix, or 0 if there is none.
 fn sample(text: &str, start: &str) -> f64 {
     let line = text.lines().find(|line| line.starts_with(start));
-    line.map_or(0.0, |line| line.rsplit_once(' ').unwrap().1.parse().unwrap())
+    line.map_or(0.0, |line| {
+        line.rsplit_once(' ').unwrap().1.parse().unwrap()
+    })
 }
 
 /// Returns a port that was free a moment ago, on an address that only this test uses.
 fn free_address(ip: &str) -> String {
-    std::net::TcpListener::bind((ip, 0)).unwrap().local_addr().unwrap().to_string()
+    std::net::TcpListener::bind((ip, 0))
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .to_string()
 }
 
 /// A hung handler costs only a queue of 4,096 events and one log line per minute. Other handlers and client streams
@@ -178,38 +231,70 @@ fn sf_369_a_handler_that_hangs_blocks_nothing_else() {
     let agent = Agent::start(&[
         &format!("-metrics-addr={metrics_addr}"),
         &format!("-event-handler=user={}", hang.script()),
-        &format!("-event-handler=user:last=echo $SERF_USER_EVENT >> {}", file.path()),
+        &format!(
+            "-event-handler=user:last=echo $SERF_USER_EVENT >> {}",
+            file.path()
+        ),
         "-event-handler=query=echo alive",
     ]);
     let mut stream = agent.client();
     let mut sender = agent.client();
-    stream.ask(2, &Request::Stream { filter: "user".to_owned(), immediate: false }, 1);
+    stream.ask(
+        2,
+        &Request::Stream {
+            filter: "user".to_owned(),
+            immediate: false,
+        },
+        1,
+    );
     for number in 0..EVENTS {
-        let name = if number + 1 == EVENTS { "last".to_owned() } else { format!("e{number}") };
+        let name = if number + 1 == EVENTS {
+            "last".to_owned()
+        } else {
+            format!("e{number}")
+        };
         sender.ask(3, &event(&name, ""), 1);
         let record = stream.take_until(|value| value["Event"] == "user");
-        assert_eq!(record["Name"], name.as_str(), "the stream has every event, in order");
+        assert_eq!(
+            record["Name"],
+            name.as_str(),
+            "the stream has every event, in order"
+        );
     }
     assert_eq!(file.wait_for("last"), "last\n");
-    let query = Query { name: "q".to_owned(), timeout_ns: 10_000_000_000, ..Query::default() };
+    let query = Query {
+        name: "q".to_owned(),
+        timeout_ns: 10_000_000_000,
+        ..Query::default()
+    };
     sender.ask(4, &Request::Query(query), 1);
     let response = sender.take_until(|value| value["Type"] == "response");
     assert_eq!(response["Payload"]["$bin"], "616c6976650a");
     let text = metrics(&metrics_addr);
     let script = hang.script();
     // One event is being handled, and 4,096 are queued.
-    let dropped = sample(&text, &format!("thane_handler_events_dropped_total{{script=\"{script}\"}}"));
-    assert!((dropped - (EVENTS - 4_097) as f64).abs() < f64::EPSILON, "{dropped} dropped");
+    let dropped = sample(
+        &text,
+        &format!("thane_handler_events_dropped_total{{script=\"{script}\"}}"),
+    );
+    assert!(
+        (dropped - (EVENTS - 4_097) as f64).abs() < f64::EPSILON,
+        "{dropped} dropped"
+    );
     agent.wait_for("slow, execution exceeding 1s");
     agent.wait_for("is too slow: 4096");
     let said = agent.said();
     let lines = said.lines().filter(|line| line.contains(&script));
     // On a slow machine, the agent also logs once a minute that the script is still running.
-    let lines: Vec<&str> = lines.filter(|line| !line.contains("has been running for")).collect();
+    let lines: Vec<&str> = lines
+        .filter(|line| !line.contains("has been running for"))
+        .collect();
     let about = |words: &str| lines.iter().filter(|line| line.contains(words)).count();
     assert_eq!(about("slow, execution exceeding 1s"), 1, "{lines:#?}");
     assert_eq!(
-        about("is too slow: 4096 events are queued and 1 were dropped so far; set event_handler_timeout"),
+        about(
+            "is too slow: 4096 events are queued and 1 were dropped so far; set event_handler_timeout"
+        ),
         1,
         "{lines:#?}"
     );
@@ -221,7 +306,11 @@ fn a_handler_with_a_time_limit_is_ended_and_the_next_event_gets_its_turn() {
     let hang = Hang::new("limit");
     let file = Scratch::new("limit");
     let metrics_addr = free_address("127.0.0.42");
-    let script = format!("echo $SERF_USER_EVENT >> {}; {}", file.path(), hang.script());
+    let script = format!(
+        "echo $SERF_USER_EVENT >> {}; {}",
+        file.path(),
+        hang.script()
+    );
     let agent = Agent::start(&[
         "-event-handler-timeout=6s",
         &format!("-metrics-addr={metrics_addr}"),
@@ -237,7 +326,11 @@ fn a_handler_with_a_time_limit_is_ended_and_the_next_event_gets_its_turn() {
         assert!(Instant::now() < deadline, "{}", metrics(&metrics_addr));
         std::thread::sleep(Duration::from_millis(10));
     }
-    assert_eq!(agent.said().matches("was killed after").count(), 1, "at most one log line per minute");
+    assert_eq!(
+        agent.said().matches("was killed after").count(),
+        1,
+        "at most one log line per minute"
+    );
 }
 
 /// A worker that a script started is killed with the script, even if it has closed its output and ignores SIGTERM.
@@ -249,7 +342,10 @@ fn nothing_that_a_script_started_outlives_its_time_limit() {
         alive.path.display()
     );
     let script = format!("sh -c '{worker}' & wait");
-    let agent = Agent::start(&["-event-handler-timeout=6s", &format!("-event-handler=user={script}")]);
+    let agent = Agent::start(&[
+        "-event-handler-timeout=6s",
+        &format!("-event-handler=user={script}"),
+    ]);
     let mut lines = BufReader::new(fs::File::open(&alive.path).unwrap());
     agent.client().ask(2, &event("e", ""), 1);
     let (tell, told) = std::sync::mpsc::channel();
@@ -263,10 +359,16 @@ fn nothing_that_a_script_started_outlives_its_time_limit() {
         }
         2
     });
-    assert_eq!(told.recv_timeout(DEADLINE).expect("the worker came up").1, "up\n");
+    assert_eq!(
+        told.recv_timeout(DEADLINE).expect("the worker came up").1,
+        "up\n"
+    );
     // The pipe reaches end-of-file once no process has it open for writing.
     drop(alive);
-    assert_eq!(told.recv_timeout(DEADLINE).expect("the worker is gone").0, 0);
+    assert_eq!(
+        told.recv_timeout(DEADLINE).expect("the worker is gone").0,
+        0
+    );
 }
 
 /// Without a timeout, a script outlives its agent, as in Serf, since the script may be restarting the agent. With a
@@ -306,20 +408,28 @@ fn a_script_outlives_its_agent_unless_it_has_a_time_limit() {
 fn filters_choose_and_an_event_that_passes_two_runs_twice() {
     let file = Scratch::new("filters");
     let agent = Agent::start(&[
-        &format!("-event-handler=user,user:deploy=echo hit $SERF_USER_EVENT >> {}", file.path()),
+        &format!(
+            "-event-handler=user,user:deploy=echo hit $SERF_USER_EVENT >> {}",
+            file.path()
+        ),
         &format!("-event-handler=query=echo never >> {}", file.path()),
     ]);
     let mut client = agent.client();
     client.ask(2, &event("deploy", ""), 1);
     client.ask(3, &event("other", ""), 1);
-    assert_eq!(file.wait_for("other"), "hit deploy\nhit deploy\nhit other\n");
+    assert_eq!(
+        file.wait_for("other"),
+        "hit deploy\nhit deploy\nhit other\n"
+    );
 }
 
 #[test]
 fn the_agents_own_leave_still_reaches_the_handlers() {
     let file = Scratch::new("leave");
-    let agent =
-        Agent::start(&["-node=alpha", &format!("-event-handler=member-leave=cat >> {}", file.path())]);
+    let agent = Agent::start(&[
+        "-node=alpha",
+        &format!("-event-handler=member-leave=cat >> {}", file.path()),
+    ]);
     agent.signal("INT");
     let (status, output) = agent.wait();
     assert_eq!(status.code(), Some(0), "{output}");

@@ -37,7 +37,10 @@ impl Agent {
                 command.arg(format!("{flag}={default}"));
             }
         }
-        command.args(flags).env("OUTER", "inherited").env("SERF_EVENT", "outer");
+        command
+            .args(flags)
+            .env("OUTER", "inherited")
+            .env("SERF_EVENT", "outer");
         command.stdin(Stdio::null()).stdout(Stdio::piped());
         command
     }
@@ -75,11 +78,24 @@ impl Agent {
     /// Waits until the output satisfies a condition, and returns the whole output.
     pub(crate) fn wait_until(&self, what: &str, wanted: impl Fn(&str) -> bool) -> String {
         let deadline = Instant::now() + DEADLINE;
-        let mut held = self.output.text.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self
+            .output
+            .text
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         while !wanted(&held.0) {
             let left = deadline.saturating_duration_since(Instant::now());
-            assert!(!left.is_zero() && !held.1, "{what} never appeared in:\n{}", held.0);
-            held = self.output.grown.wait_timeout(held, left).unwrap_or_else(PoisonError::into_inner).0;
+            assert!(
+                !left.is_zero() && !held.1,
+                "{what} never appeared in:\n{}",
+                held.0
+            );
+            held = self
+                .output
+                .grown
+                .wait_timeout(held, left)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
         held.0.clone()
     }
@@ -87,7 +103,11 @@ impl Agent {
     /// Whether the agent prints `text` before it exits.
     pub(crate) fn says(&self, text: &str) -> bool {
         let deadline = Instant::now() + DEADLINE;
-        let mut held = self.output.text.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self
+            .output
+            .text
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         loop {
             if held.0.contains(text) {
                 return true;
@@ -96,8 +116,17 @@ impl Agent {
                 return false;
             }
             let left = deadline.saturating_duration_since(Instant::now());
-            assert!(!left.is_zero(), "the agent neither printed {text:?} nor exited:\n{}", held.0);
-            held = self.output.grown.wait_timeout(held, left).unwrap_or_else(PoisonError::into_inner).0;
+            assert!(
+                !left.is_zero(),
+                "the agent neither printed {text:?} nor exited:\n{}",
+                held.0
+            );
+            held = self
+                .output
+                .grown
+                .wait_timeout(held, left)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
     }
 
@@ -108,13 +137,26 @@ impl Agent {
             if let Some(status) = self.child.try_wait().unwrap() {
                 break status;
             }
-            assert!(Instant::now() < deadline, "the agent did not exit:\n{}", self.said());
+            assert!(
+                Instant::now() < deadline,
+                "the agent did not exit:\n{}",
+                self.said()
+            );
             thread::sleep(Duration::from_millis(5));
         };
         let deadline = Instant::now() + DEADLINE;
-        let mut held = self.output.text.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self
+            .output
+            .text
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         while !held.1 && Instant::now() < deadline {
-            held = self.output.grown.wait_timeout(held, DEADLINE).unwrap_or_else(PoisonError::into_inner).0;
+            held = self
+                .output
+                .grown
+                .wait_timeout(held, DEADLINE)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
         let text = held.0.clone();
         drop(held);
@@ -123,7 +165,12 @@ impl Agent {
 
     /// Returns the output so far.
     pub(crate) fn said(&self) -> String {
-        self.output.text.lock().unwrap_or_else(PoisonError::into_inner).0.clone()
+        self.output
+            .text
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .0
+            .clone()
     }
 
     /// Returns the process ID.
@@ -139,22 +186,30 @@ impl Agent {
 
     /// Sends a signal by name: `INT`, `TERM`, `HUP`, `STOP`, `CONT`.
     pub(crate) fn signal(&self, name: &str) {
-        let status = Command::new("kill").arg(format!("-{name}")).arg(self.child.id().to_string()).status();
+        let status = Command::new("kill")
+            .arg(format!("-{name}"))
+            .arg(self.child.id().to_string())
+            .status();
         assert!(status.unwrap().success(), "could not send signal {name}");
     }
 
     /// Returns the address with this label in the banner.
     pub(crate) fn address(&self, label: &str) -> String {
         let output = self.wait_for("Message Compression Enabled");
-        let line =
-            output.lines().find(|line| line.contains(label)).unwrap_or_else(|| panic!("{label} in {output}"));
+        let line = output
+            .lines()
+            .find(|line| line.contains(label))
+            .unwrap_or_else(|| panic!("{label} in {output}"));
         line.split('\'').nth(1).unwrap().to_owned()
     }
 
     /// Connects a client, and completes the handshake.
     pub(crate) fn client(&self) -> Client {
         let mut client = self.connect();
-        assert_eq!(client.ask(1, &Request::Handshake { version: 1 }, 1), [json!({"Error": "", "Seq": 1})]);
+        assert_eq!(
+            client.ask(1, &Request::Handshake { version: 1 }, 1),
+            [json!({"Error": "", "Seq": 1})]
+        );
         client
     }
 
@@ -203,7 +258,11 @@ impl Client {
         let socket = TcpStream::connect(address).unwrap();
         socket.set_nodelay(true).unwrap();
         socket.set_read_timeout(Some(DEADLINE)).unwrap();
-        Self { socket, decoder: ValueDecoder::new(), closed: false }
+        Self {
+            socket,
+            decoder: ValueDecoder::new(),
+            closed: false,
+        }
     }
 
     /// Sends raw bytes. The agent may have closed the connection.
@@ -235,7 +294,10 @@ impl Client {
     pub(crate) fn take_until(&mut self, wanted: impl Fn(&Value) -> bool) -> Value {
         let deadline = Instant::now() + DEADLINE;
         loop {
-            assert!(Instant::now() < deadline, "the expected value never arrived");
+            assert!(
+                Instant::now() < deadline,
+                "the expected value never arrived"
+            );
             let value = self.next().expect("the agent closed the connection");
             if wanted(&value) {
                 return value;
@@ -304,8 +366,9 @@ fn to_json(reader: &mut Reader<'_>) -> Value {
         }
         Kind::Map => {
             let count = reader.map("value").unwrap().unwrap();
-            let entries: Map<String, Value> =
-                (0..count).map(|_entry| (reader.str("key").unwrap().to_owned(), to_json(reader))).collect();
+            let entries: Map<String, Value> = (0..count)
+                .map(|_entry| (reader.str("key").unwrap().to_owned(), to_json(reader)))
+                .collect();
             Value::Object(entries)
         }
         Kind::Extension => panic!("this protocol has no extension types"),
@@ -314,7 +377,9 @@ fn to_json(reader: &mut Reader<'_>) -> Value {
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.map(|digit| char::from_digit(digit.into(), 16).unwrap()).collect()
+    digits
+        .map(|digit| char::from_digit(digit.into(), 16).unwrap())
+        .collect()
 }
 
 pub(crate) fn unhex(text: &str) -> Vec<u8> {

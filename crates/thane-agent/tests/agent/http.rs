@@ -55,28 +55,47 @@ impl Served {
         Self { agent, address }
     }
 
-    pub(crate) fn send(&self, method: &str, path: &str, headers: &str, body: impl AsRef<[u8]>) -> TcpStream {
+    pub(crate) fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &str,
+        body: impl AsRef<[u8]>,
+    ) -> TcpStream {
         // With such a small buffer, the agent quickly notices a client that does not read.
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.set_recv_buffer_size(8 << 10).unwrap();
-        socket.connect(&self.address.parse::<SocketAddr>().unwrap().into()).unwrap();
+        socket
+            .connect(&self.address.parse::<SocketAddr>().unwrap().into())
+            .unwrap();
         let mut stream = TcpStream::from(socket);
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         let host = &self.address;
         let length = body.as_ref().len();
-        let head =
-            format!("{method} {path} HTTP/1.0\r\nHost: {host}\r\nContent-Length: {length}\r\n{headers}\r\n");
-        stream.write_all(&[head.as_bytes(), body.as_ref()].concat()).unwrap();
+        let head = format!(
+            "{method} {path} HTTP/1.0\r\nHost: {host}\r\nContent-Length: {length}\r\n{headers}\r\n"
+        );
+        stream
+            .write_all(&[head.as_bytes(), body.as_ref()].concat())
+            .unwrap();
         stream
     }
 
     fn ask_with(&self, method: &str, path: &str, headers: &str, body: &str) -> Answer {
         let mut text = Vec::new();
-        self.send(method, path, headers, body).read_to_end(&mut text).unwrap();
+        self.send(method, path, headers, body)
+            .read_to_end(&mut text)
+            .unwrap();
         let text = String::from_utf8(text).unwrap();
-        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{path}: {text:?}"));
+        let (head, body) = text
+            .split_once("\r\n\r\n")
+            .unwrap_or_else(|| panic!("{path}: {text:?}"));
         let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        Answer { status, head: head.to_lowercase(), body: body.to_owned() }
+        Answer {
+            status,
+            head: head.to_lowercase(),
+            body: body.to_owned(),
+        }
     }
 
     fn ask(&self, method: &str, path: &str, body: &str) -> Answer {
@@ -90,7 +109,11 @@ impl Served {
     /// Sends a request whose successful response has no body.
     fn change(&self, method: &str, path: &str, body: &str) {
         let answer = self.ask(method, path, body);
-        assert_eq!((answer.status, answer.body.as_str()), (204, ""), "{method} {path}");
+        assert_eq!(
+            (answer.status, answer.body.as_str()),
+            (204, ""),
+            "{method} {path}"
+        );
     }
 
     fn stream(&self, path: &str, headers: &str) -> EventStream {
@@ -100,7 +123,10 @@ impl Served {
     fn stream_of(&self, method: &str, path: &str, headers: &str) -> EventStream {
         let headers = format!("Accept: text/event-stream\r\n{headers}");
         let stream = self.send(method, &format!("/v1/thane/{path}"), &headers, "");
-        let mut stream = EventStream { lines: BufReader::new(stream), id: String::new() };
+        let mut stream = EventStream {
+            lines: BufReader::new(stream),
+            id: String::new(),
+        };
         let status = stream.line().unwrap();
         assert!(status.contains(" 200 "), "{path}: {status}");
         while !stream.line().unwrap().is_empty() {}
@@ -150,12 +176,24 @@ impl EventStream {
 fn members_are_shown_and_changed() {
     let alpha = Served::start(1, &["-node=alpha", "-tag=role=web"]);
     let beta = Agent::start(&["-node=beta"]);
-    let joined = alpha.ask("POST", "join", &json!({"addresses": [beta.address("Bind addr")]}).to_string());
+    let joined = alpha.ask(
+        "POST",
+        "join",
+        &json!({"addresses": [beta.address("Bind addr")]}).to_string(),
+    );
     assert_eq!(joined.json(), json!({"asked": 1, "contacted": 1}));
     let members = alpha.get("members?status=alive");
-    let names: Vec<_> = members["members"].as_array().unwrap().iter().map(|member| &member["name"]).collect();
+    let names: Vec<_> = members["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|member| &member["name"])
+        .collect();
     assert_eq!(names, ["alpha", "beta"]);
-    assert_eq!(alpha.get("members?tag=role=web&name=al.*")["members"][0]["tags"], json!({"role": "web"}));
+    assert_eq!(
+        alpha.get("members?tag=role=web&name=al.*")["members"][0]["tags"],
+        json!({"role": "web"})
+    );
     assert_eq!(alpha.get("members?tag=role=db"), json!({"members": null}));
 
     let change = json!({"set": {"role": "db"}, "deleted": ["old"]});
@@ -167,7 +205,10 @@ fn members_are_shown_and_changed() {
     assert_eq!(alpha.get("rtt/alpha")["to"], "alpha");
 
     let gone = alpha.ask("DELETE", "members/nobody?prune", "").json();
-    assert_eq!(gone, json!({"member": "nobody", "prune": true, "known": false}));
+    assert_eq!(
+        gone,
+        json!({"member": "nobody", "prune": true, "known": false})
+    );
     assert_eq!(alpha.ask("POST", "leave", "").json(), json!({"left": true}));
     let (status, output) = alpha.agent.wait();
     assert!(status.success(), "{output}");
@@ -179,7 +220,9 @@ fn events_come_as_the_monitor_shows_them() {
     let mut events = alpha.stream("events?filter=user:deploy,query:load&log-level=info", "");
     events.next_until(|event| event["record"] == "log");
     assert_eq!(alpha.ask("POST", "events/other", "").status, 200);
-    let sent = alpha.ask("POST", "events/deploy?coalesce=false", "v42").json();
+    let sent = alpha
+        .ask("POST", "events/deploy?coalesce=false", "v42")
+        .json();
     assert_eq!(sent, json!({"event": "deploy", "coalesce": false}));
     let mut event = events.next_until(|event| event["record"] == "event");
     event["ltime"] = Value::Null;
@@ -194,7 +237,10 @@ fn events_come_as_the_monitor_shows_them() {
     alpha.change("POST", &format!("responses/{}", query["id"]), "0.7");
     answers.next_until(|answer| answer["record"] == "ack" && answer["from"] == "alpha");
     let response = answers.next_until(|answer| answer["record"] == "response");
-    assert_eq!((&response["from"], &response["payload"]["text"]), (&json!("alpha"), &json!("0.7")));
+    assert_eq!(
+        (&response["from"], &response["payload"]["text"]),
+        (&json!("alpha"), &json!("0.7"))
+    );
     assert_eq!(answers.next(), Some(json!({"record": "done"})));
     assert_eq!(answers.next(), None);
 }
@@ -202,15 +248,22 @@ fn events_come_as_the_monitor_shows_them() {
 #[test]
 fn a_query_returns_the_responses_of_all_members() {
     let alpha = Served::start(3, &["-node=alpha", "-event-handler=query:color=echo blue"]);
-    let answers = alpha.ask("POST", "queries/color?first=1&timeout=30s", "").json();
+    let answers = alpha
+        .ask("POST", "queries/color?first=1&timeout=30s", "")
+        .json();
     assert_eq!(answers["Responses"], json!({"alpha": "blue\n"}));
 }
 
 #[test]
 fn a_reader_that_connects_again_gets_each_message_once() {
     let alpha = Served::start(4, &["-node=alpha"]);
-    let topic = alpha.ask("PUT", "topics/deploys?order=causal&keep=5000", "").json();
-    assert_eq!((&topic["settings"]["order"], &topic["settings"]["keep"]), (&json!("causal"), &json!("5000")));
+    let topic = alpha
+        .ask("PUT", "topics/deploys?order=causal&keep=5000", "")
+        .json();
+    assert_eq!(
+        (&topic["settings"]["order"], &topic["settings"]["keep"]),
+        (&json!("causal"), &json!("5000"))
+    );
     assert_eq!(alpha.get("topics")[0], alpha.get("topics/deploys"));
     let publish = |text: &str| alpha.ask("POST", "topics/deploys/messages", text).json();
     let text = |message: &Value| message["payload"]["text"].as_str().unwrap().to_owned();
@@ -228,7 +281,10 @@ fn a_reader_that_connects_again_gets_each_message_once() {
             assert_eq!(publish(&format!("{round}{number}"))["member"], "alpha");
         }
         // Each connection breaks at a different point.
-        let mut stream = alpha.stream("topics/deploys/messages", &format!("Last-Event-ID: {id}\r\n"));
+        let mut stream = alpha.stream(
+            "topics/deploys/messages",
+            &format!("Last-Event-ID: {id}\r\n"),
+        );
         for _ in 0..=round {
             read.push(text(&stream.next().unwrap()));
         }
@@ -238,15 +294,33 @@ fn a_reader_that_connects_again_gets_each_message_once() {
     while read.len() < 100 {
         read.push(text(&rest.next().unwrap()));
     }
-    assert_eq!(read, (0..100).map(|number| format!("{number:02}")).collect::<Vec<_>>());
+    assert_eq!(
+        read,
+        (0..100)
+            .map(|number| format!("{number:02}"))
+            .collect::<Vec<_>>()
+    );
 
     let part = alpha.get("topics/deploys/messages?count=2");
-    assert_eq!(part["messages"].as_array().unwrap().iter().map(text).collect::<Vec<_>>(), ["00", "01"]);
-    let next = format!("topics/deploys/messages?count=1&wait=5s&from={}", part["cursor"].as_str().unwrap());
+    assert_eq!(
+        part["messages"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(text)
+            .collect::<Vec<_>>(),
+        ["00", "01"]
+    );
+    let next = format!(
+        "topics/deploys/messages?count=1&wait=5s&from={}",
+        part["cursor"].as_str().unwrap()
+    );
     assert_eq!(text(&alpha.get(&next)["messages"][0]), "02");
     alpha.change("DELETE", "topics/deploys", "");
     assert_eq!(
-        rest.next().unwrap()["error"].as_str().map(|message| message.contains("no topic")),
+        rest.next().unwrap()["error"]
+            .as_str()
+            .map(|message| message.contains("no topic")),
         Some(true)
     );
     assert_eq!(rest.next(), None);
@@ -272,14 +346,21 @@ fn a_slow_reader_misses_no_message_and_is_notified_of_missed_events() {
     let mut messages = messages.unwrap();
     for number in 0..1500 {
         let message = messages.next().unwrap();
-        let text = message["payload"]["text"].as_str().unwrap_or_else(|| panic!("{message}"));
+        let text = message["payload"]["text"]
+            .as_str()
+            .unwrap_or_else(|| panic!("{message}"));
         assert_eq!(text.split(' ').next(), Some(number.to_string().as_str()));
     }
 
     let notice = "Dropping events for an HTTP client that is not reading them";
     while !alpha.agent.said().contains(notice) {
         let payload = "x".repeat(400);
-        assert_eq!(alpha.ask("POST", "events/load?coalesce=false", &payload).status, 200);
+        assert_eq!(
+            alpha
+                .ask("POST", "events/load?coalesce=false", &payload)
+                .status,
+            200
+        );
     }
     let missed = events.next_until(|event| event["record"] == "missed");
     assert!(missed["missed"].as_u64().unwrap() > 0, "{missed}");
@@ -290,7 +371,10 @@ fn keys_are_written_read_and_watched() {
     let alpha = Served::start(6, &["-node=alpha"]);
     alpha.change("PUT", "kv/config/color", "blue");
     let color = alpha.get("kv/config/color");
-    assert_eq!((&color["key"], &color["value"]), (&json!("config/color"), &json!("blue")));
+    assert_eq!(
+        (&color["key"], &color["value"]),
+        (&json!("config/color"), &json!("blue"))
+    );
     let raw = alpha.ask("GET", "kv/config/color?raw", "");
     assert_eq!((raw.status, raw.body.as_str()), (200, "blue"));
     assert!(raw.head.contains("content-type: text/plain"), "{raw:?}");
@@ -305,9 +389,15 @@ fn keys_are_written_read_and_watched() {
     assert_eq!(one.next().unwrap()["value"], "red");
     let refused = alpha.ask("PUT", &format!("kv/config/color?cas={version}"), "green");
     assert_eq!(refused.status, 409, "{refused:?}");
-    assert_eq!(alpha.ask("PUT", "kv/config/color?cas=", "green").error(), (400, "invalid", ""));
+    assert_eq!(
+        alpha.ask("PUT", "kv/config/color?cas=", "green").error(),
+        (400, "invalid", "")
+    );
 
-    assert_eq!(alpha.ask("POST", "kv/deploys?by=3", "").json(), json!({"key": "deploys", "counter": 3}));
+    assert_eq!(
+        alpha.ask("POST", "kv/deploys?by=3", "").json(),
+        json!({"key": "deploys", "counter": 3})
+    );
     alpha.change("PUT", "kv/hosts?element=web-1", "");
     alpha.change("PUT", "kv/hosts?element=web-2", "");
     alpha.change("DELETE", "kv/hosts?element=web-1", "");
@@ -317,18 +407,32 @@ fn keys_are_written_read_and_watched() {
     assert_eq!(alpha.ask("GET", "kv/user?field=name", "").body, "Ada");
 
     // The response to a read is a valid body for a write.
-    let (json, user) = ("Content-Type: application/json\r\n", json!({"map": {"name": "Ada"}}).to_string());
+    let (json, user) = (
+        "Content-Type: application/json\r\n",
+        json!({"map": {"name": "Ada"}}).to_string(),
+    );
     let copied = alpha.ask_with("PUT", "/v1/thane/kv/config/user?ttl=1h", json, &user);
     assert_eq!(copied.status, 204, "{copied:?}");
     let user = changes.next_until(|change| change["key"] == "config/user");
-    assert!(user["map"]["name"] == "Ada" && user["ends"].is_string(), "{user}");
+    assert!(
+        user["map"]["name"] == "Ada" && user["ends"].is_string(),
+        "{user}"
+    );
     let edits = json!([{"key": "config/a", "action": "put", "value": "1"}, {"key": "config/color", "action": "delete"}]);
     alpha.change("POST", "kv", &edits.to_string());
     changes.next_until(|change| *change == json!({"key": "config/color", "gone": true}));
-    assert_eq!(one.next(), Some(json!({"key": "config/color", "gone": true})));
+    assert_eq!(
+        one.next(),
+        Some(json!({"key": "config/color", "gone": true}))
+    );
 
     let keys = alpha.get("kv?prefix=config/");
-    let keys: Vec<_> = keys.as_array().unwrap().iter().map(|entry| &entry["key"]).collect();
+    let keys: Vec<_> = keys
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|entry| &entry["key"])
+        .collect();
     assert_eq!(keys, ["config/a", "config/user"]);
     assert_eq!(alpha.get("kv?prefix=nothing"), json!([]));
     assert_eq!(alpha.get("kv-status")["keys"], 5);
@@ -346,7 +450,11 @@ fn a_long_list_of_keys_is_complete() {
         alpha.change("POST", "kv", &edits(from));
     }
     let keys = alpha.get("kv");
-    let keys = keys.as_array().unwrap().iter().map(|entry| entry["key"].as_str().unwrap().to_owned());
+    let keys = keys
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|entry| entry["key"].as_str().unwrap().to_owned());
     assert!(keys.eq((0..3000).map(|number| format!("{number:05}"))));
 }
 
@@ -356,27 +464,48 @@ fn keys_of_the_cluster_and_of_members_are_managed() {
     let second = "mP5l5NpJ6SKQB0bP7DRfk6aJeT6x604J3ToJKJYH1Fs=";
     let alpha = Served::start(8, &["-node=alpha", &format!("-encrypt={first}")]);
     for method in ["POST", "PUT"] {
-        assert_eq!(alpha.ask(method, "keyring", second).json()["error"], Value::Null);
+        assert_eq!(
+            alpha.ask(method, "keyring", second).json()["error"],
+            Value::Null
+        );
     }
     assert_eq!(alpha.get("keyring")["keys"], json!({first: 1, second: 1}));
     let removed = alpha.ask("DELETE", "keyring", second);
-    assert!(removed.status == 409 && removed.body.contains("alpha: "), "{removed:?}");
+    assert!(
+        removed.status == 409 && removed.body.contains("alpha: "),
+        "{removed:?}"
+    );
     assert_eq!(alpha.ask("DELETE", "keyring", first).json()["nodes"], 1);
     assert_eq!(alpha.get("keyring")["keys"], json!({second: 1}));
 
-    assert_eq!(alpha.ask("PUT", "topics/signed?token=ed25519", "").status, 200);
+    assert_eq!(
+        alpha.ask("PUT", "topics/signed?token=ed25519", "").status,
+        200
+    );
     let renewed = alpha.ask("POST", "member-keys", "").json();
     assert_eq!(renewed[0]["member"], "alpha");
-    let newest = renewed.as_array().unwrap().last().unwrap()["key"].as_str().unwrap().to_owned();
+    let newest = renewed.as_array().unwrap().last().unwrap()["key"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     assert!(alpha.get("member-keys").to_string().contains(&newest));
-    assert_eq!(alpha.ask("PUT", "member-keys/alpha", &newest).json()[0]["member"], "alpha");
+    assert_eq!(
+        alpha.ask("PUT", "member-keys/alpha", &newest).json()[0]["member"],
+        "alpha"
+    );
 }
 
 #[test]
 fn voters_are_shown_and_changed() {
     let data = std::env::temp_dir().join(format!("thane-http-order-{}", std::process::id()));
-    let alpha =
-        Served::start(9, &["-node=alpha", "-order-voters=alpha", &format!("-data-dir={}", data.display())]);
+    let alpha = Served::start(
+        9,
+        &[
+            "-node=alpha",
+            "-order-voters=alpha",
+            &format!("-data-dir={}", data.display()),
+        ],
+    );
     let deadline = Instant::now() + DEADLINE;
     let order = loop {
         let answer = alpha.ask("GET", "order", "");
@@ -392,7 +521,10 @@ fn voters_are_shown_and_changed() {
     );
     alpha.change("PUT", "order/leader/alpha", "");
     let refused = alpha.ask("PUT", "order/voters/nobody", "");
-    assert!(refused.status >= 400 && !refused.body.is_empty(), "{refused:?}");
+    assert!(
+        refused.status >= 400 && !refused.body.is_empty(),
+        "{refused:?}"
+    );
     drop(alpha);
     _ = std::fs::remove_dir_all(data);
 }
@@ -402,40 +534,132 @@ fn mistakes_are_answered_with_a_sentence() {
     let alpha = Served::start(10, &["-node=alpha"]);
     assert_eq!(alpha.ask("PUT", "topics/t", "").status, 200);
     for (method, path, body, status, sentence) in [
-        ("GET", "explain/alpah", "", 404, "no member is named \"alpah\"; did you mean \"alpha\"?"),
+        (
+            "GET",
+            "explain/alpah",
+            "",
+            404,
+            "no member is named \"alpah\"; did you mean \"alpha\"?",
+        ),
         ("GET", "members?nam=a", "", 400, "did you mean 'name'?"),
-        ("GET", "members?name=we**b", "", 400, "Failed to compile regex"),
+        (
+            "GET",
+            "members?name=we**b",
+            "",
+            400,
+            "Failed to compile regex",
+        ),
         ("GET", "members?tag=role", "", 400, "expected tag=KEY=VALUE"),
-        ("GET", "rtt/nobody", "", 404, "There is no coordinate for 'nobody'"),
-        ("GET", "events?filter=bogus", "", 400, "Invalid filter 'bogus'"),
-        ("GET", "events?log-level=loud", "", 400, "Invalid log level 'loud'"),
-        ("POST", "events/deploy", &"x".repeat(2000), 400, "exceeds configured limit"),
+        (
+            "GET",
+            "rtt/nobody",
+            "",
+            404,
+            "There is no coordinate for 'nobody'",
+        ),
+        (
+            "GET",
+            "events?filter=bogus",
+            "",
+            400,
+            "Invalid filter 'bogus'",
+        ),
+        (
+            "GET",
+            "events?log-level=loud",
+            "",
+            400,
+            "Invalid log level 'loud'",
+        ),
+        (
+            "POST",
+            "events/deploy",
+            &"x".repeat(2000),
+            400,
+            "exceeds configured limit",
+        ),
         ("POST", "queries/_serf_x", "", 400, "'_serf_' prefix"),
         ("POST", "responses/7", "", 404, "No pending queries"),
-        ("POST", "topics/nowhere/messages", "lost", 404, "there is no topic \"nowhere\""),
-        ("GET", "topics/nowhere/messages", "", 404, "there is no topic \"nowhere\""),
-        ("GET", "topics/nowhere", "", 404, "There is no topic 'nowhere'"),
-        ("GET", "topics/t/messages?from=there", "", 400, "is no cursor"),
+        (
+            "POST",
+            "topics/nowhere/messages",
+            "lost",
+            404,
+            "there is no topic \"nowhere\"",
+        ),
+        (
+            "GET",
+            "topics/nowhere/messages",
+            "",
+            404,
+            "there is no topic \"nowhere\"",
+        ),
+        (
+            "GET",
+            "topics/nowhere",
+            "",
+            404,
+            "There is no topic 'nowhere'",
+        ),
+        (
+            "GET",
+            "topics/t/messages?from=there",
+            "",
+            400,
+            "is no cursor",
+        ),
         ("PUT", "topics/x?order=bogus", "", 400, "bogus"),
         ("GET", "kv/none", "", 404, "There is no key 'none'"),
         ("PUT", "kv/a?ttl=5", "", 400, "Invalid duration '5'"),
-        ("PUT", "kv/a?field=b&element=c", "", 400, "'element' (for a set), not both"),
-        ("POST", "kv", "[{\"key\": \"a\"}]", 400, "unknown action \"\" for the store"),
+        (
+            "PUT",
+            "kv/a?field=b&element=c",
+            "",
+            400,
+            "'element' (for a set), not both",
+        ),
+        (
+            "POST",
+            "kv",
+            "[{\"key\": \"a\"}]",
+            400,
+            "unknown action \"\" for the store",
+        ),
         ("POST", "join", "{}", 400, "missing field `addresses`"),
-        ("POST", "join", "{\"addresses\": [\"127.0.0.1:1\"]}", 502, "Failed to join"),
+        (
+            "POST",
+            "join",
+            "{\"addresses\": [\"127.0.0.1:1\"]}",
+            502,
+            "Failed to join",
+        ),
         ("PUT", "keyring", "", 400, "The body must be a key"),
         ("GET", "order", "", 501, "this cluster has no voters"),
         ("POST", "members", "", 405, "method POST not allowed"),
     ] {
         let answer = alpha.ask(method, path, body);
         assert_eq!(answer.status, status, "{method} {path}: {answer:?}");
-        assert!(answer.body.contains(sentence) && answer.body.lines().count() == 1, "{path}: {answer:?}");
-        assert!(answer.head.contains("content-type: text/plain"), "{path}: {answer:?}");
+        assert!(
+            answer.body.contains(sentence) && answer.body.lines().count() == 1,
+            "{path}: {answer:?}"
+        );
+        assert!(
+            answer.head.contains("content-type: text/plain"),
+            "{path}: {answer:?}"
+        );
     }
     let json = "Content-Type: application/json\r\n";
     let refused = alpha.ask_with("POST", "/v1/thane/topics/t/messages", json, "{\"v\":1}");
-    assert!(refused.status == 400 && refused.body.contains("say Content-Type: text/plain"), "{refused:?}");
-    assert!(alpha.ask("POST", "members", "").head.contains("allow: options,get\r\n"));
+    assert!(
+        refused.status == 400 && refused.body.contains("say Content-Type: text/plain"),
+        "{refused:?}"
+    );
+    assert!(
+        alpha
+            .ask("POST", "members", "")
+            .head
+            .contains("allow: options,get\r\n")
+    );
 }
 
 #[test]
@@ -447,8 +671,9 @@ fn streams_end_with_the_agent() {
         let mut stream = TcpStream::connect(&alpha.address).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         let host = &alpha.address;
-        let request =
-            format!("GET /v1/thane/{path} HTTP/1.1\r\nHost: {host}\r\nAccept: text/event-stream\r\n\r\n");
+        let request = format!(
+            "GET /v1/thane/{path} HTTP/1.1\r\nHost: {host}\r\nAccept: text/event-stream\r\n\r\n"
+        );
         stream.write_all(request.as_bytes()).unwrap();
         let mut first = [0; 15];
         stream.read_exact(&mut first).unwrap();
@@ -459,7 +684,11 @@ fn streams_end_with_the_agent() {
     for (mut stream, path) in streams.into_iter().zip(paths) {
         let mut rest = Vec::new();
         stream.read_to_end(&mut rest).unwrap();
-        assert!(rest.ends_with(b"\r\n0\r\n\r\n"), "{path}: {}", String::from_utf8_lossy(&rest));
+        assert!(
+            rest.ends_with(b"\r\n0\r\n\r\n"),
+            "{path}: {}",
+            String::from_utf8_lossy(&rest)
+        );
     }
 }
 
@@ -468,13 +697,29 @@ fn metrics_are_on_the_same_server() {
     let alpha = Served::start(12, &["-node=alpha"]);
     let answer = alpha.ask_with("GET", "/metrics", "", "");
     assert_eq!(answer.status, 200);
-    assert!(answer.head.contains("content-type: text/plain; version=0.0.4"), "{answer:?}");
-    assert!(answer.body.contains("# TYPE thane_packets_sent_total counter\n"), "{answer:?}");
+    assert!(
+        answer
+            .head
+            .contains("content-type: text/plain; version=0.0.4"),
+        "{answer:?}"
+    );
+    assert!(
+        answer
+            .body
+            .contains("# TYPE thane_packets_sent_total counter\n"),
+        "{answer:?}"
+    );
     // Tools written for Consul look for metrics at this path.
     let answer = alpha.ask_with("GET", "/v1/agent/metrics?format=prometheus", "", "");
-    assert!(answer.status == 307 && answer.head.contains("location: /metrics\r\n"), "{answer:?}");
+    assert!(
+        answer.status == 307 && answer.head.contains("location: /metrics\r\n"),
+        "{answer:?}"
+    );
     let summary = alpha.ask_with("GET", "/v1/agent/metrics", "", "").json();
-    assert!(summary["Counters"].is_array() && summary["Timestamp"].is_string(), "{summary}");
+    assert!(
+        summary["Counters"].is_array() && summary["Timestamp"].is_string(),
+        "{summary}"
+    );
 }
 
 #[test]
@@ -493,7 +738,13 @@ fn a_member_that_hangs_does_not_hold_up_the_live_page() {
     let key = "-encrypt=T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=";
     let alpha = Served::start(14, &["-node=alpha", key]);
     let beta = Agent::start(&["-node=beta", key]);
-    alpha.ask("POST", "join", &json!({"addresses": [beta.address("Bind addr")]}).to_string()).json();
+    alpha
+        .ask(
+            "POST",
+            "join",
+            &json!({"addresses": [beta.address("Bind addr")]}).to_string(),
+        )
+        .json();
     beta.signal("STOP");
     let tells_of_keys = || {
         let page = alpha.ask("GET", "ui/events?wait=0", "").body;
@@ -504,7 +755,10 @@ fn a_member_that_hangs_does_not_hold_up_the_live_page() {
     assert!(!tells_of_keys());
     let deadline = Instant::now() + DEADLINE;
     while !tells_of_keys() {
-        assert!(Instant::now() < deadline, "the page must not claim that a member failed to report its keys");
+        assert!(
+            Instant::now() < deadline,
+            "the page must not claim that a member failed to report its keys"
+        );
         sleep(Duration::from_millis(50));
     }
 }

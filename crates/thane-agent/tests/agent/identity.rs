@@ -26,7 +26,10 @@ struct Site {
 
 impl Site {
     fn new(test: &str) -> Self {
-        let mut site = Self { folders: Folders::new(&format!("identity-{test}")), public_key: String::new() };
+        let mut site = Self {
+            folders: Folders::new(&format!("identity-{test}")),
+            public_key: String::new(),
+        };
         fs::create_dir_all(site.path("")).unwrap();
         site.public_key = site.keygen("key");
         site
@@ -38,11 +41,16 @@ impl Site {
 
     /// Splits a command, in which `@` stands for the directory of the files.
     fn words(&self, line: &str) -> Vec<String> {
-        line.split(' ').map(|word| word.replace('@', &self.path(""))).collect()
+        line.split(' ')
+            .map(|word| word.replace('@', &self.path("")))
+            .collect()
     }
 
     fn offline(&self, line: &str) -> Output {
-        Command::new(env!("CARGO_BIN_EXE_thane")).args(self.words(line)).output().unwrap()
+        Command::new(env!("CARGO_BIN_EXE_thane"))
+            .args(self.words(line))
+            .output()
+            .unwrap()
     }
 
     fn keygen(&self, file: &str) -> String {
@@ -54,12 +62,19 @@ impl Site {
 
     /// Writes a token to `FILE.token`, and returns its ID.
     fn token(&self, file: &str, role: &str, names: &str) -> String {
-        let output = self.offline(&format!("identity token -operator-key=@key -role={role} {names}"));
+        let output = self.offline(&format!(
+            "identity token -operator-key=@key -role={role} {names}"
+        ));
         assert!(output.status.success(), "{output:?}");
         let path = self.path(&format!("{file}.token"));
         fs::write(&path, output.stdout).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
-        String::from_utf8(output.stderr).unwrap().split(' ').nth(2).unwrap().to_owned()
+        String::from_utf8(output.stderr)
+            .unwrap()
+            .split(' ')
+            .nth(2)
+            .unwrap()
+            .to_owned()
     }
 
     /// The flags of an agent that requires identities. `more` may override them.
@@ -81,7 +96,10 @@ impl Site {
             name,
             token,
             None,
-            &format!("-retry-interval=1s -retry-join={}", seed.address("Bind addr")),
+            &format!(
+                "-retry-interval=1s -retry-join={}",
+                seed.address("Bind addr")
+            ),
         )
     }
 
@@ -109,13 +127,18 @@ fn wait_for(agent: &Agent, line: &str, wanted: &str) -> String {
 
 /// Waits until the agent lists a member with this status.
 fn wait_for_member(agent: &Agent, name: &str, status: &str) {
-    wait_for(agent, &format!("members -name={name} -status={status}"), status);
+    wait_for(
+        agent,
+        &format!("members -name={name} -status={status}"),
+        status,
+    );
 }
 
 /// Returns a member's entry in the agent's list of identities.
 fn entry(agent: &Agent, name: &str) -> Value {
     let list: Value =
-        serde_json::from_slice(&output_of(agent, &["identity", "list", "-format=json"]).stdout).unwrap();
+        serde_json::from_slice(&output_of(agent, &["identity", "list", "-format=json"]).stdout)
+            .unwrap();
     list["members"]
         .as_array()
         .unwrap()
@@ -134,8 +157,11 @@ fn http_flag(host: u8) -> String {
 fn http(host: &str, request: &str) -> String {
     let mut stream = TcpStream::connect(host).unwrap();
     let mut response = String::new();
-    write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
-        .unwrap();
+    write!(
+        stream,
+        "{request} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+    )
+    .unwrap();
     stream.read_to_string(&mut response).unwrap();
     response
 }
@@ -152,14 +178,28 @@ fn members_with_tokens_form_a_cluster_and_the_gossip_key_alone_admits_nobody() {
     // A round-trip time proves that datagrams pass in both directions.
     wait_for(&first, "rtt web-2", "Estimated");
     let before = entry(&first, "web-2");
-    assert_eq!([&before["identity"], &before["role"], &before["token"]], ["valid", "member", &token]);
-    assert_eq!(fs::metadata(site.path("web-2/identity")).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        [&before["identity"], &before["role"], &before["token"]],
+        ["valid", "member", &token]
+    );
+    assert_eq!(
+        fs::metadata(site.path("web-2/identity"))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o777,
+        0o600
+    );
     let address = first.address("HTTP addr");
     assert!(http(&address, "GET /v1/thane/ui/explain/web-2").contains(r#""role":"member""#));
     assert!(http(&address, "GET /metrics").contains("\nthane_identity_required 1\n"));
 
     let thief = agent("thief", None, &[GOSSIP_KEY]);
-    site.fails(&thief, &format!("join {}", first.address("Bind addr")), "identit");
+    site.fails(
+        &thief,
+        &format!("join {}", first.address("Bind addr")),
+        "identit",
+    );
     assert_eq!(entry(&first, "thief"), Value::Null);
     site.fails(&thief, "identity list", "-identity");
     wait_for(&first, "doctor -format=json", "identity-traffic-refused");
@@ -192,17 +232,37 @@ fn a_revoked_member_is_shut_out_with_its_token_and_the_others_stay() {
     second.kill();
     wait_for_member(&first, "web-2", "failed");
 
-    site.fails(&first, "identity revoke -operator-key=@key web-1", "cannot revoke itself");
-    site.fails(&first, "identity revoke -operator-key=@key web-9", "not a known member");
+    site.fails(
+        &first,
+        "identity revoke -operator-key=@key web-1",
+        "cannot revoke itself",
+    );
+    site.fails(
+        &first,
+        "identity revoke -operator-key=@key web-9",
+        "not a known member",
+    );
     let text = site.run(&first, "identity revoke -operator-key=@key web-3");
     assert!(
-        text.contains(&format!("Closed token {token}. These members stay: web-1, web-2, web-4\n")),
+        text.contains(&format!(
+            "Closed token {token}. These members stay: web-1, web-2, web-4\n"
+        )),
         "{text}"
     );
-    assert!(text.contains("apply the change only when they return: web-2"), "{text}");
-    assert!(site.run(&first, "identity revoke -operator-key=@key web-3").contains("already closed"));
+    assert!(
+        text.contains("apply the change only when they return: web-2"),
+        "{text}"
+    );
+    assert!(
+        site.run(&first, "identity revoke -operator-key=@key web-3")
+            .contains("already closed")
+    );
     wait_for_member(&first, "web-3", "left");
-    site.fails(&third, &format!("join {}", first.address("Bind addr")), "revoked");
+    site.fails(
+        &third,
+        &format!("join {}", first.address("Bind addr")),
+        "revoked",
+    );
     assert!(wait_for(&third, "doctor -format=json", "identity-refused").contains("revoked"));
     third.wait_for("revoked");
     site.fails(&third, "voters", "is shut out of its cluster");
@@ -242,11 +302,28 @@ fn a_wiped_member_returns_by_itself_only_while_its_token_is_open() {
 
     let retired = site.start("web-3", "web", Some(&first), "");
     wait_for_member(&first, "web-3", "alive");
-    assert!(!site.run(&first, "identity revoke -operator-key=@key -keep-token web-3").contains("Closed"));
+    assert!(
+        !site
+            .run(
+                &first,
+                "identity revoke -operator-key=@key -keep-token web-3"
+            )
+            .contains("Closed")
+    );
     drop(retired);
-    site.fails(&first, "identity close-token -operator-key=@key web", "64 hexadecimal digits");
-    let text = site.run(&first, &format!("identity close-token -operator-key=@key {token}"));
-    assert_eq!(text, format!("Closed token {token}. These members stay: web-1, web-2\n"));
+    site.fails(
+        &first,
+        "identity close-token -operator-key=@key web",
+        "64 hexadecimal digits",
+    );
+    let text = site.run(
+        &first,
+        &format!("identity close-token -operator-key=@key {token}"),
+    );
+    assert_eq!(
+        text,
+        format!("Closed token {token}. These members stay: web-1, web-2\n")
+    );
     second.kill();
     let mut second = site.start("web-2", "web", Some(&first), &bind);
     second.kill();
@@ -265,7 +342,10 @@ fn a_member_of_a_closed_token_returns_after_starts_with_wrong_tokens() {
     wait_for_member(&first, "web-2", "alive");
     let before = entry(&first, "web-2");
     let bind = format!("-bind={}", second.address("Bind addr"));
-    site.run(&first, &format!("identity close-token -operator-key=@key {token}"));
+    site.run(
+        &first,
+        &format!("identity close-token -operator-key=@key {token}"),
+    );
     second.kill();
     for wrong in ["wrong", "worse"] {
         site.token(wrong, "member", "web-2");
@@ -277,7 +357,10 @@ fn a_member_of_a_closed_token_returns_after_starts_with_wrong_tokens() {
     // Removing the identity still yields a new key.
     second.kill();
     fs::remove_file(site.path("web-2/identity")).unwrap();
-    assert_ne!(entry(&site.start("web-2", "web", None, ""), "web-2")["key"], before["key"]);
+    assert_ne!(
+        entry(&site.start("web-2", "web", None, ""), "web-2")["key"],
+        before["key"]
+    );
 }
 
 #[test]
@@ -291,8 +374,14 @@ fn a_failed_member_stays_even_if_the_agent_that_closes_its_token_started_later()
     wait_for_member(&first, "web-2", "failed");
     let late = site.start("web-3", "web", Some(&first), "");
     wait_for_member(&first, "web-3", "alive");
-    let text = site.run(&late, &format!("identity close-token -operator-key=@key {token}"));
-    assert!(text.contains("These members stay: web-1, web-2, web-3\n"), "{text}");
+    let text = site.run(
+        &late,
+        &format!("identity close-token -operator-key=@key {token}"),
+    );
+    assert!(
+        text.contains("These members stay: web-1, web-2, web-3\n"),
+        "{text}"
+    );
     let _second = site.start("web-2", "web", Some(&late), "");
     wait_for_member(&late, "web-2", "alive");
 }
@@ -300,17 +389,28 @@ fn a_failed_member_stays_even_if_the_agent_that_closes_its_token_started_later()
 #[test]
 fn revoking_names_the_other_open_tokens_and_leaves_no_harmful_advice() {
     let site = Site::new("advice");
-    let [db, web, _] = [("db", "voter", "db"), ("web", "member", "web-*"), ("own", "member", "web-2")]
-        .map(|(file, role, names)| site.token(file, role, names));
+    let [db, web, _] = [
+        ("db", "voter", "db"),
+        ("web", "member", "web-*"),
+        ("own", "member", "web-2"),
+    ]
+    .map(|(file, role, names)| site.token(file, role, names));
     let voter = site.start("db", "db", None, "-order-voters=db");
     let _first = site.start("web-1", "web", Some(&voter), "-order-voters=db");
     let second = site.start("web-2", "own", Some(&voter), "-order-voters=db");
     wait_for(&second, "order status", "leads");
     let text = site.run(&voter, "identity revoke -operator-key=@key web-2");
-    assert!(text.contains(&format!("token {web} also covers 'web-2'")) && !text.contains(&db), "{text}");
+    assert!(
+        text.contains(&format!("token {web} also covers 'web-2'")) && !text.contains(&db),
+        "{text}"
+    );
     assert_eq!(text.matches("also covers").count(), 1, "{text}");
 
-    site.fails(&second, &format!("join {}", voter.address("Bind addr")), "revoked");
+    site.fails(
+        &second,
+        &format!("join {}", voter.address("Bind addr")),
+        "revoked",
+    );
     let report = wait_for(&second, "doctor -format=json", "identity-refused");
     assert!(!report.contains(" recover"), "{report}");
 }
@@ -320,32 +420,66 @@ fn an_agent_without_a_fitting_token_does_not_start() {
     let site = Site::new("start");
     site.token("web", "member", "web-*");
     drop(site.start("web-1", "web", None, ""));
-    fs::write(site.path("cut.token"), &fs::read(site.path("web.token")).unwrap()[..200]).unwrap();
+    fs::write(
+        site.path("cut.token"),
+        &fs::read(site.path("web.token")).unwrap()[..200],
+    )
+    .unwrap();
     let key = format!("-operator-public-keys={}", site.public_key);
     for (flags, reason) in [
-        (format!("-node=web-2 {key} -data-dir=@new"), "-join-token-file"),
-        (format!("-node=web-2 {key} -data-dir=@new -join-token-file=@none"), "no such file"),
-        (format!("-node=web-2 {key} -data-dir=@new -join-token-file=@cut.token"), "join token"),
-        (format!("-node=web-2 {key} -data-dir=@new -join-token-file=@key"), "not a complete join token"),
-        (format!("-node=db-1 {key} -data-dir=@new -join-token-file=@web.token"), "web-*"),
+        (
+            format!("-node=web-2 {key} -data-dir=@new"),
+            "-join-token-file",
+        ),
+        (
+            format!("-node=web-2 {key} -data-dir=@new -join-token-file=@none"),
+            "no such file",
+        ),
+        (
+            format!("-node=web-2 {key} -data-dir=@new -join-token-file=@cut.token"),
+            "join token",
+        ),
+        (
+            format!("-node=web-2 {key} -data-dir=@new -join-token-file=@key"),
+            "not a complete join token",
+        ),
+        (
+            format!("-node=db-1 {key} -data-dir=@new -join-token-file=@web.token"),
+            "web-*",
+        ),
         (
             format!("-node=web-2 {key} -data-dir=@web-1"),
             r#"the identity of "web-1", whose token covers "web-*""#,
         ),
         (format!("-node=web-2 {key}"), "set data_dir"),
-        ("-node=web-2 -data-dir=@new".to_owned(), "set operator_public_keys"),
+        (
+            "-node=web-2 -data-dir=@new".to_owned(),
+            "set operator_public_keys",
+        ),
         ("-identity=yes".to_owned(), "Invalid identity"),
     ] {
-        let (status, log) =
-            Agent::spawn(&borrowed(&site.words(&format!("-identity=required {flags}")))).wait();
-        assert!(status.code() == Some(1) && log.contains(reason), "{flags}: {log}");
+        let (status, log) = Agent::spawn(&borrowed(
+            &site.words(&format!("-identity=required {flags}")),
+        ))
+        .wait();
+        assert!(
+            status.code() == Some(1) && log.contains(reason),
+            "{flags}: {log}"
+        );
     }
     assert!(!fs::exists(site.path("new/identity")).unwrap());
-    for arguments in
-        ["web-1", "-role=admin web-1", "-role=voter db-*", "-role=member a b", "-role=member *b*"]
-    {
+    for arguments in [
+        "web-1",
+        "-role=admin web-1",
+        "-role=voter db-*",
+        "-role=member a b",
+        "-role=member *b*",
+    ] {
         let output = site.offline(&format!("identity token -operator-key=@key {arguments}"));
-        assert!(!output.status.success() && output.stdout.is_empty(), "{arguments}: {output:?}");
+        assert!(
+            !output.status.success() && output.stdout.is_empty(),
+            "{arguments}: {output:?}"
+        );
     }
 }
 
@@ -354,19 +488,34 @@ fn doctor_reports_what_a_reload_to_required_then_refuses() {
     let site = Site::new("reload");
     site.token("db", "voter", "db");
     site.token("web", "member", "web");
-    let set_mode =
-        |mode: &str| fs::write(site.path("mode.json"), format!(r#"{{"identity": "{mode}"}}"#)).unwrap();
+    let set_mode = |mode: &str| {
+        fs::write(
+            site.path("mode.json"),
+            format!(r#"{{"identity": "{mode}"}}"#),
+        )
+        .unwrap()
+    };
     set_mode("optional");
     let start = |name: &str, host, seed| {
-        let more = format!("-config-file=@mode.json -order-voters=db -http-kv=order {}", http_flag(host));
-        agent(name, seed, &borrowed(&site.flags(name, name, &format!("{GOSSIP_KEY} {more}"))[1..]))
+        let more = format!(
+            "-config-file=@mode.json -order-voters=db -http-kv=order {}",
+            http_flag(host)
+        );
+        agent(
+            name,
+            seed,
+            &borrowed(&site.flags(name, name, &format!("{GOSSIP_KEY} {more}"))[1..]),
+        )
     };
     let db = start("db", 182, None);
     let web = start("web", 183, Some(&db));
     let plain = agent("plain", Some(&db), &[GOSSIP_KEY]);
     wait_for(&web, "lock job echo held", "held");
     let report = wait_for(&db, "doctor -format=json", "identity-role-locks");
-    assert!(report.contains("shuts them out: plain") && report.contains("identity-optional"), "{report}");
+    assert!(
+        report.contains("shuts them out: plain") && report.contains("identity-optional"),
+        "{report}"
+    );
     site.run(&plain, "leave");
     wait_for_member(&db, "plain", "left");
     wait_for(&db, "doctor -format=json", "shuts them out: plain");
@@ -399,8 +548,13 @@ fn doctor_reports_what_a_reload_to_required_then_refuses() {
 fn a_reload_neither_opens_the_cluster_nor_stops_a_voter() {
     let site = Site::new("switch");
     site.token("db", "member", "db");
-    let set_mode =
-        |mode: &str| fs::write(site.path("mode.json"), format!(r#"{{"identity": "{mode}"}}"#)).unwrap();
+    let set_mode = |mode: &str| {
+        fs::write(
+            site.path("mode.json"),
+            format!(r#"{{"identity": "{mode}"}}"#),
+        )
+        .unwrap()
+    };
     let start = |more: &str| agent("db", None, &borrowed(&site.flags("db", "db", more)[1..]));
     set_mode("required");
     let mut db = start("-config-file=@mode.json");

@@ -17,14 +17,25 @@ const WRITERS: usize = 2;
 
 pub(crate) fn command(agent: &Agent, words: &[&str]) -> Command {
     let mut command: Command = Command::new(env!("CARGO_BIN_EXE_thane"));
-    command.arg("kv").args(words).env("SERF_RPC_ADDR", agent.address("RPC addr"));
+    command
+        .arg("kv")
+        .args(words)
+        .env("SERF_RPC_ADDR", agent.address("RPC addr"));
     command
 }
 
 /// Runs `thane kv`, and returns its exit code, standard output and standard error.
 pub(crate) fn kv(agent: &Agent, words: &[&str]) -> (i32, String, String) {
-    let Output { status, stdout, stderr } = command(agent, words).output().unwrap();
-    (status.code().unwrap(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
+    let Output {
+        status,
+        stdout,
+        stderr,
+    } = command(agent, words).output().unwrap();
+    (
+        status.code().unwrap(),
+        String::from_utf8(stdout).unwrap(),
+        String::from_utf8(stderr).unwrap(),
+    )
 }
 
 pub(crate) fn done(text: &str) -> (i32, String, String) {
@@ -38,7 +49,10 @@ pub(crate) fn wait_for(agent: &Agent, words: &[&str], expected: &str) {
         if found.1 == expected {
             return;
         }
-        assert!(Instant::now() < until, "{words:?}: {found:?} and not {expected:?}");
+        assert!(
+            Instant::now() < until,
+            "{words:?}: {found:?} and not {expected:?}"
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -52,8 +66,13 @@ fn keys_reach_all_members_their_watchers_and_handlers() {
     );
     let first: Agent = agent("first", None, &[]);
     let second: Agent = agent("second", Some(&first), &[&script]);
-    let mut watch: Child = command(&second, &["watch", "config/"]).stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut watch: Child = command(&second, &["watch", "config/"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(watch.stdout.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
     assert_eq!(kv(&first, &["put", "config/color", "blue"]), done(""));
     assert_eq!(lines.next().unwrap(), "config/color = blue");
     assert_eq!(kv(&second, &["get", "config/color"]), done("blue\n"));
@@ -64,13 +83,21 @@ fn keys_reach_all_members_their_watchers_and_handlers() {
     watch.wait().unwrap();
     assert_eq!(
         kv(&second, &["get", "config/color"]),
-        (1, String::new(), "There is no key 'config/color'.\n".to_owned())
+        (
+            1,
+            String::new(),
+            "There is no key 'config/color'.\n".to_owned()
+        )
     );
     let until: Instant = Instant::now() + DEADLINE;
     while fs::read_to_string(handled.path()).unwrap_or_default()
         != "kv put config/color blue\nkv delete config/color \n"
     {
-        assert!(Instant::now() < until, "{:?}", fs::read_to_string(handled.path()));
+        assert!(
+            Instant::now() < until,
+            "{:?}",
+            fs::read_to_string(handled.path())
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -89,7 +116,12 @@ fn an_agent_that_starts_handles_only_what_changes_after_that() {
         wait_for(&second, &["get", "config"], &format!("{before}\n"));
         assert_eq!(kv(&first, &["put", "config", &after]), done(""));
         let until = Instant::now() + DEADLINE;
-        let handled = || fs::read_to_string(handled.path()).unwrap_or_default().trim_end().to_owned();
+        let handled = || {
+            fs::read_to_string(handled.path())
+                .unwrap_or_default()
+                .trim_end()
+                .to_owned()
+        };
         while !handled().ends_with(&after) {
             assert!(Instant::now() < until, "{:?}", handled());
             std::thread::sleep(Duration::from_millis(20));
@@ -102,7 +134,10 @@ fn an_agent_that_starts_handles_only_what_changes_after_that() {
 fn an_export_round_trips_through_import() {
     let file: Scratch = Scratch::new("kv-export");
     let from: Agent = agent("from", None, &[]);
-    let mut put: Child = command(&from, &["put", "bytes", "-"]).stdin(Stdio::piped()).spawn().unwrap();
+    let mut put: Child = command(&from, &["put", "bytes", "-"])
+        .stdin(Stdio::piped())
+        .spawn()
+        .unwrap();
     put.stdin.take().unwrap().write_all(b"\xff\0\n").unwrap();
     assert!(put.wait().unwrap().success());
     for words in [
@@ -118,12 +153,25 @@ fn an_export_round_trips_through_import() {
     assert_eq!((code, exported.lines().count()), (0, 5), "{exported}");
     fs::write(file.path(), &exported).unwrap();
     let to: Agent = agent("to", None, &[]);
-    assert_eq!(kv(&to, &["import", &file.path()]), done("Imported 5 keys.\n"));
+    assert_eq!(
+        kv(&to, &["import", &file.path()]),
+        done("Imported 5 keys.\n")
+    );
     assert_eq!(kv(&to, &["export"]), done(&exported));
-    assert_eq!(kv(&to, &["list"]), done("bytes\nhosts\nlimits\ntext\nvisits\n"));
-    fs::write(file.path(), "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\"}\n").unwrap();
+    assert_eq!(
+        kv(&to, &["list"]),
+        done("bytes\nhosts\nlimits\ntext\nvisits\n")
+    );
+    fs::write(
+        file.path(),
+        "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\"}\n",
+    )
+    .unwrap();
     let (code, _, text): (i32, String, String) = kv(&to, &["import", &file.path()]);
-    assert!(code == 1 && text.starts_with("Line 2 is not a valid key: it must have one of"), "{text}");
+    assert!(
+        code == 1 && text.starts_with("Line 2 is not a valid key: it must have one of"),
+        "{text}"
+    );
     assert!(text.contains("Line 1 was imported."), "{text}");
 }
 
@@ -132,17 +180,26 @@ fn an_export_round_trips_through_import() {
 fn an_export_of_large_keys_is_imported() {
     let file = Scratch::new("kv-large");
     let from = agent("from", None, &[]);
-    let elements = (0..4096).map(|number| format!("\"web-{number}\"")).collect::<Vec<_>>().join(",");
+    let elements = (0..4096)
+        .map(|number| format!("\"web-{number}\""))
+        .collect::<Vec<_>>()
+        .join(",");
     let field = "x".repeat(600_000);
     let lines = format!(
         "{{\"key\":\"hosts\",\"set\":[{elements}]}}\n{{\"key\":\"pages\",\"map\":{{\"a\":\"{field}\",\"b\":\"{field}\"}}}}\n{{\"key\":\"zone\",\"value\":\"eu\"}}\n"
     );
     fs::write(file.path(), &lines).unwrap();
-    assert_eq!(kv(&from, &["import", &file.path()]), done("Imported 3 keys.\n"));
+    assert_eq!(
+        kv(&from, &["import", &file.path()]),
+        done("Imported 3 keys.\n")
+    );
     let (_, exported, _) = kv(&from, &["export"]);
     assert_eq!(exported.len(), lines.len());
     fs::write(file.path(), &exported).unwrap();
-    assert_eq!(kv(&from, &["import", &file.path()]), done("Imported 3 keys.\n"));
+    assert_eq!(
+        kv(&from, &["import", &file.path()]),
+        done("Imported 3 keys.\n")
+    );
     assert_eq!(kv(&from, &["export"]).1, exported);
     // The error names the rejected line, even though it was sent in a batch.
     let long = "k".repeat(600);
@@ -150,7 +207,10 @@ fn an_export_of_large_keys_is_imported() {
     fs::write(file.path(), lines.concat()).unwrap();
     let (code, out, err) = kv(&from, &["import", &file.path()]);
     let text = out + &err;
-    assert!(code == 1 && text.contains("line 2") && text.contains("Line 1 was imported."), "{text}");
+    assert!(
+        code == 1 && text.contains("line 2") && text.contains("Line 1 was imported."),
+        "{text}"
+    );
     assert_eq!(kv(&from, &["list"]), done("a\nhosts\npages\nzone\n"));
 }
 
@@ -170,7 +230,10 @@ fn a_lease_of_no_time_is_refused() {
     let agent = agent("leases", None, &[]);
     for ttl in ["0s", "-5s", "1ns", "100us"] {
         let (code, out, err) = kv(&agent, &["put", &format!("-ttl={ttl}"), "lease", "x"]);
-        assert!(code == 1 && (out + &err).contains("nothing was written"), "{ttl}");
+        assert!(
+            code == 1 && (out + &err).contains("nothing was written"),
+            "{ttl}"
+        );
     }
     assert_eq!(kv(&agent, &["list"]), done(""));
 }
@@ -178,7 +241,8 @@ fn a_lease_of_no_time_is_refused() {
 /// An acknowledged write survives, even if the agent is killed. `THANE_KILLS` sets the number of kills.
 #[test]
 fn nothing_that_was_acknowledged_is_lost_when_an_agent_is_killed() {
-    let kills: u64 = std::env::var("THANE_KILLS").map_or(KILLS, |number: String| number.parse().unwrap());
+    let kills: u64 =
+        std::env::var("THANE_KILLS").map_or(KILLS, |number: String| number.parse().unwrap());
     let folder: Scratch = Scratch::new("kv-data");
     let flag: String = format!("-data-dir={}", folder.path());
     let mut written: [usize; WRITERS] = [0; WRITERS];
@@ -186,9 +250,15 @@ fn nothing_that_was_acknowledged_is_lost_when_an_agent_is_killed() {
         let mut agent: Agent = agent("kept", None, &[&flag]);
         let address: String = agent.address("RPC addr").clone();
         for (writer, written) in written.iter_mut().enumerate() {
-            let found: usize = kv(&agent, &["list", &format!("{writer}/")]).1.lines().count();
+            let found: usize = kv(&agent, &["list", &format!("{writer}/")])
+                .1
+                .lines()
+                .count();
             // The last write may have been applied without being acknowledged.
-            assert!((*written..=*written + 1).contains(&found), "round {round}: {found} of {written}");
+            assert!(
+                (*written..=*written + 1).contains(&found),
+                "round {round}: {found} of {written}"
+            );
             *written = found;
         }
         let has_written = [const { AtomicBool::new(false) }; WRITERS];
@@ -205,19 +275,31 @@ fn nothing_that_was_acknowledged_is_lost_when_an_agent_is_killed() {
             }
             // On a busy machine, starting a command takes longer than the pause below.
             let start = Instant::now();
-            while !has_written.iter().all(|done| done.load(Ordering::Relaxed)) && start.elapsed() < DEADLINE {
+            while !has_written.iter().all(|done| done.load(Ordering::Relaxed))
+                && start.elapsed() < DEADLINE
+            {
                 std::thread::sleep(Duration::from_millis(1));
             }
             std::thread::sleep(Duration::from_millis(10 + round * 7 % 50));
             agent.kill();
         });
     }
-    assert!(written.iter().all(|written: &usize| *written as u64 > kills / 4), "{written:?}");
+    assert!(
+        written
+            .iter()
+            .all(|written: &usize| *written as u64 > kills / 4),
+        "{written:?}"
+    );
 }
 
 fn writes(address: &str, key: &str) -> bool {
     let mut put: Command = Command::new(env!("CARGO_BIN_EXE_thane"));
-    put.args(["kv", "put", key, "value"]).env("SERF_RPC_ADDR", address).output().unwrap().status.success()
+    put.args(["kv", "put", key, "value"])
+        .env("SERF_RPC_ADDR", address)
+        .output()
+        .unwrap()
+        .status
+        .success()
 }
 
 #[test]
@@ -225,11 +307,17 @@ fn a_write_can_use_compare_and_set() {
     let agent: Agent = agent("alone", None, &[]);
     assert_eq!(kv(&agent, &["put", "-cas=0", "lock", "me"]), done(""));
     let (code, _, text): (i32, String, String) = kv(&agent, &["put", "-cas=0", "lock", "you"]);
-    assert!(code == 1 && text.contains("has changed since it was read"), "{text}");
+    assert!(
+        code == 1 && text.contains("has changed since it was read"),
+        "{text}"
+    );
     assert_eq!(kv(&agent, &["put", "-ttl=300ms", "lease", "me"]), done(""));
     wait_for(&agent, &["list"], "lock\n");
     let (code, _, text): (i32, String, String) = kv(&agent, &["count", "lock"]);
-    assert!(code == 1 && text.contains("is a value, not a counter"), "{text}");
+    assert!(
+        code == 1 && text.contains("is a value, not a counter"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -274,7 +362,10 @@ fn a_handler_runs_for_the_changes_that_its_agent_missed_and_for_no_others() {
 #[test]
 fn a_handler_can_ask_for_the_exact_bytes() {
     let handled = Scratch::new("kv-raw");
-    let script = format!("-event-handler=raw-input,kv:key=(cat; echo '|') >> {}", handled.path());
+    let script = format!(
+        "-event-handler=raw-input,kv:key=(cat; echo '|') >> {}",
+        handled.path()
+    );
     let agent = agent("first", None, &[&script]);
     assert_eq!(kv(&agent, &["put", "key", "value"]), done(""));
     assert_eq!(handled.wait_for("|"), "value|\n");
@@ -284,10 +375,21 @@ fn a_handler_can_ask_for_the_exact_bytes() {
 fn keys_are_unavailable_until_the_agent_has_tried_its_seeds() {
     // The seed accepts the connection and never responds.
     let seed = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let agent = agent("first", None, &[&format!("-retry-join={}", seed.local_addr().unwrap())]);
-    assert!(kv(&agent, &["status", "-format=json"]).1.contains("\"complete\": false"));
+    let agent = agent(
+        "first",
+        None,
+        &[&format!("-retry-join={}", seed.local_addr().unwrap())],
+    );
+    assert!(
+        kv(&agent, &["status", "-format=json"])
+            .1
+            .contains("\"complete\": false")
+    );
     let (code, _, error) = kv(&agent, &["list"]);
-    assert!(code != 0 && error.contains("still loading"), "{code}: {error}");
+    assert!(
+        code != 0 && error.contains("still loading"),
+        "{code}: {error}"
+    );
     drop(seed);
     assert_eq!(kv(&agent, &["put", "key", "value"]), done(""));
 }

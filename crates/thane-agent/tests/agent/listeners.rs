@@ -14,7 +14,9 @@ use crate::voters::{Folders, said};
 pub(crate) fn http(address: &str, request: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
-    stream.write_all(format!("{request} HTTP/1.0\r\nContent-Length: 0\r\n\r\n").as_bytes()).unwrap();
+    stream
+        .write_all(format!("{request} HTTP/1.0\r\nContent-Length: 0\r\n\r\n").as_bytes())
+        .unwrap();
     let mut response = Vec::new();
     // A TLS server may reset the connection.
     _ = stream.read_to_end(&mut response);
@@ -23,9 +25,14 @@ pub(crate) fn http(address: &str, request: &str) -> String {
 
 /// Whether a DNS server has an A record for this name.
 pub(crate) fn resolves(server: &str, name: &str) -> bool {
-    let labels = name.split('.').flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
-    let query: Vec<u8> =
-        [0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0].into_iter().chain(labels).chain([0, 0, 1, 0, 1]).collect();
+    let labels = name
+        .split('.')
+        .flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
+    let query: Vec<u8> = [0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0]
+        .into_iter()
+        .chain(labels)
+        .chain([0, 0, 1, 0, 1])
+        .collect();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
     socket.send_to(&query, server).unwrap();
@@ -49,8 +56,10 @@ fn every_address_is_served() {
     });
     fs::create_dir_all(folders.of("")).unwrap();
     fs::write(folders.of("a.json"), config.to_string()).unwrap();
-    let _agent =
-        Agent::start(&[&format!("-config-dir={}", folders.of("")), &format!("-dns-addr={a}:8600,{b}:8600")]);
+    let _agent = Agent::start(&[
+        &format!("-config-dir={}", folders.of("")),
+        &format!("-dns-addr={a}:8600,{b}:8600"),
+    ]);
     for host in [a, b] {
         assert!(http(&format!("{host}:8500"), "GET /v1/agent/self").contains(" 200 OK"));
         assert!(resolves(&format!("{host}:8600"), "a.node.consul"));
@@ -63,17 +72,26 @@ fn every_address_is_served() {
 fn http_beyond_loopback_needs_a_token_or_a_trusted_network() {
     use crate::own_network::{entered, run};
 
-    if !entered(module_path!(), "http_beyond_loopback_needs_a_token_or_a_trusted_network") {
+    if !entered(
+        module_path!(),
+        "http_beyond_loopback_needs_a_token_or_a_trusted_network",
+    ) {
         return;
     }
     run("ip address add 10.9.0.1/24 dev lo");
     let addresses = "-http-addr=127.0.0.1:8500,10.9.0.0/24:8500";
     let (status, output) = Agent::spawn(&[addresses]).wait();
-    assert!(!status.success() && output.contains("-http-trusted-network"), "{output}");
+    assert!(
+        !status.success() && output.contains("-http-trusted-network"),
+        "{output}"
+    );
 
     let agent = Agent::start(&[addresses, "-http-trusted-network"]);
     assert!(http("10.9.0.1:8500", "GET /v1/agent/self").contains(" 200 OK"));
     agent.wait_for("HTTP listens on 10.9.0.1:8500 without a token");
     let (is_healthy, findings) = said(&agent, &["doctor", "-format=json"]);
-    assert!(!is_healthy && findings.matches("\"http-open\"").count() == 1, "{findings}");
+    assert!(
+        !is_healthy && findings.matches("\"http-open\"").count() == 1,
+        "{findings}"
+    );
 }

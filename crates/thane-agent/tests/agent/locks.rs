@@ -13,15 +13,26 @@ use crate::topics::agent;
 use crate::voters::{Folders, output_of, said};
 
 fn voter(folders: &Folders) -> Agent {
-    agent("a", None, &["-order-voters=a", &format!("-data-dir={}", folders.of("a"))])
+    agent(
+        "a",
+        None,
+        &["-order-voters=a", &format!("-data-dir={}", folders.of("a"))],
+    )
 }
 
 /// Starts `thane lock` with a script.
 fn lock(agent: &Agent, flags: &[&str], script: &str) -> Child {
     let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
-    command.arg("lock").args(flags).args(["backup", "sh", "-c", script]);
+    command
+        .arg("lock")
+        .args(flags)
+        .args(["backup", "sh", "-c", script]);
     command.env("SERF_RPC_ADDR", agent.address("RPC addr"));
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap()
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap()
 }
 
 fn signal(process: &Child, signal: Signal) {
@@ -40,7 +51,10 @@ fn wait_for_waiters(agent: &Agent, count: usize) {
         if keys.matches("waiters/locks/backup@").count() == count {
             return;
         }
-        assert!(start.elapsed() < DEADLINE, "expected {count} waiters: {keys}");
+        assert!(
+            start.elapsed() < DEADLINE,
+            "expected {count} waiters: {keys}"
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -49,7 +63,11 @@ fn wait_for_waiters(agent: &Agent, count: usize) {
 fn hold(agent: &Agent, prelude: &str) -> (Child, u64) {
     let script = format!("{prelude}; echo $THANE_FENCE; read line || read line");
     let mut holder = lock(agent, &["-lease=4s"], &script);
-    let fence = BufReader::new(holder.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+    let fence = BufReader::new(holder.stdout.as_mut().unwrap())
+        .lines()
+        .next()
+        .unwrap()
+        .unwrap();
     (holder, fence.parse().unwrap())
 }
 
@@ -76,7 +94,10 @@ fn a_command_that_loses_its_lock_is_terminated_and_then_killed() {
     let mut a = voter(&folders);
     let (mut holder, _) = hold(&a, "trap 'echo terminated' TERM");
     a.kill();
-    assert_eq!(read_to_string(holder.stdout.take().unwrap()).unwrap(), "terminated\n");
+    assert_eq!(
+        read_to_string(holder.stdout.take().unwrap()).unwrap(),
+        "terminated\n"
+    );
     assert_eq!(holder.wait().unwrap().code(), Some(128 + 9));
 }
 
@@ -99,7 +120,10 @@ fn a_job_is_killed_in_time_even_if_thane_lock_is_suspended() {
     signal(&holder, Signal::STOP);
     // A killed job stays a zombie while its parent is suspended.
     let script = format!("grep -c '^State:.Z' /proc/$(cat {})/status", alive.path());
-    assert_eq!(output_of(&a, &["lock", "backup", "sh", "-c", &script]).stdout, b"1\n");
+    assert_eq!(
+        output_of(&a, &["lock", "backup", "sh", "-c", &script]).stdout,
+        b"1\n"
+    );
     signal(&holder, Signal::CONT);
     assert_eq!(holder.wait().unwrap().code(), Some(128 + 9));
 }
@@ -108,19 +132,52 @@ fn a_job_is_killed_in_time_even_if_thane_lock_is_suspended() {
 fn a_full_cluster_still_grants_locks_and_accepts_deletions() {
     let folders = Folders::new("lock-full");
     let a = voter(&folders);
-    assert_eq!(output_of(&a, &["lock", "backup", "true"]).status.code(), Some(0));
-    assert_eq!(output_of(&a, &["voters", "resize", "1MiB"]).status.code(), Some(0));
+    assert_eq!(
+        output_of(&a, &["lock", "backup", "true"]).status.code(),
+        Some(0)
+    );
+    assert_eq!(
+        output_of(&a, &["voters", "resize", "1MiB"]).status.code(),
+        Some(0)
+    );
     for size in [100_000, 17_000] {
         let value = "x".repeat(size);
-        let put =
-            |number| output_of(&a, &["kv", "-consistent", "put", &format!("f/{size}/{number}"), &value]);
-        let refused = (0..20).map(put).find(|output| !output.status.success()).expect("the keys fill up");
+        let put = |number| {
+            output_of(
+                &a,
+                &[
+                    "kv",
+                    "-consistent",
+                    "put",
+                    &format!("f/{size}/{number}"),
+                    &value,
+                ],
+            )
+        };
+        let refused = (0..20)
+            .map(put)
+            .find(|output| !output.status.success())
+            .expect("the keys fill up");
         let error = String::from_utf8_lossy(&refused.stderr);
         assert!(error.contains("voters resize"), "{error}");
     }
-    assert_eq!(output_of(&a, &["lock", "-wait=20s", "backup", "echo", "ran"]).stdout, b"ran\n");
-    assert!(output_of(&a, &["kv", "-consistent", "delete", "f/100000/0"]).status.success());
-    assert!(output_of(&a, &["kv", "-consistent", "put", "f/again", &"x".repeat(50_000)]).status.success());
+    assert_eq!(
+        output_of(&a, &["lock", "-wait=20s", "backup", "echo", "ran"]).stdout,
+        b"ran\n"
+    );
+    assert!(
+        output_of(&a, &["kv", "-consistent", "delete", "f/100000/0"])
+            .status
+            .success()
+    );
+    assert!(
+        output_of(
+            &a,
+            &["kv", "-consistent", "put", "f/again", &"x".repeat(50_000)]
+        )
+        .status
+        .success()
+    );
 }
 
 #[test]
@@ -142,26 +199,59 @@ fn a_lease_runs_out_while_the_machine_is_suspended() {
             .success()
     );
     let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
-    command.args(["lock", "-lease=9s", "backup", "sh", "-c", "echo $PPID; exec sleep 600"]);
-    command.env("SERF_RPC_ADDR", a.address("RPC addr")).env("LD_PRELOAD", library.path());
-    let mut holder = command.env("THANE_FAULTS", faults.path()).stdout(Stdio::piped()).spawn().unwrap();
-    BufReader::new(holder.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+    command.args([
+        "lock",
+        "-lease=9s",
+        "backup",
+        "sh",
+        "-c",
+        "echo $PPID; exec sleep 600",
+    ]);
+    command
+        .env("SERF_RPC_ADDR", a.address("RPC addr"))
+        .env("LD_PRELOAD", library.path());
+    let mut holder = command
+        .env("THANE_FAULTS", faults.path())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    BufReader::new(holder.stdout.as_mut().unwrap())
+        .lines()
+        .next()
+        .unwrap()
+        .unwrap();
 
     let tell_all = |signal: &str| {
-        let script = format!("kill -{signal} $(cat /proc/{0}/task/{0}/children) {0}", holder.id());
-        assert!(Command::new("sh").args(["-c", &script]).status().unwrap().success());
+        let script = format!(
+            "kill -{signal} $(cat /proc/{0}/task/{0}/children) {0}",
+            holder.id()
+        );
+        assert!(
+            Command::new("sh")
+                .args(["-c", &script])
+                .status()
+                .unwrap()
+                .success()
+        );
     };
     tell_all("STOP");
     let began = Instant::now();
     assert!(output_of(&a, &["lock", "backup", "true"]).status.success());
     // The machine wakes up without a network, so only its clock can tell it that the lock has passed on.
     a.signal("STOP");
-    let mut control = std::fs::File::options().write(true).open(faults.path()).unwrap();
+    let mut control = std::fs::File::options()
+        .write(true)
+        .open(faults.path())
+        .unwrap();
     std::io::Write::write_all(&mut control, &began.elapsed().as_secs().to_le_bytes()).unwrap();
     tell_all("CONT");
     let resumed = Instant::now();
     rest_of_output(&mut holder);
-    assert!(resumed.elapsed() < LEASE / 3, "the job ran on for {:?}", resumed.elapsed());
+    assert!(
+        resumed.elapsed() < LEASE / 3,
+        "the job ran on for {:?}",
+        resumed.elapsed()
+    );
     a.signal("CONT");
     holder.wait().unwrap();
 }
@@ -170,13 +260,20 @@ fn a_lease_runs_out_while_the_machine_is_suspended() {
 fn a_full_standard_error_does_not_delay_the_end_of_a_job() {
     let folders = Folders::new("lock-stderr");
     let mut a = voter(&folders);
-    let script = "trap 'echo terminated; exit' TERM; head -c 1000000 /dev/zero >&2 & echo held; wait";
+    let script =
+        "trap 'echo terminated; exit' TERM; head -c 1000000 /dev/zero >&2 & echo held; wait";
     let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
     command
         .args(["lock", "-lease=4s", "backup", "sh", "-c", script])
         .env("SERF_RPC_ADDR", a.address("RPC addr"));
-    let mut holder = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(holder.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut holder = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(holder.stdout.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
     assert_eq!(lines.next().unwrap(), "held");
     a.kill();
     assert_eq!(lines.next().unwrap(), "terminated");
@@ -188,7 +285,10 @@ fn an_orphan_without_the_environment_ends_when_thane_lock_is_killed() {
     let folders = Folders::new("lock-orphan");
     let a = voter(&folders);
     // The watchdog samples the job five times per second.
-    let (mut holder, _) = hold(&a, "(env -i /bin/sh -c 'sleep 30; echo survived' &); sleep 2");
+    let (mut holder, _) = hold(
+        &a,
+        "(env -i /bin/sh -c 'sleep 30; echo survived' &); sleep 2",
+    );
     holder.kill().unwrap();
     assert_eq!(rest_of_output(&mut holder), "");
     holder.wait().unwrap();
@@ -198,7 +298,13 @@ fn an_orphan_without_the_environment_ends_when_thane_lock_is_killed() {
 fn a_watchdog_that_starts_after_thane_lock_has_died_leaves_its_new_siblings_alone() {
     // The shell stands for the process that adopts the watchdog. No process has the ID of the original parent.
     let script = "sleep 1 & THANE_LOCK=none THANE_LOCK_WATCHDOG='2147483647 1 100' \"$0\" lock watchdog </dev/null && wait $!";
-    assert!(Command::new("sh").args(["-c", script, env!("CARGO_BIN_EXE_thane")]).status().unwrap().success());
+    assert!(
+        Command::new("sh")
+            .args(["-c", script, env!("CARGO_BIN_EXE_thane")])
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 #[test]
@@ -209,15 +315,25 @@ fn waiters_run_in_order_and_leave_the_queue_however_they_exit() {
     let (mut holder, _) = hold(&a, ":");
     let mut waiters = Vec::new();
     for number in 0..5 {
-        waiters.push(lock(&a, &["-lease=10m"], &format!("echo {number} >> {}", turns.path())));
+        waiters.push(lock(
+            &a,
+            &["-lease=10m"],
+            &format!("echo {number} >> {}", turns.path()),
+        ));
         wait_for_waiters(&a, number + 1);
     }
     for (number, fatal) in [(0, Signal::KILL), (2, Signal::TERM)] {
         signal(&waiters[number], fatal);
-        assert_eq!(waiters[number].wait().unwrap().signal(), Some(fatal.as_raw()));
+        assert_eq!(
+            waiters[number].wait().unwrap().signal(),
+            Some(fatal.as_raw())
+        );
     }
     wait_for_waiters(&a, 3);
-    assert!(!said(&a, &["order", "status"]).1.contains("waiters/"), "a place in the queue is not a lock");
+    assert!(
+        !said(&a, &["order", "status"]).1.contains("waiters/"),
+        "a place in the queue is not a lock"
+    );
     holder.wait().unwrap();
     for waiter in &mut waiters {
         waiter.wait().unwrap();
@@ -229,7 +345,17 @@ fn waiters_run_in_order_and_leave_the_queue_however_they_exit() {
 fn a_waiter_survives_a_restart_of_its_agent_and_the_only_voter() {
     let folders = Folders::new("lock-restart");
     let rpc = format!("-rpc-addr={}:7373", crate::loopback::own_host(47));
-    let start = || agent("a", None, &["-order-voters=a", &format!("-data-dir={}", folders.of("a")), &rpc]);
+    let start = || {
+        agent(
+            "a",
+            None,
+            &[
+                "-order-voters=a",
+                &format!("-data-dir={}", folders.of("a")),
+                &rpc,
+            ],
+        )
+    };
     let mut a = start();
     let (mut holder, _) = hold(&a, ":");
     let mut waiter = lock(&a, &["-lease=2s"], "true");
@@ -246,10 +372,24 @@ fn a_waiter_survives_a_restart_of_its_agent_and_the_only_voter() {
 fn a_job_that_ends_while_its_agent_restarts_releases_the_lock() {
     let folders = Folders::new("lock-late-release");
     let rpc = format!("-rpc-addr={}:7373", crate::loopback::own_host(199));
-    let start = || agent("a", None, &["-order-voters=a", &format!("-data-dir={}", folders.of("a")), &rpc]);
+    let start = || {
+        agent(
+            "a",
+            None,
+            &[
+                "-order-voters=a",
+                &format!("-data-dir={}", folders.of("a")),
+                &rpc,
+            ],
+        )
+    };
     let mut a = start();
     let mut holder = lock(&a, &["-lease=10m"], "echo held; cat");
-    BufReader::new(holder.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+    BufReader::new(holder.stdout.as_mut().unwrap())
+        .lines()
+        .next()
+        .unwrap()
+        .unwrap();
     a.kill();
     drop(holder.stdin.take());
     let a = start();
@@ -268,7 +408,10 @@ fn a_job_is_stopped_when_its_key_is_deleted_or_thane_lock_is_killed() {
 
     let (mut holder, _) = hold(&a, "(setsid sh -c 'sleep 30; echo survived' &)");
     // By the time another client has been refused the lock, the watchdog has started.
-    assert_eq!(lock(&a, &["-wait=100ms"], "true").wait().unwrap().code(), Some(75));
+    assert_eq!(
+        lock(&a, &["-wait=100ms"], "true").wait().unwrap().code(),
+        Some(75)
+    );
     holder.kill().unwrap();
     assert_eq!(rest_of_output(&mut holder), "");
     holder.wait().unwrap();
@@ -293,9 +436,21 @@ fn the_lock_is_held_until_background_processes_have_exited() {
     let script = "exec 3<&0; read line <&3 & echo started";
     for (flags, expected) in [(&[][..], 75), (&["-ignore-background"], 0)] {
         let mut holder = lock(&a, flags, script);
-        BufReader::new(holder.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
-        let wait = if expected == 0 { "-wait=1m" } else { "-wait=300ms" };
-        assert_eq!(lock(&a, &[wait], "true").wait().unwrap().code(), Some(expected), "{flags:?}");
+        BufReader::new(holder.stdout.as_mut().unwrap())
+            .lines()
+            .next()
+            .unwrap()
+            .unwrap();
+        let wait = if expected == 0 {
+            "-wait=1m"
+        } else {
+            "-wait=300ms"
+        };
+        assert_eq!(
+            lock(&a, &[wait], "true").wait().unwrap().code(),
+            Some(expected),
+            "{flags:?}"
+        );
         assert!(holder.wait().unwrap().success());
     }
 }
@@ -310,5 +465,8 @@ fn keys_move_from_the_store_to_the_voters_and_outlive_them() {
     assert!(said(&a, &["kv", "-consistent", "import", &file.path()]).0);
     assert!(!said(&a, &["kv", "-consistent", "put", "-cas=0", "limit", "200"]).0);
     a.kill();
-    assert_eq!(said(&voter(&folders), &["kv", "-consistent", "get", "limit"]), (true, "100\n".to_owned()));
+    assert_eq!(
+        said(&voter(&folders), &["kv", "-consistent", "get", "limit"]),
+        (true, "100\n".to_owned())
+    );
 }

@@ -46,11 +46,17 @@ fn lines(said: &str, names: &[(&str, &str)]) -> BTreeSet<String> {
             Some((start, _address)) => format!("{start}client: CLIENT"),
             None => line,
         };
-        let line = names.iter().fold(line, |line, (address, name)| line.replace(address, name));
+        let line = names
+            .iter()
+            .fold(line, |line, (address, name)| line.replace(address, name));
         line.replace(ALPHA_IP, "127.0.0.1")
     };
     let is_by_luck = |line: &str| BY_LUCK.iter().any(|words| line.contains(words));
-    lines.into_iter().filter(|line| !line.starts_with("[DEBUG]") && !is_by_luck(line)).map(named).collect()
+    lines
+        .into_iter()
+        .filter(|line| !line.starts_with("[DEBUG]") && !is_by_luck(line))
+        .map(named)
+        .collect()
 }
 
 /// Lines that Thane words differently on purpose. Each is listed in COMPATIBILITY.md.
@@ -81,23 +87,36 @@ fn logs_have_the_lines_that_serfs_were_recorded_to_have() {
     let mut same = 0;
     let mut listed = 0;
     for story in &stories {
-        let (_name, found) = found.iter().find(|(name, _lines)| *name == story.name).unwrap();
+        let (_name, found) = found
+            .iter()
+            .find(|(name, _lines)| *name == story.name)
+            .unwrap();
         for line in &story.lines {
             if found.contains(line) {
                 same += 1;
             } else {
-                assert!(is_listed(story, line), "{:?} is missing in {} of {found:#?}", line, story.name);
+                assert!(
+                    is_listed(story, line),
+                    "{:?} is missing in {} of {found:#?}",
+                    line,
+                    story.name
+                );
                 listed += 1;
             }
         }
         // For the winner of a name conflict, the recording has only the end of the log.
         if story.version == "0.10.1" && story.name != "name_conflict_first_beta" {
-            let beyond: Vec<&String> =
-                found.iter().filter(|line| !story.lines.contains(*line) && !is_ours(line)).collect();
+            let beyond: Vec<&String> = found
+                .iter()
+                .filter(|line| !story.lines.contains(*line) && !is_ours(line))
+                .collect();
             assert!(beyond.is_empty(), "{} has no {beyond:#?}", story.name);
         }
     }
-    eprintln!("compat: agent log lines | cases={} same={same} listed={listed}", same + listed);
+    eprintln!(
+        "compat: agent log lines | cases={} same={same} listed={listed}",
+        same + listed
+    );
 }
 
 /// Runs the scenarios, and returns the log lines of each.
@@ -119,15 +138,23 @@ fn tell() -> Vec<(&'static str, BTreeSet<String>)> {
     let mut told = vec![("retry_join_until_success", lines(&beta.said(), &names))];
     let mut client = alpha.client();
     for (seq, name) in (2..).zip(["a", "b", "c"]) {
-        let event = Request::Event { name: name.to_owned(), payload: None, coalesce: false };
+        let event = Request::Event {
+            name: name.to_owned(),
+            payload: None,
+            coalesce: false,
+        };
         client.ask(seq, &event, 1);
     }
     let join = |agent: &Agent, replay: bool| {
         agent.wait_for("Received event: member-join");
         let existing = Some(vec![alpha_addr.clone()]);
-        let joined = agent.client().ask(2, &Request::Join { existing, replay }, 2);
+        let joined = agent
+            .client()
+            .ask(2, &Request::Join { existing, replay }, 2);
         assert_eq!(joined[1], json!({"Num": 1}));
-        agent.wait_until("the other members' event", |said| said.matches("event: member-join").count() == 2);
+        agent.wait_until("the other members' event", |said| {
+            said.matches("event: member-join").count() == 2
+        });
         lines(&agent.said(), &names)
     };
     let gamma = Agent::start(&["-node=gamma"]);

@@ -26,7 +26,10 @@ mod dev;
 mod disk;
 mod dns;
 #[path = "../../../thane/tests/nodes/dns_server.rs"]
-#[allow(dead_code, reason = "shared with the library's tests, which use more of the module")]
+#[allow(
+    dead_code,
+    reason = "shared with the library's tests, which use more of the module"
+)]
 mod dns_server;
 mod doctor;
 mod end;
@@ -52,7 +55,10 @@ mod order;
 mod own_host;
 #[cfg(target_os = "linux")]
 #[path = "../../../thane/tests/nodes/own_network.rs"]
-#[allow(dead_code, reason = "shared with the library's tests, which use more of the module")]
+#[allow(
+    dead_code,
+    reason = "shared with the library's tests, which use more of the module"
+)]
 mod own_network;
 #[cfg(target_os = "linux")]
 mod package;

@@ -25,7 +25,13 @@ const OTHER_KEY: &str = "HvY8ubRZMgafUOWvrOadwA==";
 /// Replaces each parameter of a path with a value that is valid for all of them.
 fn example(path: &str) -> String {
     path.split('/')
-        .map(|segment| if segment.starts_with('{') { "1" } else { segment })
+        .map(|segment| {
+            if segment.starts_with('{') {
+                "1"
+            } else {
+                segment
+            }
+        })
         .collect::<Vec<_>>()
         .join("/")
 }
@@ -35,7 +41,10 @@ fn all_references_resolve_and_all_components_are_used() {
     fn collect<'a>(document: &Value, value: &'a Value, references: &mut BTreeSet<&'a str>) {
         resolve(document, value);
         references.extend(value["$ref"].as_str());
-        let fields = value.as_object().into_iter().flat_map(|object| object.values());
+        let fields = value
+            .as_object()
+            .into_iter()
+            .flat_map(|object| object.values());
         for child in value.as_array().into_iter().flatten().chain(fields) {
             collect(document, child, references);
         }
@@ -53,7 +62,10 @@ fn all_references_resolve_and_all_components_are_used() {
     }
     let mut ids = BTreeSet::new();
     for (method, path, operation) in operations(&document) {
-        assert!(ids.insert(operation["operationId"].to_string()), "{method} {path} reuses an operation ID");
+        assert!(
+            ids.insert(operation["operationId"].to_string()),
+            "{method} {path} reuses an operation ID"
+        );
     }
 }
 
@@ -61,14 +73,24 @@ fn all_references_resolve_and_all_components_are_used() {
 #[test]
 fn every_body_has_a_type_that_generators_know() {
     let document = Client::new(&Served::start(206, &["-node=a"])).document;
-    let is_known = |name: &String| ["application/json", "application/octet-stream"].contains(&name.as_str());
+    let is_known =
+        |name: &String| ["application/json", "application/octet-stream"].contains(&name.as_str());
     for (method, path, operation) in operations(&document) {
         let types = |body: &Value| {
-            body["content"].as_object().into_iter().flat_map(|it| it.keys().cloned()).collect::<Vec<_>>()
+            body["content"]
+                .as_object()
+                .into_iter()
+                .flat_map(|it| it.keys().cloned())
+                .collect::<Vec<_>>()
         };
-        assert!(types(&operation["requestBody"]).iter().all(is_known), "{method} {path}");
+        assert!(
+            types(&operation["requestBody"]).iter().all(is_known),
+            "{method} {path}"
+        );
         let responses = types(&operation["responses"]["200"]);
-        let is_readable = responses.iter().any(|name| is_known(name) || name.starts_with("text/"));
+        let is_readable = responses
+            .iter()
+            .any(|name| is_known(name) || name.starts_with("text/"));
         assert!(responses.is_empty() || is_readable, "{method} {path}");
     }
 }
@@ -80,7 +102,8 @@ fn no_inline_object_takes_the_name_of_a_schema() {
     let schemas = document["components"]["schemas"].as_object().unwrap();
     for (name, schema) in schemas {
         for (property, inner) in schema["properties"].as_object().into_iter().flatten() {
-            let collides = inner["type"] == "object" && schemas.contains_key(&format!("{name}{property}"));
+            let collides =
+                inner["type"] == "object" && schemas.contains_key(&format!("{name}{property}"));
             assert!(!collides, "{name}.{property}");
         }
     }
@@ -91,11 +114,21 @@ fn the_document_has_exactly_the_routes_and_methods_that_are_served() {
     let agent = Served::start(201, &["-node=a", "-http-kv=order"]);
     let document = Client::new(&agent).document;
     let undescribed = document["x-undescribed-paths"].as_array().unwrap();
-    assert!(undescribed.contains(&"/ui/{name}".into()), "the agent's own routes were not examined");
-    for path in undescribed.iter().filter_map(Value::as_str).filter(|path| !path.starts_with("/ui")) {
+    assert!(
+        undescribed.contains(&"/ui/{name}".into()),
+        "the agent's own routes were not examined"
+    );
+    for path in undescribed
+        .iter()
+        .filter_map(Value::as_str)
+        .filter(|path| !path.starts_with("/ui"))
+    {
         // Consul features that Thane does not have reject every method, even this one.
         let status = Response::of(&agent, "OPTIONS", &example(path), "", "").status;
-        assert!(matches!(status, 401 | 501), "{path} is served, but /openapi.json does not describe it");
+        assert!(
+            matches!(status, 401 | 501),
+            "{path} is served, but /openapi.json does not describe it"
+        );
     }
     for (path, methods) in document["paths"].as_object().unwrap() {
         let options = Response::of(&agent, "OPTIONS", &example(path), "", "");
@@ -106,8 +139,16 @@ fn the_document_has_exactly_the_routes_and_methods_that_are_served() {
             continue;
         }
         assert_eq!(options.status, 200, "{path} is described, but not served");
-        let served: BTreeSet<_> = options.headers["allow"].split(',').map(str::to_lowercase).collect();
-        let described = methods.as_object().unwrap().keys().cloned().chain(["options".to_owned()]);
+        let served: BTreeSet<_> = options.headers["allow"]
+            .split(',')
+            .map(str::to_lowercase)
+            .collect();
+        let described = methods
+            .as_object()
+            .unwrap()
+            .keys()
+            .cloned()
+            .chain(["options".to_owned()]);
         assert_eq!(described.collect::<BTreeSet<_>>(), served, "{path}");
     }
 }
@@ -117,20 +158,42 @@ fn the_document_has_exactly_the_routes_and_methods_that_are_served() {
 fn the_document_has_exactly_the_query_parameters_that_are_accepted() {
     let agent = Served::start(202, &["-node=a"]);
     let document = Client::new(&agent).document;
-    let is_strict = |path: &str| path.starts_with("/v1/thane/") && !path.starts_with("/v1/thane/ui/");
+    let is_strict =
+        |path: &str| path.starts_with("/v1/thane/") && !path.starts_with("/v1/thane/ui/");
     for (method, path, operation) in operations(&document).filter(|(_, path, _)| is_strict(path)) {
         let mut accepted = BTreeSet::from(["pretty".to_owned()]);
         for headers in [String::new(), format!("Accept: {STREAM}\r\n")] {
-            let response =
-                Response::of(&agent, &method, &format!("{}?not-a-parameter", example(path)), &headers, KEY);
+            let response = Response::of(
+                &agent,
+                &method,
+                &format!("{}?not-a-parameter", example(path)),
+                &headers,
+                KEY,
+            );
             let status = response.status;
             let error = response.text();
-            assert!(status == 400 && error.contains("not-a-parameter"), "{method} {path}: {status} {error}");
-            let names = error.split_once(": this route accepts ").map_or("", |(_, names)| names);
-            accepted.extend(names.trim_end_matches(['.', '\n']).split_terminator(", ").map(str::to_owned));
+            assert!(
+                status == 400 && error.contains("not-a-parameter"),
+                "{method} {path}: {status} {error}"
+            );
+            let names = error
+                .split_once(": this route accepts ")
+                .map_or("", |(_, names)| names);
+            accepted.extend(
+                names
+                    .trim_end_matches(['.', '\n'])
+                    .split_terminator(", ")
+                    .map(str::to_owned),
+            );
         }
-        let described = query_parameters(&document, operation).into_iter().map(str::to_owned);
-        assert_eq!(described.collect::<BTreeSet<_>>(), accepted, "{method} {path}");
+        let described = query_parameters(&document, operation)
+            .into_iter()
+            .map(str::to_owned);
+        assert_eq!(
+            described.collect::<BTreeSet<_>>(),
+            accepted,
+            "{method} {path}"
+        );
     }
 }
 
@@ -142,19 +205,35 @@ fn requests_and_responses_match_their_schemas() {
     let encrypt = format!("-encrypt={KEY}");
     let operator = OperatorKey::generate().unwrap();
     let trusted = format!("-operator-public-keys={}", operator.public_key());
-    let token = operator.join_token(&Grant::new("a", Role::Voter).unwrap(), SystemTime::now()).unwrap();
+    let token = operator
+        .join_token(&Grant::new("a", Role::Voter).unwrap(), SystemTime::now())
+        .unwrap();
     std::fs::create_dir_all(folders.of("")).unwrap();
     std::fs::write(folders.of("token"), token.to_secret_text()).unwrap();
     let token = format!("-join-token-file={}", folders.of("token"));
-    let flags = ["-node=a", "-cell=eu", "-order-voters=a", "-http-kv=order", "-identity=optional"];
-    let agent = Served::start(203, &[&flags[..], &[&data, &encrypt, &trusted, &token]].concat());
+    let flags = [
+        "-node=a",
+        "-cell=eu",
+        "-order-voters=a",
+        "-http-kv=order",
+        "-identity=optional",
+    ];
+    let agent = Served::start(
+        203,
+        &[&flags[..], &[&data, &encrypt, &trusted, &token]].concat(),
+    );
     let peer = Agent::start(&["-node=b", "-cell=eu", "-tag=role=db", &encrypt]);
     let mut client = Client::new(&agent);
     let deadline = Instant::now() + DEADLINE;
-    while !Response::of(&agent, "GET", "/v1/thane/order", "", "").text().contains(r#""works":true"#)
+    while !Response::of(&agent, "GET", "/v1/thane/order", "", "")
+        .text()
+        .contains(r#""works":true"#)
         || Response::of(&agent, "GET", "/v1/thane/ready", "", "").status != 200
     {
-        assert!(Instant::now() < deadline, "the voter did not become the leader, or is not ready");
+        assert!(
+            Instant::now() < deadline,
+            "the voter did not become the leader, or is not ready"
+        );
         sleep(Duration::from_millis(50));
     }
     client.call(&agent, "200 GET /v1/thane/ready");
@@ -182,7 +261,10 @@ fn requests_and_responses_match_their_schemas() {
 fn members_and_events(client: &mut Client, agent: &Served, peer: &str) {
     let mut events = client.stream(agent, "200 GET /v1/thane/events?immediate&log-level=info");
     events.until("line");
-    client.call(agent, &format!(r#"200 POST /v1/thane/join {{"addresses": ["{peer}"], "replay": false}}"#));
+    client.call(
+        agent,
+        &format!(r#"200 POST /v1/thane/join {{"addresses": ["{peer}"], "replay": false}}"#),
+    );
     client.call(agent, &format!("200 PUT /v1/agent/join/{peer}"));
     events.until("members");
     client.run(
@@ -206,7 +288,10 @@ fn members_and_events(client: &mut Client, agent: &Served, peer: &str) {
     );
     events.until("coalesce");
     let mut queries = client.stream(agent, "200 GET /v1/thane/events?filter=query:uptime");
-    let mut replies = client.stream(agent, "200 POST /v1/thane/queries/uptime?node=a&timeout=60s");
+    let mut replies = client.stream(
+        agent,
+        "200 POST /v1/thane/queries/uptime?node=a&timeout=60s",
+    );
     let id = queries.until("id")["id"].clone();
     client.call(agent, &format!("204 POST /v1/thane/responses/{id} 7 days"));
     replies.until("payload");
@@ -228,11 +313,19 @@ fn topics(client: &mut Client, agent: &Served) {
            200 POST /v1/thane/member-keys
            200 GET /v1/thane/member-keys"#,
     );
-    client.stream(agent, "200 GET /v1/thane/topics/signed/messages?from=oldest").until("payload");
+    client
+        .stream(
+            agent,
+            "200 GET /v1/thane/topics/signed/messages?from=oldest",
+        )
+        .until("payload");
     client.call(agent, "204 DELETE /v1/thane/topics/signed");
     let key = r#"{"key": "2k5sVwMahyEY+3/zn6In5Zl514GhU2Y6VIJZtO76Cs4="}"#;
     for method in ["PUT", "DELETE"] {
-        client.call(agent, &format!("200 {method} /v1/thane/member-keys/b {key}"));
+        client.call(
+            agent,
+            &format!("200 {method} /v1/thane/member-keys/b {key}"),
+        );
     }
 }
 
@@ -252,7 +345,9 @@ fn stores(client: &mut Client, agent: &Served) {
                     200 GET STORE-status"#;
     for store in ["/v1/thane/kv", "/v1/thane/shared"] {
         client.run(agent, &script.replace("STORE", store));
-        client.stream(agent, &format!("200 GET {store}?prefix=")).until("complete");
+        client
+            .stream(agent, &format!("200 GET {store}?prefix="))
+            .until("complete");
         let mut changes = client.stream(agent, &format!("200 GET {store}/set"));
         changes.until("complete");
         client.call(agent, &format!("204 DELETE {store}/set"));
@@ -284,12 +379,21 @@ fn consistent_keys_and_locks(client: &mut Client, agent: &Served) {
                     404 PUT /v1/thane/sessions/SESSION
                     409 PUT /v1/thane/order/voters/a
                     404 DELETE /v1/thane/order/voters/nobody"#;
-    client.run(agent, &script.replace("SESSION", session["id"].as_str().unwrap()));
+    client.run(
+        agent,
+        &script.replace("SESSION", session["id"].as_str().unwrap()),
+    );
 
-    let watches = ["locks", "locks/held", "consistent?prefix=locks/", "consistent/locks%2Fheld"];
+    let watches = [
+        "locks",
+        "locks/held",
+        "consistent?prefix=locks/",
+        "consistent/locks%2Fheld",
+    ];
     let mut holder = client.stream(agent, "200 PUT /v1/thane/locks/held?lease=1m");
     holder.until("fence");
-    let mut watches = watches.map(|path| client.stream(agent, &format!("200 GET /v1/thane/{path}")));
+    let mut watches =
+        watches.map(|path| client.stream(agent, &format!("200 GET /v1/thane/{path}")));
     client.call(agent, "204 DELETE /v1/thane/consistent/locks%2Fheld");
     holder.until("lost");
     for watch in &mut watches {
@@ -359,7 +463,10 @@ fn consul_services(client: &mut Client, agent: &Served) {
          200 DELETE /v1/query/ID
          404 GET /v1/query/nearest/execute"
     );
-    client.run(agent, &script.replace("ID", created["ID"].as_str().unwrap()));
+    client.run(
+        agent,
+        &script.replace("ID", created["ID"].as_str().unwrap()),
+    );
 }
 
 fn consul_locks(client: &mut Client, agent: &Served) {
@@ -382,7 +489,10 @@ fn consul_locks(client: &mut Client, agent: &Served) {
                     200 PUT /v1/kv/lock?release=SESSION
                     200 PUT /v1/session/destroy/SESSION
                     404 PUT /v1/session/renew/SESSION"#;
-    client.run(agent, &script.replace("SESSION", session["ID"].as_str().unwrap()));
+    client.run(
+        agent,
+        &script.replace("SESSION", session["ID"].as_str().unwrap()),
+    );
 }
 
 fn cluster(client: &mut Client, agent: &Served) {
@@ -426,14 +536,21 @@ fn cluster(client: &mut Client, agent: &Served) {
                     200 GET /v1/thane/ui/keys
                     200 GET /v1/thane/ui/key/color
                     404 GET /v1/thane/ui/key/none"#;
-    client.run(agent, &script.replace("OLD_KEY", KEY).replace("NEW_KEY", OTHER_KEY));
-    client.stream(agent, "200 GET /v1/thane/ui/events?wait=0").until("members");
+    client.run(
+        agent,
+        &script.replace("OLD_KEY", KEY).replace("NEW_KEY", OTHER_KEY),
+    );
+    client
+        .stream(agent, "200 GET /v1/thane/ui/events?wait=0")
+        .until("members");
 }
 
 fn operator_records(client: &mut Client, agent: &Served, operator: &OperatorKey) {
     let known = Snapshot::new(vec![operator.public_key()], Vec::new());
     let token = NewToken::generate("app", ["admin"]);
-    let record = operator.create_token(&known, &token.unwrap(), SystemTime::now()).unwrap();
+    let record = operator
+        .create_token(&known, &token.unwrap(), SystemTime::now())
+        .unwrap();
     let script = r#"200 POST /v1/thane/operator/records {"records": ["RECORD"]}
                     400 POST /v1/thane/operator/records {"records": ["AAAA"]}
                     200 GET /v1/thane/operator/records?from=0
@@ -441,7 +558,10 @@ fn operator_records(client: &mut Client, agent: &Served, operator: &OperatorKey)
                     200 GET /v1/thane/identities?member=a&token_id=00
                     200 GET /v1/thane/identities/records?from=0
                     200 GET /v1/thane/acl"#;
-    client.run(agent, &script.replace("RECORD", &STANDARD.encode(record.as_bytes())));
+    client.run(
+        agent,
+        &script.replace("RECORD", &STANDARD.encode(record.as_bytes())),
+    );
 }
 
 fn backups(client: &mut Client, agent: &Served) {
@@ -450,7 +570,10 @@ fn backups(client: &mut Client, agent: &Served) {
                   400 PUT /v1/thane/backup not a backup
                   200 PUT /v1/thane/backup?only=consistent,store,topics&above=1 @FILE
                   200 PUT /v1/snapshot @FILE";
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../thane-api/tests/vectors/backup/format-1.backup");
+    let file = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../thane-api/tests/vectors/backup/format-1.backup"
+    );
     client.run(agent, &script.replace("FILE", file));
 }
 

@@ -20,73 +20,137 @@ impl Desk {
     fn new(name: &str) -> Self {
         let folders = Folders::new(name);
         fs::create_dir_all(folders.of("")).unwrap();
-        fs::write(folders.of("app.hcl"), "key_prefix \"app/\" {\n  policy = \"write\"\n}\n").unwrap();
+        fs::write(
+            folders.of("app.hcl"),
+            "key_prefix \"app/\" {\n  policy = \"write\"\n}\n",
+        )
+        .unwrap();
         Self(folders)
     }
 
     /// Returns the public key.
     fn keygen(&self, file: &str) -> String {
-        let output =
-            Command::new(env!("CARGO_BIN_EXE_thane")).args(["operator", "keygen", &self.0.of(file)]).output();
-        String::from_utf8(output.unwrap().stdout).unwrap().trim_end().to_owned()
+        let output = Command::new(env!("CARGO_BIN_EXE_thane"))
+            .args(["operator", "keygen", &self.0.of(file)])
+            .output();
+        String::from_utf8(output.unwrap().stdout)
+            .unwrap()
+            .trim_end()
+            .to_owned()
     }
 
     fn start(&self, name: &str, seed: Option<&Agent>, key: &str, flags: &[&str]) -> Agent {
-        let own = [format!("-data-dir={}", self.0.of(name)), format!("-operator-public-keys={key}")];
+        let own = [
+            format!("-data-dir={}", self.0.of(name)),
+            format!("-operator-public-keys={key}"),
+        ];
         agent(name, seed, &[&[&*own[0], &*own[1]], flags].concat())
     }
 
     /// Splits a command, in which `@` stands for the directory of the files.
     fn words(&self, line: &str) -> Vec<String> {
-        line.split(' ').map(|word| word.replace('@', &self.0.of(""))).collect()
+        line.split(' ')
+            .map(|word| word.replace('@', &self.0.of("")))
+            .collect()
     }
 
     /// Runs a command that must succeed, and returns its standard output and its standard error.
     fn run(&self, agent: &Agent, line: &str) -> (String, String) {
-        let output = output_of(agent, &self.words(line).iter().map(String::as_str).collect::<Vec<_>>());
+        let output = output_of(
+            agent,
+            &self
+                .words(line)
+                .iter()
+                .map(String::as_str)
+                .collect::<Vec<_>>(),
+        );
         assert!(output.status.success(), "{line}: {output:?}");
-        (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap())
+        (
+            String::from_utf8(output.stdout).unwrap(),
+            String::from_utf8(output.stderr).unwrap(),
+        )
     }
 
     fn fails(&self, agent: &Agent, line: &str, reason: &str) {
-        let (succeeded, text) = said(agent, &self.words(line).iter().map(String::as_str).collect::<Vec<_>>());
+        let (succeeded, text) = said(
+            agent,
+            &self
+                .words(line)
+                .iter()
+                .map(String::as_str)
+                .collect::<Vec<_>>(),
+        );
         assert!(!succeeded && text.contains(reason), "{line}: {text}");
     }
 
     /// Returns `NAME:STATUS` for each token.
     fn tokens(&self, agent: &Agent) -> Vec<String> {
-        let list: Value = serde_json::from_str(&self.run(agent, "acl list -format=json").0).unwrap();
+        let list: Value =
+            serde_json::from_str(&self.run(agent, "acl list -format=json").0).unwrap();
         let entry = |token: &Value| {
-            format!("{}:{}", token["name"].as_str().unwrap(), token["status"].as_str().unwrap())
+            format!(
+                "{}:{}",
+                token["name"].as_str().unwrap(),
+                token["status"].as_str().unwrap()
+            )
         };
-        list["tokens"].as_array().unwrap().iter().map(entry).collect()
+        list["tokens"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(entry)
+            .collect()
     }
 }
 
 fn wait_for_status(agent: &Agent, status: &str) {
-    wait_until_said(agent, &["acl", "list", "-format=json"], &format!(r#""status": "{status}""#));
+    wait_until_said(
+        agent,
+        &["acl", "list", "-format=json"],
+        &format!(r#""status": "{status}""#),
+    );
 }
 
 #[test]
 fn changes_reach_every_agent_and_survive_a_restart() {
     let desk = Desk::new("operator-changes");
     let key = desk.keygen("key");
-    assert_eq!(fs::metadata(desk.0.of("key")).unwrap().permissions().mode() & 0o777, 0o600);
-    let a = desk.start("a", None, &key, &[&format!("-record={}", desk.0.of("recording"))]);
+    assert_eq!(
+        fs::metadata(desk.0.of("key")).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
+    let a = desk.start(
+        "a",
+        None,
+        &key,
+        &[&format!("-record={}", desk.0.of("recording"))],
+    );
     let mut b = desk.start("b", Some(&a), &key, &[]);
     let plain = agent("plain", Some(&a), &[]);
     desk.fails(&a, "operator keygen @key", "already exists");
     desk.fails(&plain, "acl list", "operator_public_keys");
 
-    assert_eq!(desk.run(&a, "acl policy set -operator-key=@key app @app.hcl").0, "Created policy 'app'.\n");
+    assert_eq!(
+        desk.run(&a, "acl policy set -operator-key=@key app @app.hcl")
+            .0,
+        "Created policy 'app'.\n"
+    );
     let (secret, warnings) = desk.run(&a, "acl token create -operator-key=@key -policy=app app-1");
     assert_eq!((secret.trim_end().len(), &*warnings), (64, ""));
     fs::write(desk.0.of("secret"), &secret).unwrap();
     let again = "acl token create -operator-key=@key -policy=app -secret-file=@secret app-1";
     assert_eq!(desk.run(&a, again).0, secret);
-    desk.fails(&a, "acl token create -operator-key=@key -policy=app app-1", "another secret");
+    desk.fails(
+        &a,
+        "acl token create -operator-key=@key -policy=app app-1",
+        "another secret",
+    );
     wait_for_status(&b, "valid");
-    wait_until_said(&b, &["acl", "policy", "show", "app"], r#"key_prefix "app/" { policy = "write" }"#);
+    wait_until_said(
+        &b,
+        &["acl", "policy", "show", "app"],
+        r#"key_prefix "app/" { policy = "write" }"#,
+    );
 
     desk.run(&b, "acl token revoke -operator-key=@key app-1");
     b.kill();
@@ -100,7 +164,8 @@ fn changes_reach_every_agent_and_survive_a_restart() {
     let (_, log) = a.wait();
     let recording = fs::read(desk.0.of("recording")).unwrap();
     assert!(
-        !log.contains(secret.trim_end()) && !String::from_utf8_lossy(&recording).contains(secret.trim_end())
+        !log.contains(secret.trim_end())
+            && !String::from_utf8_lossy(&recording).contains(secret.trim_end())
     );
     desk.run(&alone, "sim replay @recording");
 }
@@ -110,17 +175,42 @@ fn bad_input_changes_nothing() {
     let desk = Desk::new("operator-input");
     let a = desk.start("a", None, &desk.keygen("key"), &[]);
     let stranger = desk.keygen("other");
-    fs::write(desk.0.of("typo.hcl"), "\nkey_prefx \"a\" { policy = \"read\" }").unwrap();
+    fs::write(
+        desk.0.of("typo.hcl"),
+        "\nkey_prefx \"a\" { policy = \"read\" }",
+    )
+    .unwrap();
     fs::write(desk.0.of("short"), "hunter2").unwrap();
     for (line, reason) in [
         ("acl policy set app @app.hcl", "requires -operator-key"),
-        ("acl policy set -operator-key=@app.hcl app @app.hcl", "not a private operator key"),
-        ("acl policy set -operator-key=@other app @app.hcl", &stranger),
-        ("acl policy set -operator-key=@key app @typo.hcl", "typo.hcl:2:1: unknown rule"),
-        ("acl policy set -operator-key=@key admin @app.hcl", "built in"),
-        ("acl policy delete -operator-key=@key app", "no policy named"),
-        ("acl token create -operator-key=@key -secret-file=@short app", "7 characters"),
-        ("acl token create -operator-key=@key -ttl=-1h app", "must be positive"),
+        (
+            "acl policy set -operator-key=@app.hcl app @app.hcl",
+            "not a private operator key",
+        ),
+        (
+            "acl policy set -operator-key=@other app @app.hcl",
+            &stranger,
+        ),
+        (
+            "acl policy set -operator-key=@key app @typo.hcl",
+            "typo.hcl:2:1: unknown rule",
+        ),
+        (
+            "acl policy set -operator-key=@key admin @app.hcl",
+            "built in",
+        ),
+        (
+            "acl policy delete -operator-key=@key app",
+            "no policy named",
+        ),
+        (
+            "acl token create -operator-key=@key -secret-file=@short app",
+            "7 characters",
+        ),
+        (
+            "acl token create -operator-key=@key -ttl=-1h app",
+            "must be positive",
+        ),
         ("acl token revoke -operator-key=@key app", "no token named"),
         ("acl token app", "Specify 'create NAME'"),
     ] {
@@ -136,18 +226,32 @@ fn the_operator_key_is_replaced_without_a_restart() {
     let old = desk.keygen("old");
     let new = desk.keygen("new");
     let trust = |keys: &[&str]| {
-        fs::write(desk.0.of("a.json"), format!(r#"{{"operator_public_keys": {keys:?}}}"#)).unwrap();
+        fs::write(
+            desk.0.of("a.json"),
+            format!(r#"{{"operator_public_keys": {keys:?}}}"#),
+        )
+        .unwrap();
     };
     trust(&[&old]);
-    let a = agent("a", None, &[&format!("-config-file={}", desk.0.of("a.json"))]);
+    let a = agent(
+        "a",
+        None,
+        &[&format!("-config-file={}", desk.0.of("a.json"))],
+    );
     let mut reloads = 0;
     let mut reload = |keys: &[&str]| {
         trust(keys);
         a.signal("HUP");
         reloads += 1;
-        a.wait_until("a reload", |log| log.matches("configuration reloaded\n").count() == reloads);
+        a.wait_until("a reload", |log| {
+            log.matches("configuration reloaded\n").count() == reloads
+        });
     };
-    for line in ["create -policy=admin kept", "create -policy=admin gone", "revoke gone"] {
+    for line in [
+        "create -policy=admin kept",
+        "create -policy=admin gone",
+        "revoke gone",
+    ] {
         let (_, warnings) = desk.run(&a, &format!("acl token {line} -operator-key=@old"));
         assert!(warnings.contains("no data directory"), "{warnings}");
     }
@@ -158,7 +262,10 @@ fn the_operator_key_is_replaced_without_a_restart() {
     let review = || {
         let (plan, _) = desk.run(&a, "operator resign -operator-key=@new -dry-run");
         assert!(plan.ends_with("Would sign 3 records.\n"), "{plan}");
-        let flag = plan.split_whitespace().find(|word| word.starts_with("-reviewed=")).unwrap();
+        let flag = plan
+            .split_whitespace()
+            .find(|word| word.starts_with("-reviewed="))
+            .unwrap();
         format!("operator resign -operator-key=@new {flag}")
     };
     let set_policy = || desk.run(&a, "acl policy set -operator-key=@old web @app.hcl");
@@ -172,11 +279,22 @@ fn the_operator_key_is_replaced_without_a_restart() {
         "{listed}"
     );
     let (_, warnings) = desk.run(&a, "acl policy set -operator-key=@old app @app.hcl");
-    assert!(warnings.contains("run 'thane operator resign'"), "{warnings}");
+    assert!(
+        warnings.contains("run 'thane operator resign'"),
+        "{warnings}"
+    );
     reload(&[&new]);
     assert_eq!(desk.tokens(&a), ["gone:revoked", "kept:valid"]);
-    assert!(said(&a, &["doctor", "-format=json"]).1.contains("operator-records-untrusted"));
-    desk.fails(&a, "acl token revoke -operator-key=@old kept", "does not trust this operator key");
+    assert!(
+        said(&a, &["doctor", "-format=json"])
+            .1
+            .contains("operator-records-untrusted")
+    );
+    desk.fails(
+        &a,
+        "acl token revoke -operator-key=@old kept",
+        "does not trust this operator key",
+    );
 }
 
 #[test]
@@ -185,19 +303,36 @@ fn records_reach_other_cells_even_if_they_missed_the_command() {
     let key = desk.keygen("key");
     let second_key = format!("-operator-public-keys={}", desk.keygen("new"));
     let eu = desk.start("a", None, &key, &["-cell=eu", &second_key]);
-    desk.run(&eu, "acl token create -operator-key=@key -policy=admin early");
+    desk.run(
+        &eu,
+        "acl token create -operator-key=@key -policy=admin early",
+    );
     let mut us = desk.start("b", Some(&eu), &key, &["-cell=us"]);
-    assert_eq!(desk.tokens(&us), ["early:valid"], "a new cell loads before it responds");
+    assert_eq!(
+        desk.tokens(&us),
+        ["early:valid"],
+        "a new cell loads before it responds"
+    );
 
     wait_until_said(&eu, &["cells"], "2 cells");
     let words = desk.words("acl token revoke -operator-key=@new early");
-    refused_on_terminal(&eu, &words.iter().map(String::as_str).collect::<Vec<_>>(), "reject the change: b.");
-    desk.run(&eu, "acl token create -operator-key=@key -policy=admin late");
+    refused_on_terminal(
+        &eu,
+        &words.iter().map(String::as_str).collect::<Vec<_>>(),
+        "reject the change: b.",
+    );
+    desk.run(
+        &eu,
+        "acl token create -operator-key=@key -policy=admin late",
+    );
     assert_eq!(desk.tokens(&us), ["early:valid", "late:valid"]);
 
     us.kill();
     let (_, warnings) = desk.run(&eu, "acl token revoke -operator-key=@key early");
-    assert!(warnings.contains("the cell 'us' does not have the change yet"), "{warnings}");
+    assert!(
+        warnings.contains("the cell 'us' does not have the change yet"),
+        "{warnings}"
+    );
     wait_for_status(&desk.start("b", Some(&eu), &key, &["-cell=us"]), "revoked");
 }
 
@@ -207,9 +342,16 @@ fn a_restore_adds_records_and_never_undoes_a_revocation() {
     let key = desk.keygen("key");
     let a = desk.start("a", None, &key, &[]);
     for name in ["kept", "leaked"] {
-        desk.run(&a, &format!("acl token create -operator-key=@key -policy=admin {name}"));
+        desk.run(
+            &a,
+            &format!("acl token create -operator-key=@key -policy=admin {name}"),
+        );
     }
-    assert!(desk.run(&a, "backup save @backup").0.contains("2 operator records"));
+    assert!(
+        desk.run(&a, "backup save @backup")
+            .0
+            .contains("2 operator records")
+    );
     desk.run(&a, "acl token revoke -operator-key=@key leaked");
     desk.run(&a, "backup restore @backup");
     assert_eq!(desk.tokens(&a), ["kept:valid", "leaked:revoked"]);
@@ -225,16 +367,28 @@ fn a_restore_adds_records_and_never_undoes_a_revocation() {
 impl Desk {
     /// Gives an agent tokens that were created a month ago.
     fn add_old_tokens(&self, agent: &Agent, count: u64, ttl: Option<Duration>) {
-        let key: OperatorKey = fs::read_to_string(self.0.of("key")).unwrap().parse().unwrap();
+        let key: OperatorKey = fs::read_to_string(self.0.of("key"))
+            .unwrap()
+            .parse()
+            .unwrap();
         let known = Snapshot::new(vec![key.public_key()], Vec::new());
         let made = SystemTime::now() - Duration::from_secs(30 * 24 * 3600);
         let sign = |number| {
             let mut token = NewToken::generate("old", ["discovery"]).unwrap();
             token.ttl = ttl;
-            key.create_token(&known, &token, made + Duration::from_secs(number)).unwrap().as_bytes().to_vec()
+            key.create_token(&known, &token, made + Duration::from_secs(number))
+                .unwrap()
+                .as_bytes()
+                .to_vec()
         };
-        let submit = SubmitOperatorRecords { records: (0..count).map(sign).collect() };
-        agent.client().ask(9, &Request::Thane(ThaneRequest::SubmitOperatorRecords(submit)), 2);
+        let submit = SubmitOperatorRecords {
+            records: (0..count).map(sign).collect(),
+        };
+        agent.client().ask(
+            9,
+            &Request::Thane(ThaneRequest::SubmitOperatorRecords(submit)),
+            2,
+        );
     }
 }
 
@@ -252,22 +406,48 @@ fn commands_forget_old_tokens_and_keep_the_valid_ones() {
     };
     let next = page(0)["Next"].as_u64().unwrap();
     assert_eq!(
-        desk.run(&a, "operator checkpoint -operator-key=@key -dry-run").0,
+        desk.run(&a, "operator checkpoint -operator-key=@key -dry-run")
+            .0,
         "Would forget 235 records.\n"
     );
-    assert_eq!(desk.run(&a, "acl token create -operator-key=@key -policy=discovery new").1, "");
-    assert_eq!(page(next), page(0), "the listing starts over, instead of skipping records");
+    assert_eq!(
+        desk.run(
+            &a,
+            "acl token create -operator-key=@key -policy=discovery new"
+        )
+        .1,
+        ""
+    );
+    assert_eq!(
+        page(next),
+        page(0),
+        "the listing starts over, instead of skipping records"
+    );
 
     desk.run(&a, "backup restore -only=operator @before");
     let tokens = desk.tokens(&a);
-    assert!(tokens.len() == 67 && tokens.contains(&"old:valid".to_owned()), "{tokens:?}");
+    assert!(
+        tokens.len() == 67 && tokens.contains(&"old:valid".to_owned()),
+        "{tokens:?}"
+    );
 
     desk.run(&a, "backup save @after");
     let other = desk.start("other", None, &key, &[]);
     desk.add_old_tokens(&other, 1, None);
     desk.run(&other, "backup restore -only=operator @after");
-    let valid = desk.tokens(&other).into_iter().filter(|token| token == "old:valid");
-    assert_eq!(valid.count(), 2, "the checkpoint drops no token that its signer has not seen");
+    let valid = desk
+        .tokens(&other)
+        .into_iter()
+        .filter(|token| token == "old:valid");
+    assert_eq!(
+        valid.count(),
+        2,
+        "the checkpoint drops no token that its signer has not seen"
+    );
     let lost = desk.start("lost", None, &key, &["-retry-join=127.0.0.1:1"]);
-    desk.fails(&lost, "operator checkpoint -operator-key=@key", "has not reached the other members");
+    desk.fails(
+        &lost,
+        "operator checkpoint -operator-key=@key",
+        "has not reached the other members",
+    );
 }

@@ -75,21 +75,37 @@ fn leave(agent: Agent) {
 #[test]
 fn a_server_that_replaces_another_is_in_the_balancers_file() {
     let balancer = Balancer::new("swap");
-    let lb = Agent::start(&["-node=lb", "-bind=127.0.51.1:0", &balancer.join(), &balancer.leave("0.1")]);
+    let lb = Agent::start(&[
+        "-node=lb",
+        "-bind=127.0.51.1:0",
+        &balancer.join(),
+        &balancer.leave("0.1"),
+    ]);
     let mut old = server("web1", "127.0.51.2", &lb, &[]);
     balancer.wait_for(&["join lb", "join web1"]);
     for (number, ip) in [(2, "127.0.51.3"), (3, "127.0.51.4")] {
         let new = server(&format!("web{number}"), ip, &lb, &[]);
         leave(std::mem::replace(&mut old, new));
-        balancer.wait_for(&[&format!("gone web{}", number - 1), &format!("join web{number}")]);
-        assert_eq!(balancer.servers(), ["lb".to_owned(), format!("web{number}")]);
+        balancer.wait_for(&[
+            &format!("gone web{}", number - 1),
+            &format!("join web{number}"),
+        ]);
+        assert_eq!(
+            balancer.servers(),
+            ["lb".to_owned(), format!("web{number}")]
+        );
     }
 }
 
 #[test]
 fn a_server_that_is_back_while_its_leave_is_handled_stays_in_the_file() {
     let balancer = Balancer::new("drain");
-    let lb = Agent::start(&["-node=lb", "-bind=127.0.52.1:0", &balancer.join(), &balancer.leave("3")]);
+    let lb = Agent::start(&[
+        "-node=lb",
+        "-bind=127.0.52.1:0",
+        &balancer.join(),
+        &balancer.leave("3"),
+    ]);
     let web = server("web", "127.0.52.2", &lb, &[]);
     balancer.wait_for(&["join lb", "join web"]);
     leave(web);
@@ -100,7 +116,13 @@ fn a_server_that_is_back_while_its_leave_is_handled_stays_in_the_file() {
             || said.matches("EventMemberJoin: web").count() == 2
     });
     let deadline = Instant::now() + DEADLINE;
-    while balancer.done.wait_for("gone web").matches("join web").count() < 2 {
+    while balancer
+        .done
+        .wait_for("gone web")
+        .matches("join web")
+        .count()
+        < 2
+    {
         assert!(Instant::now() < deadline, "{}", lb.said());
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -126,7 +148,8 @@ fn after_a_reload_the_old_handlers_finish_first() {
     let file = Scratch::new("reload-order");
     let config = Scratch::new("reload-order.json");
     let write = |script: &str| {
-        let handlers = serde_json::json!({ "event_handlers": [format!("user,member-leave={script}")] });
+        let handlers =
+            serde_json::json!({ "event_handlers": [format!("user,member-leave={script}")] });
         fs::write(config.path(), handlers.to_string()).unwrap();
     };
     let path = file.path();
@@ -148,7 +171,10 @@ fn after_a_reload_the_old_handlers_finish_first() {
     // A shell reads ahead in its input, so the second script may miss its line.
     file.wait_for("old one");
     (&go.held).write_all(b"go\ngo\n").unwrap();
-    assert_eq!(file.wait_for("new three"), "begun\nold one\nbegun\nold two\nnew three\n");
+    assert_eq!(
+        file.wait_for("new three"),
+        "begun\nold one\nbegun\nold two\nnew three\n"
+    );
 }
 
 /// Returns the events, with tags, that a handler for all member events received about one member.
@@ -157,13 +183,17 @@ fn told_of(file: &Scratch, name: &str) -> Vec<String> {
     let about = |line: &str| {
         let mut words = line.split_whitespace();
         let event = words.next()?;
-        (words.next()? == name).then(|| format!("{event} {}", words.next_back().unwrap_or_default()))
+        (words.next()? == name)
+            .then(|| format!("{event} {}", words.next_back().unwrap_or_default()))
     };
     text.lines().filter_map(about).collect()
 }
 
 fn log_to(file: &Scratch) -> String {
-    format!("-event-handler=sed \"s/^/$SERF_EVENT /\" >> {}", file.path())
+    format!(
+        "-event-handler=sed \"s/^/$SERF_EVENT /\" >> {}",
+        file.path()
+    )
 }
 
 #[test]
@@ -172,16 +202,27 @@ fn a_tag_that_is_set_after_the_join_does_not_hide_the_join() {
     let lb = Agent::start(&["-node=lb", "-bind=127.0.53.1:0", &log_to(&file)]);
     file.wait_for("member-join lb");
     let web = Agent::start(&["-node=web", "-bind=127.0.53.2:0"]);
-    for arguments in [&["join", &lb.address("Bind addr")][..], &["tags", "-set", "worker=yes"]] {
+    for arguments in [
+        &["join", &lb.address("Bind addr")][..],
+        &["tags", "-set", "worker=yes"],
+    ] {
         let rpc = format!("-rpc-addr={}", web.address("RPC addr"));
         let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
-        let output = command.arg(arguments[0]).arg(rpc).args(&arguments[1..]).output().unwrap();
+        let output = command
+            .arg(arguments[0])
+            .arg(rpc)
+            .args(&arguments[1..])
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{output:?}");
     }
     file.wait_for("worker=yes");
     // On a busy machine, the tag may arrive after the join event was delivered.
     let told = told_of(&file, "web");
-    assert!(told[0].starts_with("member-join") && told.last().unwrap().ends_with("worker=yes"), "{told:?}");
+    assert!(
+        told[0].starts_with("member-join") && told.last().unwrap().ends_with("worker=yes"),
+        "{told:?}"
+    );
 }
 
 #[test]
@@ -200,7 +241,11 @@ fn the_new_tags_of_a_restarted_agent_reach_handlers() {
     file.wait_for("version=2");
     assert_eq!(
         told_of(&file, "web"),
-        ["member-join version=1", "member-failed version=1", "member-join version=2"]
+        [
+            "member-join version=1",
+            "member-failed version=1",
+            "member-join version=2"
+        ]
     );
 }
 
@@ -209,30 +254,47 @@ fn the_new_tags_of_a_restarted_agent_reach_handlers() {
 #[test]
 fn as_pid_1_the_agent_reaps_the_orphans_of_handlers() {
     let alone = ["--pid", "--fork", "--kill-child", "--mount-proc"];
-    if !Command::new("unshare").args(alone).arg("true").output().is_ok_and(|output| output.status.success()) {
+    if !Command::new("unshare")
+        .args(alone)
+        .arg("true")
+        .output()
+        .is_ok_and(|output| output.status.success())
+    {
         eprintln!("skipped: this machine does not allow PID namespaces (unshare --pid)");
         return;
     }
     let file = Scratch::new("orphans");
     let path = file.path();
     let agent = Agent::command(&[
-        &format!("-event-handler=user:orphan=(sh -c 'sleep 0.1; echo ended >> {path}' >/dev/null 2>&1 &)"),
+        &format!(
+            "-event-handler=user:orphan=(sh -c 'sleep 0.1; echo ended >> {path}' >/dev/null 2>&1 &)"
+        ),
         &format!(
             "-event-handler=user:count=echo \"zombies: $(cat /proc/[0-9]*/stat | grep -c ') Z 1 ')\" >> {path}"
         ),
         "-event-handler=user:code=exit 7",
     ]);
     let mut command = Command::new("unshare");
-    command.args(alone).arg(agent.get_program()).args(agent.get_args());
+    command
+        .args(alone)
+        .arg(agent.get_program())
+        .args(agent.get_args());
     let agent = Agent::run(command);
     let mut client = agent.client();
     for number in 0..5 {
         client.ask(2 + number, &event("orphan", ""), 1);
         client.ask(20 + number, &event("code", ""), 1);
     }
-    agent.wait_until("the exit codes", |said| said.matches("'exit 7': exit status 7").count() == 5);
+    agent.wait_until("the exit codes", |said| {
+        said.matches("'exit 7': exit status 7").count() == 5
+    });
     let deadline = Instant::now() + DEADLINE;
-    while fs::read_to_string(&path).unwrap_or_default().matches("ended").count() < 5 {
+    while fs::read_to_string(&path)
+        .unwrap_or_default()
+        .matches("ended")
+        .count()
+        < 5
+    {
         assert!(Instant::now() < deadline, "{}", agent.said());
         std::thread::sleep(Duration::from_millis(20));
     }

@@ -10,8 +10,10 @@ use std::sync::OnceLock;
 pub(crate) const NAME: &str = "serfhost";
 
 /// The ways to create the namespaces: as root, or as the owner of a user namespace.
-const WAYS: [&[&str]; 2] =
-    [&["--net", "--uts", "--mount"], &["--map-root-user", "--net", "--uts", "--mount"]];
+const WAYS: [&[&str]; 2] = [
+    &["--net", "--uts", "--mount"],
+    &["--map-root-user", "--net", "--uts", "--mount"],
+];
 
 /// Sets up loopback, `v0`, and `v1` without an address, and hides syslog. The first argument lists the addresses of `v0`.
 const SET_UP: &str = r#"set -e
@@ -45,16 +47,22 @@ impl OwnHost {
     pub(crate) fn possible() -> Option<Self> {
         static WAY: OnceLock<Option<usize>> = OnceLock::new();
         let works = |way: &usize| {
-            let made = Self { way: *way }.start("10.11.12.13/24", "true", &[]).output();
+            let made = Self { way: *way }
+                .start("10.11.12.13/24", "true", &[])
+                .output();
             made.is_ok_and(|made| made.status.success())
         };
-        WAY.get_or_init(|| (0..WAYS.len()).find(works)).map(|way| Self { way })
+        WAY.get_or_init(|| (0..WAYS.len()).find(works))
+            .map(|way| Self { way })
     }
 
     /// Builds a command that runs on a new host, whose interface `v0` has these space-separated addresses.
     pub(crate) fn start(self, v0: &str, program: &str, arguments: &[String]) -> Command {
         let mut command = Command::new("unshare");
-        command.args(WAYS[self.way]).args(["--", "sh", "-c", SET_UP, "sh", v0, program]).args(arguments);
+        command
+            .args(WAYS[self.way])
+            .args(["--", "sh", "-c", SET_UP, "sh", v0, program])
+            .args(arguments);
         command
     }
 

@@ -22,7 +22,8 @@ struct Directory(PathBuf);
 
 impl Directory {
     fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("thane-package-{}-{name}", std::process::id()));
+        let path =
+            std::env::temp_dir().join(format!("thane-package-{}-{name}", std::process::id()));
         fs::create_dir_all(&path).unwrap();
         Self(path)
     }
@@ -67,7 +68,10 @@ fn an_agent_starts_with_the_example_configuration_and_tells_systemd_when_it_list
     });
     let mut told = [0; 64];
     let length = manager.recv(&mut told).unwrap();
-    assert_eq!(String::from_utf8_lossy(&told[..length]).trim_end(), "READY=1");
+    assert_eq!(
+        String::from_utf8_lossy(&told[..length]).trim_end(),
+        "READY=1"
+    );
     // Once the agent reports that it is ready, it must accept clients.
     agent.client();
     assert!(directory.0.join("snapshot").is_file());
@@ -80,13 +84,19 @@ fn an_agent_starts_with_the_example_configuration_and_tells_systemd_when_it_list
 #[test]
 fn every_setting_in_the_example_exists() {
     let directory = Directory::new("settings");
-    let is_setting = |line: &&str| line.starts_with('#') && !line.starts_with("# ") && line.len() > 1;
+    let is_setting =
+        |line: &&str| line.starts_with('#') && !line.starts_with("# ") && line.len() > 1;
     let text = configuration(&directory);
     assert!(text.lines().filter(is_setting).count() > 5, "{text}");
-    let all: Vec<&str> = text.lines().map(|line| if is_setting(&line) { &line[1..] } else { line }).collect();
+    let all: Vec<&str> = text
+        .lines()
+        .map(|line| if is_setting(&line) { &line[1..] } else { line })
+        .collect();
     let file = directory.write(
         "thane.toml",
-        &all.join("\n").replace("10.0.0.0/8", "127.0.0.0/8").replace("what thane keygen prints", KEY),
+        &all.join("\n")
+            .replace("10.0.0.0/8", "127.0.0.0/8")
+            .replace("what thane keygen prints", KEY),
     );
     let agent = Agent::spawn(&[&format!("-config-file={file}")]);
     let said = agent.wait_for("Log data will now stream in");
@@ -101,13 +111,23 @@ fn analyze(arguments: &[&str]) {
     // The binary need not be installed.
     let unit = packaged("thane.service").replace("/usr/bin/thane", env!("CARGO_BIN_EXE_thane"));
     let file = directory.write("thane.service", &unit);
-    let Ok(output) = Command::new("systemd-analyze").args(arguments).arg(&file).output() else {
+    let Ok(output) = Command::new("systemd-analyze")
+        .args(arguments)
+        .arg(&file)
+        .output()
+    else {
         return eprintln!("systemd-analyze is not installed");
     };
     let complaints = String::from_utf8_lossy(&output.stderr);
     // Ignore messages about this machine's other units.
-    let is_ours = complaints.lines().any(|line| line.contains("thane.service:"));
-    assert!(output.status.success() && !is_ours, "{complaints}{}", String::from_utf8_lossy(&output.stdout));
+    let is_ours = complaints
+        .lines()
+        .any(|line| line.contains("thane.service:"));
+    assert!(
+        output.status.success() && !is_ours,
+        "{complaints}{}",
+        String::from_utf8_lossy(&output.stdout)
+    );
 }
 
 #[test]
@@ -117,7 +137,12 @@ fn systemd_understands_the_unit() {
 
 #[test]
 fn the_unit_lays_little_open() {
-    analyze(&["security", "--offline=true", "--no-pager", &format!("--threshold={EXPOSURE_MAX}")]);
+    analyze(&[
+        "security",
+        "--offline=true",
+        "--no-pager",
+        &format!("--threshold={EXPOSURE_MAX}"),
+    ]);
 }
 
 #[test]
@@ -131,11 +156,19 @@ fn the_unit_gives_only_a_file_from_init_to_its_user() {
         fs::set_permissions(directory.write(name, text), PermissionsExt::from_mode(mode)).unwrap();
     }
     let unit = packaged("thane.service").replace("\\\n", " ");
-    let command = unit.lines().find_map(|line| line.strip_prefix("ExecStartPre=-+")).unwrap();
+    let command = unit
+        .lines()
+        .find_map(|line| line.strip_prefix("ExecStartPre=-+"))
+        .unwrap();
     // Only root can give a file away. systemd expands no wildcards.
-    let command = command.replace("/etc/thane.d", directory.0.to_str().unwrap()).replace("chown", "echo");
+    let command = command
+        .replace("/etc/thane.d", directory.0.to_str().unwrap())
+        .replace("chown", "echo");
     let output = Command::new("sh").args(["-fc", &command]).output().unwrap();
-    let expected = format!("-h --reference=/var/lib/thane {}/a.toml\n", directory.0.display());
+    let expected = format!(
+        "-h --reference=/var/lib/thane {}/a.toml\n",
+        directory.0.display()
+    );
     assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
 }
 
@@ -146,29 +179,52 @@ fn the_unit_reloads_only_a_valid_configuration() {
     let agent = Agent::spawn(&[&format!("-config-dir={path}")]);
     agent.wait_for("Log data will now stream in");
     let pid = agent.id().to_string();
-    let arguments = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap().replace('\0', " ");
+    let arguments = fs::read_to_string(format!("/proc/{pid}/cmdline"))
+        .unwrap()
+        .replace('\0', " ");
 
     let unit = packaged("thane.service").replace("\\\n", " ");
-    let start = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap();
+    let start = unit
+        .lines()
+        .find_map(|line| line.strip_prefix("ExecStart="))
+        .unwrap();
     // systemd stops at the first command that fails.
-    let commands: Vec<_> = unit.lines().filter_map(|line| line.strip_prefix("ExecReload=")).collect();
+    let commands: Vec<_> = unit
+        .lines()
+        .filter_map(|line| line.strip_prefix("ExecReload="))
+        .collect();
     let script = commands.join(" && ").replace("kill", "echo");
     // The agent plays the packaged service, and then a service whose flags were changed.
     for (expected_start, text, is_valid) in [
         (arguments.trim_end(), "log_level = 'warn'", true),
         (arguments.trim_end(), "log_level = 'loud'", false),
-        (arguments.trim_end(), "node_name = 'a'\nvoters = ['a']", false),
+        (
+            arguments.trim_end(),
+            "node_name = 'a'\nvoters = ['a']",
+            false,
+        ),
         ("other", "node_name = 'a'\nvoters = ['a']", true),
         ("other", "log_level =", false),
     ] {
         directory.write("thane.toml", text);
         let script = script
-            .replace("/usr/bin/thane $", concat!(env!("CARGO_BIN_EXE_thane"), " $"))
+            .replace(
+                "/usr/bin/thane $",
+                concat!(env!("CARGO_BIN_EXE_thane"), " $"),
+            )
             .replace(start, expected_start)
             .replace("/etc/thane.d", path);
-        let output = Command::new("sh").args(["-c", &script]).env("MAINPID", &pid).output().unwrap();
+        let output = Command::new("sh")
+            .args(["-c", &script])
+            .env("MAINPID", &pid)
+            .output()
+            .unwrap();
         let is_signaled = String::from_utf8_lossy(&output.stdout).contains("-HUP");
-        assert_eq!((output.status.success(), is_signaled), (is_valid, is_valid), "{text}: {output:?}");
+        assert_eq!(
+            (output.status.success(), is_signaled),
+            (is_valid, is_valid),
+            "{text}: {output:?}"
+        );
     }
 }
 
@@ -186,7 +242,11 @@ fn dpkg_upgrades_without_a_prompt_and_keeps_the_configuration() {
         }
     }
     let output = script.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 /// Returns the package's assets as pairs of source and destination.
@@ -198,7 +258,9 @@ fn assets() -> Vec<(String, String)> {
     }
     let text = |asset: &DeValue<'_>, at: usize| asset[at].get_ref().as_str().unwrap().to_owned();
     let assets = found.as_array().unwrap().iter().map(Spanned::get_ref);
-    assets.map(|asset| (text(asset, 0), text(asset, 1))).collect()
+    assets
+        .map(|asset| (text(asset, 0), text(asset, 1)))
+        .collect()
 }
 
 #[test]
@@ -216,15 +278,21 @@ fn every_packaging_file_is_packaged() {
             let name = path.file_name().unwrap().to_str().unwrap();
             // `cargo deb` finds these by their names.
             let by_itself = ["thane.service", "postinst", "postrm"].contains(&name);
-            let is_listed = assets.iter().any(|(source, _)| match source.split_once('*') {
-                Some((before, after)) => file.starts_with(before) && file.ends_with(after),
-                None => source == file,
-            });
-            assert!(by_itself || is_listed, "{file} is not listed in the assets of Cargo.toml");
+            let is_listed = assets
+                .iter()
+                .any(|(source, _)| match source.split_once('*') {
+                    Some((before, after)) => file.starts_with(before) && file.ends_with(after),
+                    None => source == file,
+                });
+            assert!(
+                by_itself || is_listed,
+                "{file} is not listed in the assets of Cargo.toml"
+            );
         }
     }
-    for (source, _) in
-        assets.iter().filter(|(source, _)| !source.contains('*') && !source.starts_with("target/"))
+    for (source, _) in assets
+        .iter()
+        .filter(|(source, _)| !source.contains('*') && !source.starts_with("target/"))
     {
         assert!(Path::new(source).is_file(), "{source} does not exist");
     }
@@ -241,13 +309,18 @@ fn files_that_the_unit_and_the_example_name_are_packed() {
         .collect();
     let mut named = 0;
     for text in [packaged("thane.service"), packaged("thane.toml")] {
-        for word in text.split([' ', '\n', '=', '"', '`', ':', ',']).filter(|word| word.starts_with("/usr/"))
+        for word in text
+            .split([' ', '\n', '=', '"', '`', ':', ','])
+            .filter(|word| word.starts_with("/usr/"))
         {
             if word.starts_with("/usr/local/") {
                 continue;
             }
             named += 1;
-            assert!(places.iter().any(|place| place == word), "{word} is not packaged: {places:?}");
+            assert!(
+                places.iter().any(|place| place == word),
+                "{word} is not packaged: {places:?}"
+            );
         }
     }
     assert!(named > 1, "the unit must at least name the binary");

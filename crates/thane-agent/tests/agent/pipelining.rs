@@ -1,14 +1,20 @@
 //! RPC clients that send writes without waiting for the responses, to a real voter.
 
 use serde_json::Value;
-use thane_wire::rpc::{ConsistentEdit, Publish, ReadConsistentKeys, RpcCommand, WriteConsistentKeys};
+use thane_wire::rpc::{
+    ConsistentEdit, Publish, ReadConsistentKeys, RpcCommand, WriteConsistentKeys,
+};
 
 use crate::harness::{Agent, Client};
 use crate::topics::agent;
 use crate::voters::{Folders, said, wait_until_said};
 
 fn voter(folders: &Folders) -> Agent {
-    let voter = agent("a", None, &["-order-voters=a", &format!("-data-dir={}", folders.of("a"))]);
+    let voter = agent(
+        "a",
+        None,
+        &["-order-voters=a", &format!("-data-dir={}", folders.of("a"))],
+    );
     wait_until_said(&voter, &["order", "status"], "leads");
     voter
 }
@@ -30,12 +36,22 @@ impl Burst {
         let key = key.to_owned();
         let action = "put".to_owned();
         let value = value.into();
-        let edit = ConsistentEdit { key, action, value, expects, ..ConsistentEdit::default() };
+        let edit = ConsistentEdit {
+            key,
+            action,
+            value,
+            expects,
+            ..ConsistentEdit::default()
+        };
         self.add(&WriteConsistentKeys { edits: vec![edit] });
     }
 
     fn publish(&mut self, topic: &str, message: Vec<u8>) {
-        self.add(&Publish { topic: topic.to_owned(), messages: vec![message], ..Publish::default() });
+        self.add(&Publish {
+            topic: topic.to_owned(),
+            messages: vec![message],
+            ..Publish::default()
+        });
     }
 
     /// Returns the body of each response, or `None` for an error, and checks that the responses arrive in order.
@@ -64,14 +80,25 @@ fn pipelined_keys_are_written_in_order_and_a_read_sees_them() {
     // The replica still has this value when the request arrives, so the write looks unnecessary.
     burst.put("color", "blue", None);
     burst.put("last", "value", None);
-    burst.add(&ReadConsistentKeys { prefix: "color".to_owned(), is_stale: true, ..Default::default() });
+    burst.add(&ReadConsistentKeys {
+        prefix: "color".to_owned(),
+        is_stale: true,
+        ..Default::default()
+    });
 
     let mut responses = burst.send(&mut a.client());
     assert_eq!(responses.remove(1500), None, "the key exists");
     let version = |body: Option<Value>| body.unwrap()["Keys"][0]["Version"].as_u64().unwrap();
     let mut versions: Vec<_> = responses.into_iter().map(version).collect();
-    assert_eq!(versions.pop(), Some(versions[1501]), "the read returns the last color");
-    assert!(versions.is_sorted_by(|earlier, later| earlier < later), "{versions:?}");
+    assert_eq!(
+        versions.pop(),
+        Some(versions[1501]),
+        "the read returns the last color"
+    );
+    assert!(
+        versions.is_sorted_by(|earlier, later| earlier < later),
+        "{versions:?}"
+    );
 }
 
 #[test]
@@ -92,7 +119,10 @@ fn a_stopping_agent_either_finishes_a_write_or_rejects_it() {
     }
     a.wait();
     let mut read = Burst::default();
-    read.add(&ReadConsistentKeys { prefix: "key/".to_owned(), ..Default::default() });
+    read.add(&ReadConsistentKeys {
+        prefix: "key/".to_owned(),
+        ..Default::default()
+    });
     let keys = read.send(&mut voter(&folders).client()).remove(0).unwrap();
     assert_eq!(keys["Keys"].as_array().unwrap().len(), acknowledged);
 }
@@ -115,8 +145,10 @@ fn pipelined_messages_keep_their_order_and_share_log_entries() {
     let mut client = a.client();
     let mut responses = burst.send(&mut client);
     assert_eq!(responses.remove(200), None, "the topic does not exist");
-    let numbers: Vec<_> =
-        responses.into_iter().map(|body| body.unwrap()["First"].as_u64().unwrap()).collect();
+    let numbers: Vec<_> = responses
+        .into_iter()
+        .map(|body| body.unwrap()["First"].as_u64().unwrap())
+        .collect();
     assert_eq!(numbers, (1..600).collect::<Vec<_>>());
 
     let mut status = Burst::default();

@@ -24,16 +24,29 @@ impl Site {
         let free = [(); 2].map(|()| TcpListener::bind("127.0.24.2:0").unwrap());
         let [http, dns] = free.map(|listener| listener.local_addr().unwrap().to_string());
         let addresses = [format!("-http-addr={http}"), format!("-dns-addr={dns}")];
-        let agent =
-            agent(name, seed.map(|site| &site.agent), &[flags, &[&addresses[0], &addresses[1]]].concat());
+        let agent = agent(
+            name,
+            seed.map(|site| &site.agent),
+            &[flags, &[&addresses[0], &addresses[1]]].concat(),
+        );
         Self { agent, http, dns }
     }
 
     /// Sends a request, and returns the body of a response with this status.
     fn expect(&self, status: u16, request: &str, body: &Value) -> String {
-        let response =
-            http(&self.http, request, &if body.is_null() { String::new() } else { body.to_string() });
-        assert!(response[9..].starts_with(&status.to_string()), "{request}: {response}");
+        let response = http(
+            &self.http,
+            request,
+            &if body.is_null() {
+                String::new()
+            } else {
+                body.to_string()
+            },
+        );
+        assert!(
+            response[9..].starts_with(&status.to_string()),
+            "{request}: {response}"
+        );
         response.split_once("\r\n\r\n").unwrap().1.to_owned()
     }
 
@@ -43,10 +56,15 @@ impl Site {
 
     /// Returns the response code and the whole response.
     fn resolve(&self, name: &str, record_type: u8) -> (u8, Vec<u8>) {
-        let labels = name.split('.').flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
-        let question =
-            [b"\0\x07\0\0\0\x01\0\0\0\0\0\0".to_vec(), labels.collect(), vec![0, 0, record_type, 0, 1]]
-                .concat();
+        let labels = name
+            .split('.')
+            .flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
+        let question = [
+            b"\0\x07\0\0\0\x01\0\0\0\0\0\0".to_vec(),
+            labels.collect(),
+            vec![0, 0, record_type, 0, 1],
+        ]
+        .concat();
         let socket = UdpSocket::bind("127.0.24.2:0").unwrap();
         socket.set_read_timeout(Some(DEADLINE)).unwrap();
         socket.send_to(&question, &self.dns).unwrap();
@@ -71,7 +89,8 @@ fn two_cells(flags_of_us: &[&str]) -> (Site, Site) {
 
 fn register(site: &Site, datacenter: &str, address: &str) {
     let service = json!({"Service": "web", "Port": 80, "Tags": ["v1"]});
-    let body = json!({"Datacenter": datacenter, "Node": "hosted", "Address": address, "Service": service});
+    let body =
+        json!({"Datacenter": datacenter, "Node": "hosted", "Address": address, "Service": service});
     site.expect(200, "PUT /v1/catalog/register", &body);
 }
 
@@ -89,22 +108,46 @@ fn a_query_fails_over_and_does_not_report_an_unreachable_cell_as_empty() {
         eu.expect(200, "POST /v1/query", &query);
     }
     assert!(
-        contains(&eu.resolve("web.query.consul", 1).1, &[0, 0, 0, 7, 0, 4, 192, 0, 2, 1]),
+        contains(
+            &eu.resolve("web.query.consul", 1).1,
+            &[0, 0, 0, 7, 0, 4, 192, 0, 2, 1]
+        ),
         "the TTL and the local address"
     );
-    assert!(contains(&us.resolve("web.query.eu.consul", 1).1, &[192, 0, 2, 1]));
+    assert!(contains(
+        &us.resolve("web.query.eu.consul", 1).1,
+        &[192, 0, 2, 1]
+    ));
     assert_eq!(us.get("/v1/query?dc=eu").as_array().unwrap().len(), 3);
-    assert_eq!(us.resolve("web.query.consul", 1).0, NXDOMAIN, "each cell has its own queries");
+    assert_eq!(
+        us.resolve("web.query.consul", 1).0,
+        NXDOMAIN,
+        "each cell has its own queries"
+    );
 
-    us.expect(200, "PUT /v1/catalog/deregister", &json!({"Datacenter": "eu", "Node": "hosted"}));
+    us.expect(
+        200,
+        "PUT /v1/catalog/deregister",
+        &json!({"Datacenter": "eu", "Node": "hosted"}),
+    );
     for name in ["web", "web-v1", "target"] {
         let result = eu.get(&format!("/v1/query/{name}/execute"));
-        let found = [&result["Datacenter"], &result["Failovers"], &result["Nodes"][0]["Node"]["Address"]];
-        assert_eq!(found, [&json!("us"), &json!(1), &json!("192.0.2.2")], "{name}");
+        let found = [
+            &result["Datacenter"],
+            &result["Failovers"],
+            &result["Nodes"][0]["Node"]["Address"],
+        ];
+        assert_eq!(
+            found,
+            [&json!("us"), &json!(1), &json!("192.0.2.2")],
+            "{name}"
+        );
     }
     let (code, response) = eu.resolve("_web._tcp.query.consul", 33);
     assert!(
-        code == NOERROR && contains(&response, b"\x02us\x06consul") && contains(&response, &[192, 0, 2, 2]),
+        code == NOERROR
+            && contains(&response, b"\x02us\x06consul")
+            && contains(&response, &[192, 0, 2, 2]),
         "{response:?}"
     );
     assert_eq!(eu.get("/v1/query/web-v2/execute")["Nodes"], json!([]));
@@ -132,39 +175,71 @@ fn a_query_fails_over_and_does_not_report_an_unreachable_cell_as_empty() {
 #[test]
 fn a_session_in_another_cell_needs_a_node_and_takes_its_queries_with_it() {
     let folders = Folders::new("query-sessions");
-    let (eu, us) =
-        two_cells(&["-order-voters=b", "-http-kv=order", &format!("-data-dir={}", folders.of("b"))]);
+    let (eu, us) = two_cells(&[
+        "-order-voters=b",
+        "-http-kv=order",
+        &format!("-data-dir={}", folders.of("b")),
+    ]);
     for body in [Value::Null, json!({"TTL": "10s"}), json!({"Node": "a"})] {
         assert!(
-            eu.expect(500, "PUT /v1/session/create?dc=us", &body).contains("Missing node registration"),
+            eu.expect(500, "PUT /v1/session/create?dc=us", &body)
+                .contains("Missing node registration"),
             "{body}"
         );
     }
     wait_until_said(&us.agent, &["lock", "ready", "echo", "held"], "held");
-    let session: Value =
-        serde_json::from_str(&eu.expect(200, "PUT /v1/session/create?dc=us", &json!({"Node": "b"}))).unwrap();
+    let session: Value = serde_json::from_str(&eu.expect(
+        200,
+        "PUT /v1/session/create?dc=us",
+        &json!({"Node": "b"}),
+    ))
+    .unwrap();
     let query = json!({"Session": session["ID"], "Service": {"Service": "web"}});
     us.expect(200, "POST /v1/query", &query);
 
     let listed = http(&us.http, "GET /v1/query", "").to_lowercase();
-    let index = listed.lines().find_map(|line| line.strip_prefix("x-consul-index: ")).unwrap();
+    let index = listed
+        .lines()
+        .find_map(|line| line.strip_prefix("x-consul-index: "))
+        .unwrap();
     std::thread::scope(|threads| {
         let blocked = threads.spawn(|| us.get(&format!("/v1/query?index={index}")));
-        us.expect(200, &format!("PUT /v1/session/destroy/{}", session["ID"].as_str().unwrap()), &Value::Null);
+        us.expect(
+            200,
+            &format!(
+                "PUT /v1/session/destroy/{}",
+                session["ID"].as_str().unwrap()
+            ),
+            &Value::Null,
+        );
         assert_eq!(blocked.join().unwrap(), json!([]));
     });
-    assert!(us.expect(500, "POST /v1/query", &query).contains("invalid session"));
+    assert!(
+        us.expect(500, "POST /v1/query", &query)
+            .contains("invalid session")
+    );
 }
 
 #[test]
 fn an_agent_without_a_cell_ignores_dc_only_where_consul_does() {
     let site = Site::start("a", None, &[]);
-    for path in
-        ["agent/services", "agent/members", "catalog/datacenters", "coordinate/datacenters", "event/list"]
-    {
+    for path in [
+        "agent/services",
+        "agent/members",
+        "catalog/datacenters",
+        "coordinate/datacenters",
+        "event/list",
+    ] {
         site.get(&format!("/v1/{path}?dc=mars"));
     }
-    for path in ["catalog/nodes", "status/leader", "coordinate/nodes", "kv/a", "query", "snapshot"] {
+    for path in [
+        "catalog/nodes",
+        "status/leader",
+        "coordinate/nodes",
+        "kv/a",
+        "query",
+        "snapshot",
+    ] {
         assert_eq!(
             site.expect(500, &format!("GET /v1/{path}?dc=mars"), &Value::Null),
             "No path to datacenter"
@@ -182,8 +257,13 @@ fn an_agent_without_a_cell_ignores_dc_only_where_consul_does() {
 fn watching_the_sessions_of_queries_does_not_prevent_shutdown() {
     let folders = Folders::new("query-shutdown");
     let data_dir = format!("-data-dir={}", folders.of("a"));
-    let agent =
-        Agent::start(&["-node=a", "-order-voters=a", "-http-addr=127.0.0.1:0", "-http-kv=order", &data_dir]);
+    let agent = Agent::start(&[
+        "-node=a",
+        "-order-voters=a",
+        "-http-addr=127.0.0.1:0",
+        "-http-kv=order",
+        &data_dir,
+    ]);
     agent.wait_for("agent: Received event: member-join");
     agent.signal("TERM");
     let (status, output) = agent.wait();

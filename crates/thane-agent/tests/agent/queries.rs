@@ -12,7 +12,14 @@ fn pair(alpha: &[&str], beta: &[&str]) -> (Agent, Agent) {
     let alpha = Agent::start(alpha);
     let beta = Agent::start(beta);
     let existing = Some(vec![beta.address("Bind addr")]);
-    let joined = alpha.client().ask(2, &Request::Join { existing, replay: false }, 2);
+    let joined = alpha.client().ask(
+        2,
+        &Request::Join {
+            existing,
+            replay: false,
+        },
+        2,
+    );
     assert_eq!(joined, [json!({"Error": "", "Seq": 2}), json!({"Num": 1})]);
     beta.wait_for("EventMemberJoin: alpha");
     (alpha, beta)
@@ -22,16 +29,27 @@ fn pair(alpha: &[&str], beta: &[&str]) -> (Agent, Agent) {
 fn queries_match_the_serf_recordings() {
     let (alpha, _beta) = pair(
         &["-node=alpha", "-tag=role=web", "-tag=dc=east"],
-        &["-node=beta", "-tag=role=db", "-tag=dc=west", "-event-handler=query:load=echo 0.42"],
+        &[
+            "-node=beta",
+            "-tag=role=db",
+            "-tag=dc=west",
+            "-event-handler=query:load=echo 0.42",
+        ],
     );
     // Alpha learns beta's coordinate when it probes beta.
-    let coordinate = Request::GetCoordinate { node: "beta".to_owned() };
+    let coordinate = Request::GetCoordinate {
+        node: "beta".to_owned(),
+    };
     let mut client = alpha.client();
     let start = Instant::now();
     while client.ask(2, &coordinate, 2)[1]["Ok"] != json!(true) {
-        assert!(start.elapsed() < Duration::from_secs(30), "alpha never learned beta's coordinate");
+        assert!(
+            start.elapsed() < Duration::from_secs(30),
+            "alpha never learned beta's coordinate"
+        );
     }
-    let conversations: Vec<Value> = serde_json::from_str(include_str!("vectors/queries.json")).unwrap();
+    let conversations: Vec<Value> =
+        serde_json::from_str(include_str!("vectors/queries.json")).unwrap();
     assert!(conversations.len() > 15);
     for conversation in &conversations {
         replay(&alpha, conversation);
@@ -69,7 +87,9 @@ fn patient(bytes: &str) -> String {
     let longer = format!("{KEY}b2d05e00");
     ["3b9aca00", "59682f00"]
         .iter()
-        .fold(bytes.to_owned(), |bytes, short| bytes.replace(&format!("{KEY}{short}"), &longer))
+        .fold(bytes.to_owned(), |bytes, short| {
+            bytes.replace(&format!("{KEY}{short}"), &longer)
+        })
 }
 
 /// Strips the parts of a value that vary between runs.
@@ -80,15 +100,24 @@ fn steady(mut value: Value) -> Value {
     if let Some(coordinate) = value.get_mut("Coord").and_then(Value::as_object_mut)
         && !coordinate["Vec"].is_null()
     {
-        assert_eq!(coordinate["Vec"].as_array().map(Vec::len), Some(8), "{coordinate:?}");
-        coordinate.values_mut().for_each(|entry| *entry = Value::Null);
+        assert_eq!(
+            coordinate["Vec"].as_array().map(Vec::len),
+            Some(8),
+            "{coordinate:?}"
+        );
+        coordinate
+            .values_mut()
+            .for_each(|entry| *entry = Value::Null);
     }
     value
 }
 
 /// Sends a query, and returns all of its records.
 fn ask(client: &mut Client, query: Query) -> Vec<Value> {
-    assert_eq!(client.ask(7, &Request::Query(query), 1), [json!({"Error": "", "Seq": 7})]);
+    assert_eq!(
+        client.ask(7, &Request::Query(query), 1),
+        [json!({"Error": "", "Seq": 7})]
+    );
     let mut records = Vec::new();
     loop {
         let [header, record] = client.take(2).try_into().unwrap();
@@ -101,17 +130,33 @@ fn ask(client: &mut Client, query: Query) -> Vec<Value> {
 }
 
 fn named(name: &str) -> Query {
-    Query { name: name.to_owned(), request_ack: true, end_when_answered: true, ..Query::default() }
+    Query {
+        name: name.to_owned(),
+        request_ack: true,
+        end_when_answered: true,
+        ..Query::default()
+    }
 }
 
 #[test]
 fn sf_398_a_query_over_the_rpc_may_end_when_all_have_answered() {
-    let (alpha, _beta) =
-        pair(&["-node=alpha", "-event-handler=query=echo a"], &["-node=beta", "-event-handler=query=echo b"]);
+    let (alpha, _beta) = pair(
+        &["-node=alpha", "-event-handler=query=echo a"],
+        &["-node=beta", "-event-handler=query=echo b"],
+    );
     let start = Instant::now();
-    let records = ask(&mut alpha.client(), Query { timeout_ns: 60_000_000_000, ..named("load") });
+    let records = ask(
+        &mut alpha.client(),
+        Query {
+            timeout_ns: 60_000_000_000,
+            ..named("load")
+        },
+    );
     assert_eq!(records.len(), 4, "{records:?}");
-    assert!(start.elapsed() < Duration::from_secs(30), "the query waited for its deadline");
+    assert!(
+        start.elapsed() < Duration::from_secs(30),
+        "the query waited for its deadline"
+    );
 }
 
 #[test]
@@ -131,24 +176,42 @@ fn handlers_answer_as_serfs_do() {
     ]);
     let mut client = agent.client();
     let mut answer = |name: &str, timeout_ms: i64| {
-        let query =
-            Query { timeout_ns: timeout_ms * 1_000_000, payload: Some(b"in".to_vec()), ..named(name) };
+        let query = Query {
+            timeout_ns: timeout_ms * 1_000_000,
+            payload: Some(b"in".to_vec()),
+            ..named(name)
+        };
         let mut records = ask(&mut client, query);
-        assert_eq!(records.remove(0), json!({"From": "alpha", "Payload": null, "Type": "ack"}), "{name}");
+        assert_eq!(
+            records.remove(0),
+            json!({"From": "alpha", "Payload": null, "Type": "ack"}),
+            "{name}"
+        );
         records.pop().map(|record| {
-            assert_eq!((&record["From"], &record["Type"]), (&json!("alpha"), &json!("response")), "{name}");
+            assert_eq!(
+                (&record["From"], &record["Type"]),
+                (&json!("alpha"), &json!("response")),
+                "{name}"
+            );
             String::from_utf8(unhex(record["Payload"]["$bin"].as_str().unwrap())).unwrap()
         })
     };
     assert_eq!(answer("both", 30_000).as_deref(), Some("out\nerr\n"));
     let input = answer("input", 30_000).unwrap();
-    assert!(input.starts_with("query|input|") && input.ends_with("\nin\n"), "{input}");
+    assert!(
+        input.starts_with("query|input|") && input.ends_with("\nin\n"),
+        "{input}"
+    );
     assert_eq!(answer("b", 30_000).map(|text| text.len()), Some(960));
     assert_eq!(answer("twice", 30_000).as_deref(), Some("one\n"));
     // The output of the script for `a` must arrive before the deadline, so that it is rejected for its size.
-    for (silent, timeout_ms) in
-        [("fails", 1_000), ("silent", 1_000), ("a", 6_000), ("late", 1_000), ("nobody", 1_000)]
-    {
+    for (silent, timeout_ms) in [
+        ("fails", 1_000),
+        ("silent", 1_000),
+        ("a", 6_000),
+        ("late", 1_000),
+        ("nobody", 1_000),
+    ] {
         assert_eq!(answer(silent, timeout_ms), None, "{silent}");
     }
     for line in [
@@ -171,8 +234,15 @@ fn a_query_ends_when_its_connection_closes() {
         // Send enough queries to exceed the limit per client, and also the limit per node if none of them ended.
         let mut client = agent.client();
         for seq in 2..7 {
-            let query = Query { timeout_ns: 3_600_000_000_000, ..named("forever") };
-            assert_eq!(client.ask(seq, &Request::Query(query), 1)[0]["Error"], json!(""), "{seq}");
+            let query = Query {
+                timeout_ns: 3_600_000_000_000,
+                ..named("forever")
+            };
+            assert_eq!(
+                client.ask(seq, &Request::Query(query), 1)[0]["Error"],
+                json!(""),
+                "{seq}"
+            );
             client.take(2);
         }
     }

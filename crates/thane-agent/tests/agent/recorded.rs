@@ -10,7 +10,14 @@ fn conversations_match_the_serf_recordings() {
     let alpha = Agent::start(&["-node=alpha", "-tag=role=web", "-tag=dc=east"]);
     let beta = Agent::start(&["-node=beta", "-tag=role=db", "-tag=dc=west"]);
     let existing = Some(vec![beta.address("Bind addr")]);
-    let joined = alpha.client().ask(2, &Request::Join { existing, replay: false }, 2);
+    let joined = alpha.client().ask(
+        2,
+        &Request::Join {
+            existing,
+            replay: false,
+        },
+        2,
+    );
     assert_eq!(joined, [json!({"Error": "", "Seq": 2}), json!({"Num": 1})]);
     let conversations: Vec<Value> = serde_json::from_str(include_str!("vectors/rpc.json")).unwrap();
     assert!(conversations.len() > 30);
@@ -20,7 +27,10 @@ fn conversations_match_the_serf_recordings() {
     let cases = conversations.len();
     eprintln!("compat: RPC conversations, one client | cases={cases} same={cases} listed=0");
     // The agent must still be running after all these conversations.
-    assert_eq!(alpha.client().ask(2, &Request::Stop { stop: 0 }, 1), [json!({"Error": "", "Seq": 2})]);
+    assert_eq!(
+        alpha.client().ask(2, &Request::Stop { stop: 0 }, 1),
+        [json!({"Error": "", "Seq": 2})]
+    );
 }
 
 fn replay(agent: &Agent, conversation: &Value) {
@@ -30,11 +40,19 @@ fn replay(agent: &Agent, conversation: &Value) {
         if let Some(bytes) = step["send"].as_str() {
             client.send(&unhex(bytes));
         } else if let Some(expected) = step["expect"].as_array() {
-            let found = client.take(expected.len()).into_iter().map(steady).collect::<Vec<_>>();
+            let found = client
+                .take(expected.len())
+                .into_iter()
+                .map(steady)
+                .collect::<Vec<_>>();
             let expected = expected.iter().cloned().map(steady).collect::<Vec<_>>();
             assert_eq!(found, expected, "step {number} of {name}");
         } else {
-            assert_eq!(client.until_closed(), Vec::<Value>::new(), "step {number} of {name}");
+            assert_eq!(
+                client.until_closed(),
+                Vec::<Value>::new(),
+                "step {number} of {name}"
+            );
         }
     }
 }

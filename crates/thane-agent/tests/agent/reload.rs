@@ -17,7 +17,8 @@ struct Config {
 
 impl Config {
     fn new(name: &str, text: &str) -> Self {
-        let directory = std::env::temp_dir().join(format!("thane-reload-{}-{name}", std::process::id()));
+        let directory =
+            std::env::temp_dir().join(format!("thane-reload-{}-{name}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
         let config = Self { directory };
         config.replace(text);
@@ -51,7 +52,11 @@ fn ok(seq: u64) -> Value {
 }
 
 fn send_event(client: &mut Client, seq: u64, name: &str) {
-    let event = Request::Event { name: name.to_owned(), payload: Vec::new().into(), coalesce: false };
+    let event = Request::Event {
+        name: name.to_owned(),
+        payload: Vec::new().into(),
+        coalesce: false,
+    };
     assert_eq!(client.ask(seq, &event, 1), [ok(seq)]);
 }
 
@@ -68,7 +73,11 @@ fn wait_for_round(client: &mut Client, seq: &mut u64, round: u64) {
         if stats[1]["tags"] == json!({"round": round.to_string()}) {
             return;
         }
-        assert!(Instant::now() < deadline, "round {round} was not loaded: {}", stats[1]);
+        assert!(
+            Instant::now() < deadline,
+            "round {round} was not loaded: {}",
+            stats[1]
+        );
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -88,7 +97,11 @@ fn reloads_under_load_lose_no_event_and_the_last_configuration_wins() {
         )
     };
     config.replace(&text(0));
-    let agent = Agent::start(&["-node=alpha", &config.flag(), "-event-handler=user:end=true"]);
+    let agent = Agent::start(&[
+        "-node=alpha",
+        &config.flag(),
+        "-event-handler=user:end=true",
+    ]);
     let mut client = agent.client();
     // A script that never exits must not block the reload.
     send_event(&mut client, 2, "slow");
@@ -111,19 +124,33 @@ fn reloads_under_load_lose_no_event_and_the_last_configuration_wins() {
     let deadline = Instant::now() + DEADLINE;
     let ran = || fs::read_to_string(config.path("ran")).unwrap_or_default();
     while ran().lines().count() < wanted as usize {
-        assert!(Instant::now() < deadline, "{} of {wanted}:\n{}", ran().lines().count(), agent.said());
+        assert!(
+            Instant::now() < deadline,
+            "{} of {wanted}:\n{}",
+            ran().lines().count(),
+            agent.said()
+        );
         std::thread::sleep(Duration::from_millis(10));
     }
-    assert_eq!(ran().lines().count() as u64, wanted, "no event was handled twice");
+    assert_eq!(
+        ran().lines().count() as u64,
+        wanted,
+        "no event was handled twice"
+    );
     let rounds: Vec<u64> = ran().lines().map(|line| line.parse().unwrap()).collect();
     assert!(rounds.iter().all(|round| *round <= ROUNDS));
     wait_for_round(&mut client, &mut seq, ROUNDS);
     // The handlers from the last reload are the active ones.
     send_event(&mut client, seq, "load");
-    agent.wait_until("the last event", |_output| ran().lines().count() as u64 > wanted);
+    agent.wait_until("the last event", |_output| {
+        ran().lines().count() as u64 > wanted
+    });
     assert_eq!(ran().lines().last(), Some(ROUNDS.to_string().as_str()));
     // Kill the slow script, so that it does not outlive the test.
-    let scripts = std::process::Command::new("pgrep").arg("-P").arg(agent.id().to_string()).output();
+    let scripts = std::process::Command::new("pgrep")
+        .arg("-P")
+        .arg(agent.id().to_string())
+        .output();
     for script in String::from_utf8(scripts.unwrap().stdout).unwrap().lines() {
         // The script may have exited already.
         _ = std::process::Command::new("kill").arg(script).status();
@@ -145,26 +172,41 @@ fn a_reload_changes_how_an_interrupt_is_handled() {
 
 #[test]
 fn settings_that_need_a_restart_are_kept_and_named() {
-    let config = Config::new("later", r#"{"rpc_auth": "old", "start_join": [], "retry_join": []}"#);
+    let config = Config::new(
+        "later",
+        r#"{"rpc_auth": "old", "start_join": [], "retry_join": []}"#,
+    );
     let agent = Agent::start(&[&config.flag()]);
     config.replace(
         r#"{"rpc_auth": "new", "bind": "127.0.0.9", "advertise_networks": ["lan"], "leave_on_terminate": true,
             "retry_join": ["127.0.0.1:1"]}"#,
     );
     agent.signal("HUP");
-    let output =
-        agent.wait_for("[INFO] agent: configuration reloaded; restart the agent to apply changes to ");
-    let line = output.lines().find(|line| line.contains("configuration reloaded")).unwrap();
+    let output = agent
+        .wait_for("[INFO] agent: configuration reloaded; restart the agent to apply changes to ");
+    let line = output
+        .lines()
+        .find(|line| line.contains("configuration reloaded"))
+        .unwrap();
     for key in ["advertise_networks", "retry_join"] {
         assert!(line.contains(key), "{key} is not named: {line}");
     }
     assert!(!line.contains("leave_on_terminate"), "{line}");
     let mut client = agent.client();
     for (seq, key, expected) in [(2, "old", "Invalid authentication token"), (3, "new", "")] {
-        let answer = client.ask(seq, &Request::Auth { key: key.to_owned() }, 1);
+        let answer = client.ask(
+            seq,
+            &Request::Auth {
+                key: key.to_owned(),
+            },
+            1,
+        );
         assert_eq!(answer, [json!({"Error": expected, "Seq": seq})]);
     }
-    assert!(!agent.said().contains("joining: [127.0.0.1:1]"), "a reload does not join again");
+    assert!(
+        !agent.said().contains("joining: [127.0.0.1:1]"),
+        "a reload does not join again"
+    );
 }
 
 /// These signals would kill Serf's agent. The seed here accepts the connection and never responds.
@@ -188,8 +230,14 @@ fn signals_are_handled_normally_during_the_first_join() {
     agent.signal("TERM");
     let (status, output) = agent.wait();
     assert_eq!(status.code(), Some(0), "{output}");
-    assert!(output.contains("[INFO] agent: configuration reloaded"), "{output}");
-    assert!(output.contains("requesting graceful leave from Serf"), "{output}");
+    assert!(
+        output.contains("[INFO] agent: configuration reloaded"),
+        "{output}"
+    );
+    assert!(
+        output.contains("requesting graceful leave from Serf"),
+        "{output}"
+    );
     assert!(!output.contains("Join completed"), "{output}");
 
     let (agent, _connection) = start();
@@ -209,13 +257,20 @@ fn signals_are_handled_normally_during_the_first_join() {
 fn a_file_that_cannot_be_read_to_its_end_holds_up_no_agent() {
     let config = Config::new("hanging", "{}");
     let agent = Agent::start(&["-node=alpha", &config.flag()]);
-    let made = std::process::Command::new("mkfifo").arg(config.path("new")).status().unwrap();
+    let made = std::process::Command::new("mkfifo")
+        .arg(config.path("new"))
+        .status()
+        .unwrap();
     assert!(made.success());
     fs::rename(config.path("new"), config.path("c.json")).unwrap();
     agent.signal("HUP");
     agent.wait_for("Reloading configuration...");
     let begun = Instant::now();
     send_event(&mut agent.client(), 2, "alive");
-    assert!(begun.elapsed() < Duration::from_secs(8), "{:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() < Duration::from_secs(8),
+        "{:?}",
+        begun.elapsed()
+    );
     agent.wait_for("Failed to reload configs");
 }

@@ -15,10 +15,20 @@ use crate::voters::{Folders, wait_until_said};
 fn a_leader_hands_over_before_it_stops_and_is_ready_once_it_has_caught_up() {
     let folders = Folders::new("handover");
     let start = |name: &str, seed: Option<&Agent>| {
-        agent(name, seed, &["-order-voters=a,b,c", &format!("-data-dir={}", folders.of(name))])
+        agent(
+            name,
+            seed,
+            &[
+                "-order-voters=a,b,c",
+                &format!("-data-dir={}", folders.of(name)),
+            ],
+        )
     };
     let a = start("a", None);
-    assert!(!thane(&a, &["ready"]).0, "the other voters have not started");
+    assert!(
+        !thane(&a, &["ready"]).0,
+        "the other voters have not started"
+    );
     let [b, c] = ["b", "c"].map(|name| start(name, Some(&a)));
     for voter in [&a, &b, &c] {
         assert!(thane(voter, &["ready", "-wait=20s"]).0);
@@ -28,9 +38,15 @@ fn a_leader_hands_over_before_it_stops_and_is_ready_once_it_has_caught_up() {
     a.signal("TERM");
     let (_, log) = a.wait();
     let (_, stopping) = log.split_once("Caught signal").unwrap();
-    assert!(stopping.contains("handed the leadership over to"), "{stopping}");
+    assert!(
+        stopping.contains("handed the leadership over to"),
+        "{stopping}"
+    );
     assert!(thane(&b, &["kv", "-consistent", "put", "k", "v"]).0);
-    assert!(thane(&b, &["ready", "-wait=20s"]).0, "the remaining voters keep serving");
+    assert!(
+        thane(&b, &["ready", "-wait=20s"]).0,
+        "the remaining voters keep serving"
+    );
 
     let a = start("a", Some(&b));
     assert!(thane(&a, &["ready", "-wait=20s"]).0);
@@ -42,8 +58,7 @@ fn a_leader_hands_over_before_it_stops_and_is_ready_once_it_has_caught_up() {
 fn a_stopping_agent_refuses_connections_and_finishes_an_http_write() {
     let Served { agent, address } = Served::start(198, &[]);
     let mut upload = TcpStream::connect(&address).unwrap();
-    let head =
-        "PUT /v1/kv/color HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n";
+    let head = "PUT /v1/kv/color HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n";
     upload.write_all(head.as_bytes()).unwrap();
     // The interim response shows that the agent has admitted the write.
     upload.read_exact(&mut [0]).unwrap();
@@ -53,7 +68,10 @@ fn a_stopping_agent_refuses_connections_and_finishes_an_http_write() {
     }
     upload.write_all(b"blue").unwrap();
     let response = io::read_to_string(upload).unwrap();
-    assert!(response.contains("200 OK") && response.contains("Connection: close"), "{response}");
+    assert!(
+        response.contains("200 OK") && response.contains("Connection: close"),
+        "{response}"
+    );
 }
 
 #[test]
@@ -64,11 +82,17 @@ fn readiness_needs_no_token() {
     let config = format!("-config-file={}", folders.of("c.json"));
     let get = |served: &Served, path| {
         let mut response = String::new();
-        served.send("GET", path, "", "").read_to_string(&mut response).unwrap();
+        served
+            .send("GET", path, "", "")
+            .read_to_string(&mut response)
+            .unwrap();
         response.split(' ').nth(1).unwrap().to_owned()
     };
     let served = Served::start(196, &[&config]);
-    assert_eq!(thane(&served.agent, &["ready", "-wait=20s"]), (true, "The agent is ready.\n".to_owned()));
+    assert_eq!(
+        thane(&served.agent, &["ready", "-wait=20s"]),
+        (true, "The agent is ready.\n".to_owned())
+    );
     assert!(!thane(&served.agent, &["info"]).0);
     assert_eq!(
         ["/v1/thane/ready", "/v1/thane/info", "/v1/status/leader"].map(|path| get(&served, path)),
@@ -80,8 +104,15 @@ fn readiness_needs_no_token() {
 
 #[test]
 fn a_new_agent_finds_a_late_seed_long_before_the_retry_interval() {
-    let address = TcpListener::bind((fresh_host(), 0)).unwrap().local_addr().unwrap();
-    let b = Agent::start(&["-node=b", &format!("-retry-join={address}"), "-retry-interval=1h"]);
+    let address = TcpListener::bind((fresh_host(), 0))
+        .unwrap()
+        .local_addr()
+        .unwrap();
+    let b = Agent::start(&[
+        "-node=b",
+        &format!("-retry-join={address}"),
+        "-retry-interval=1h",
+    ]);
     b.wait_for("Join failed");
     let _a = Agent::start(&["-node=a", &format!("-bind={address}")]);
     b.wait_for("Join completed");

@@ -10,7 +10,11 @@ fn the_command_runs_at_each_attempt_and_again_when_the_agent_is_alone() {
     let folders = Folders::new("seeds");
     fs::create_dir_all(folders.of("")).unwrap();
     let list = folders.of("list");
-    let c = Agent::start(&["-node=c", &format!("-retry-join=exec=cat {list}"), "-retry-interval=1s"]);
+    let c = Agent::start(&[
+        "-node=c",
+        &format!("-retry-join=exec=cat {list}"),
+        "-retry-interval=1s",
+    ]);
     c.wait_for("the join command 'cat' failed with exit status: 1: cat: ");
 
     // The first machine of a new cluster finds only itself.
@@ -44,7 +48,11 @@ fn a_command_that_hangs_does_not_hold_back_the_other_seeds() {
             &format!("-retry-join={entry}"),
         ]);
         agent.wait_for("EventMemberJoin: a ");
-        assert!(!agent.said().contains("was killed after"), "{}", agent.said());
+        assert!(
+            !agent.said().contains("was killed after"),
+            "{}",
+            agent.said()
+        );
         // Unlike SIGKILL, this also ends the command.
         agent.signal("TERM");
         agent.wait();

@@ -18,7 +18,10 @@ fn the_banner_follows_serfs_layout_and_the_log_follows_the_banner() {
     let output = agent.wait_for("[INFO] agent: Received event: member-join");
     let bind = agent.address("Bind addr");
     let rpc = agent.address("RPC addr");
-    assert!(!bind.ends_with(":0") && !rpc.ends_with(":0"), "the banner shows the bound ports: {bind} {rpc}");
+    assert!(
+        !bind.ends_with(":0") && !rpc.ends_with(":0"),
+        "the banner shows the bound ports: {bind} {rpc}"
+    );
     let expected = format!(
         "==> Starting Serf agent...
 ==> Starting Serf agent RPC...
@@ -38,14 +41,20 @@ fn the_banner_follows_serfs_layout_and_the_log_follows_the_banner() {
     assert!(output.starts_with(&expected), "{output}");
     // A busy machine may have stalled the agent, which then logs a warning.
     let is_meant = |line: &&str| !line.contains("this node did not run for");
-    let log: Vec<&str> = output[expected.len() - 4..].lines().filter(is_meant).collect();
+    let log: Vec<&str> = output[expected.len() - 4..]
+        .lines()
+        .filter(is_meant)
+        .collect();
     for (line, text) in log.iter().zip([
         "[INFO] agent: Serf agent starting",
         "[INFO] serf: EventMemberJoin: n1 127.0.0.1",
         "[INFO] agent: Received event: member-join",
     ]) {
         let time = &line[4..23];
-        assert!(time.chars().filter(char::is_ascii_digit).count() == 14, "{line}");
+        assert!(
+            time.chars().filter(char::is_ascii_digit).count() == 14,
+            "{line}"
+        );
         assert_eq!(&line[24..], text);
     }
 }
@@ -88,7 +97,11 @@ fn a_failed_start_prints_the_cause_and_a_fix_and_exits_with_1() {
             "==> Error starting RPC listener: listen tcp: address 127.0.0.1: missing port in address",
             "-rpc-addr=HOST:PORT",
         ),
-        (vec![taken_rpc.as_str()], "bind: address already in use", "with -rpc-addr"),
+        (
+            vec![taken_rpc.as_str()],
+            "bind: address already in use",
+            "with -rpc-addr",
+        ),
         (
             vec![taken_bind.as_str()],
             "==> Failed to start the Serf agent: Error creating Serf: Failed to create memberlist: Could not set up \
@@ -108,14 +121,20 @@ fn a_failed_start_prints_the_cause_and_a_fix_and_exits_with_1() {
     ] {
         let (status, output) = Agent::spawn(&flags).wait();
         assert_eq!(status.code(), Some(1), "{flags:?}:\n{output}");
-        assert!(output.contains(message) && output.contains(remedy), "{flags:?}:\n{output}");
+        assert!(
+            output.contains(message) && output.contains(remedy),
+            "{flags:?}:\n{output}"
+        );
     }
 }
 
 #[test]
 fn lines_held_back_are_shown_when_the_start_fails() {
     let (_status, output) = Agent::spawn(&["-join=127.0.0.1:1"]).wait();
-    assert!(output.contains("[INFO] agent: joining: [127.0.0.1:1] replay: false"), "{output}");
+    assert!(
+        output.contains("[INFO] agent: joining: [127.0.0.1:1] replay: false"),
+        "{output}"
+    );
 }
 
 #[test]
@@ -129,7 +148,10 @@ fn flag_mistakes_go_to_standard_error_with_the_help_on_standard_output() {
          most 63 bits, as in -protocol=5. Run 'thane help agent' for usage.\n"
     );
     let help = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(help.starts_with("==> Usage: thane agent [flags]") && help.contains("-event-handler"), "{help}");
+    assert!(
+        help.starts_with("==> Usage: thane agent [flags]") && help.contains("-event-handler"),
+        "{help}"
+    );
 }
 
 #[test]
@@ -138,8 +160,14 @@ fn members_of_join_and_retry_join_are_joined() {
     let address = first.address("Bind addr");
     let second = Agent::start(&["-node=second", &format!("-join={address}"), "-replay"]);
     let output = second.said();
-    assert!(output.contains("==> Joining cluster...(replay: true)\n"), "{output}");
-    assert!(output.contains("\n    Join completed. Synced with 1 initial agents\n"), "{output}");
+    assert!(
+        output.contains("==> Joining cluster...(replay: true)\n"),
+        "{output}"
+    );
+    assert!(
+        output.contains("\n    Join completed. Synced with 1 initial agents\n"),
+        "{output}"
+    );
     let retry = format!("-retry-join={address}");
     let third = Agent::start(&["-node=third", &retry, "-retry-interval=1s"]);
     third.wait_for("[INFO] agent: Join completed. Synced with 1 initial agents");
@@ -148,11 +176,24 @@ fn members_of_join_and_retry_join_are_joined() {
 
 #[test]
 fn retries_to_join_end_the_agent_when_they_are_used_up() {
-    let flags = ["-retry-join=127.0.0.1:1", "-retry-interval=10ms", "-retry-max=1"];
+    let flags = [
+        "-retry-join=127.0.0.1:1",
+        "-retry-interval=10ms",
+        "-retry-max=1",
+    ];
     let (status, output) = Agent::spawn(&flags).wait();
     assert_eq!(status.code(), Some(1), "{output}");
-    assert!(output.contains("==> Warning: 'RetryInterval' is too low. Setting to 1s\n"), "{output}");
-    assert_eq!(output.matches("[INFO] agent: Joining cluster...(replay: false)").count(), 2, "{output}");
+    assert!(
+        output.contains("==> Warning: 'RetryInterval' is too low. Setting to 1s\n"),
+        "{output}"
+    );
+    assert_eq!(
+        output
+            .matches("[INFO] agent: Joining cluster...(replay: false)")
+            .count(),
+        2,
+        "{output}"
+    );
     assert!(output.contains("\n, retrying in 1s\n"), "{output}");
     assert!(
         output.contains(
@@ -171,6 +212,12 @@ fn an_ipv6_agent_shows_sixteen_address_bytes() {
     let agent = Agent::start(&["-node=six", "-bind=[::1]:0"]);
     let answer = agent.client().ask(2, &Request::Members, 2);
     let member = &answer[1]["Members"][0];
-    assert_eq!(member["Addr"], json!({"$bin": "00000000000000000000000000000001"}));
-    assert_eq!((&member["Name"], &member["Tags"]), (&json!("six"), &json!({})));
+    assert_eq!(
+        member["Addr"],
+        json!({"$bin": "00000000000000000000000000000001"})
+    );
+    assert_eq!(
+        (&member["Name"], &member["Tags"]),
+        (&json!("six"), &json!({}))
+    );
 }

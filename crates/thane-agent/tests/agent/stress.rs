@@ -15,7 +15,11 @@ fn ok(seq: u64) -> Value {
 }
 
 fn event(name: &str) -> Request {
-    Request::Event { name: name.to_owned(), payload: None, coalesce: false }
+    Request::Event {
+        name: name.to_owned(),
+        payload: None,
+        coalesce: false,
+    }
 }
 
 /// Returns requests of all kinds with some bytes corrupted, deterministically.
@@ -23,9 +27,19 @@ fn malformed(round: u64) -> Vec<u8> {
     let requests = [
         Request::Handshake { version: 1 },
         event("x"),
-        Request::Join { existing: Some(vec!["127.0.0.1:1".to_owned()]), replay: false },
-        Request::MembersFiltered { tags: None, status: "al.*".to_owned(), name: String::new() },
-        Request::Stream { filter: "user".to_owned(), immediate: false },
+        Request::Join {
+            existing: Some(vec!["127.0.0.1:1".to_owned()]),
+            replay: false,
+        },
+        Request::MembersFiltered {
+            tags: None,
+            status: "al.*".to_owned(),
+            name: String::new(),
+        },
+        Request::Stream {
+            filter: "user".to_owned(),
+            immediate: false,
+        },
         Request::Stop { stop: 9 },
     ];
     let mut bytes = Vec::new();
@@ -35,7 +49,9 @@ fn malformed(round: u64) -> Vec<u8> {
     // The generator from Numerical Recipes. Only its high bits are sufficiently random.
     let mut state = round;
     for _change in 0..=round % 4 {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         let at = (state >> 40) as usize % bytes.len();
         bytes[at] = (state >> 32) as u8;
     }
@@ -48,10 +64,26 @@ fn malformed_requests_do_not_disturb_streaming_clients() {
     let agent = Agent::start(&["-node=alpha"]);
     let mut listener = agent.client();
     assert_eq!(
-        listener.ask(2, &Request::Stream { filter: "user:ours".to_owned(), immediate: false }, 1),
+        listener.ask(
+            2,
+            &Request::Stream {
+                filter: "user:ours".to_owned(),
+                immediate: false
+            },
+            1
+        ),
         [ok(2)]
     );
-    assert_eq!(listener.ask(3, &Request::Monitor { log_level: "err".to_owned() }, 1), [ok(3)]);
+    assert_eq!(
+        listener.ask(
+            3,
+            &Request::Monitor {
+                log_level: "err".to_owned()
+            },
+            1
+        ),
+        [ok(3)]
+    );
     let address = agent.address("RPC addr");
     let attackers = thread::spawn(move || {
         let mut staying = Vec::new();
@@ -80,10 +112,17 @@ fn malformed_requests_do_not_disturb_streaming_clients() {
             _ => panic!("{header} {body}"),
         }
     }
-    assert!(ltimes.is_sorted_by(|a, b| a < b), "events are lost or out of order: {ltimes:?}");
+    assert!(
+        ltimes.is_sorted_by(|a, b| a < b),
+        "events are lost or out of order: {ltimes:?}"
+    );
     let _staying = attackers.join().unwrap();
     agent.wait_for("[ERR] agent.ipc: Failed to evaluate request");
-    assert_eq!(agent.client().ask(2, &Request::Members, 2)[0], ok(2), "after at least {errors} errors");
+    assert_eq!(
+        agent.client().ask(2, &Request::Members, 2)[0],
+        ok(2),
+        "after at least {errors} errors"
+    );
 }
 
 #[test]
@@ -93,7 +132,9 @@ fn a_suspended_agent_resumes_without_accusing_other_members() {
     let other = Agent::start(&["-node=birch", &join]);
     let held_up = Agent::start(&["-node=cedar", &join]);
     for agent in [&seed, &other, &held_up] {
-        agent.wait_until("a cluster of three", |output| output.matches("EventMemberJoin: ").count() >= 3);
+        agent.wait_until("a cluster of three", |output| {
+            output.matches("EventMemberJoin: ").count() >= 3
+        });
     }
     held_up.signal("STOP");
     for agent in [&seed, &other] {
@@ -101,7 +142,9 @@ fn a_suspended_agent_resumes_without_accusing_other_members() {
     }
     held_up.signal("CONT");
     for agent in [&seed, &other] {
-        agent.wait_until("cedar's return", |output| output.matches("EventMemberJoin: cedar").count() >= 2);
+        agent.wait_until("cedar's return", |output| {
+            output.matches("EventMemberJoin: cedar").count() >= 2
+        });
     }
     held_up.wait_for("this node did not run for");
     // Any accusation would come immediately, because all of the resumed agent's timers are overdue.
@@ -109,26 +152,45 @@ fn a_suspended_agent_resumes_without_accusing_other_members() {
     while Instant::now() < deadline {
         let members = held_up.client().ask(2, &Request::Members, 2).remove(1);
         let members = members["Members"].as_array().unwrap();
-        assert!(members.iter().all(|member| member["Status"] == "alive"), "{members:?}");
+        assert!(
+            members.iter().all(|member| member["Status"] == "alive"),
+            "{members:?}"
+        );
         thread::sleep(Duration::from_millis(100));
     }
-    for (agent, accused) in [(&seed, "birch"), (&other, "ash"), (&held_up, "ash"), (&held_up, "birch")] {
+    for (agent, accused) in [
+        (&seed, "birch"),
+        (&other, "ash"),
+        (&held_up, "ash"),
+        (&held_up, "birch"),
+    ] {
         let output = agent.said();
-        assert!(!output.contains(&format!("EventMemberFailed: {accused}")), "{output}");
+        assert!(
+            !output.contains(&format!("EventMemberFailed: {accused}")),
+            "{output}"
+        );
     }
 }
 
 #[test]
 fn an_agent_keeps_running_when_its_output_is_closed() {
-    let mut child = Killed(Agent::command(&["-node=alpha", "-log-level=debug"]).spawn().unwrap());
+    let mut child = Killed(
+        Agent::command(&["-node=alpha", "-log-level=debug"])
+            .spawn()
+            .unwrap(),
+    );
     let mut lines = BufReader::new(child.0.stdout.take().unwrap()).lines();
     let address = lines.find_map(|line| {
         let line = line.unwrap();
-        line.contains("RPC addr: ").then(|| line.split('\'').nth(1).unwrap().to_owned())
+        line.contains("RPC addr: ")
+            .then(|| line.split('\'').nth(1).unwrap().to_owned())
     });
     drop(lines);
     let mut client = Client::connect(&address.unwrap());
-    assert_eq!(client.ask(1, &Request::Handshake { version: 1 }, 1), [ok(1)]);
+    assert_eq!(
+        client.ask(1, &Request::Handshake { version: 1 }, 1),
+        [ok(1)]
+    );
     for seq in 2..50 {
         assert_eq!(client.ask(seq, &event("said"), 1), [ok(seq)]);
     }
@@ -147,23 +209,45 @@ fn an_agent_keeps_running_when_its_output_is_closed() {
 /// If the log's reader pauses, lines are dropped and their number is reported when it resumes. Nothing else blocks.
 #[test]
 fn a_reader_of_the_log_that_hangs_costs_lines_and_nothing_else() {
-    let mut child = Killed(Agent::command(&["-node=alpha", "-log-level=debug"]).spawn().unwrap());
+    let mut child = Killed(
+        Agent::command(&["-node=alpha", "-log-level=debug"])
+            .spawn()
+            .unwrap(),
+    );
     let mut lines = BufReader::new(child.0.stdout.take().unwrap()).lines();
     let mut read_until = |wanted: &str| -> String {
-        lines.by_ref().map(Result::unwrap).find(|line| line.contains(wanted)).unwrap()
+        lines
+            .by_ref()
+            .map(Result::unwrap)
+            .find(|line| line.contains(wanted))
+            .unwrap()
     };
     let banner = read_until("RPC addr: ");
     read_until("Log data will now stream in");
     let mut client = Client::connect(banner.split('\'').nth(1).unwrap());
-    assert_eq!(client.ask(1, &Request::Handshake { version: 1 }, 1), [ok(1)]);
+    assert_eq!(
+        client.ask(1, &Request::Handshake { version: 1 }, 1),
+        [ok(1)]
+    );
     // This is far more than the pipe (64 KiB) and the queue (1,024 lines) can hold.
     let payload = Some(vec![b'x'; 400]);
     for seq in 2..1_900 {
-        let event = Request::Event { name: "said".to_owned(), payload: payload.clone(), coalesce: false };
+        let event = Request::Event {
+            name: "said".to_owned(),
+            payload: payload.clone(),
+            coalesce: false,
+        };
         assert_eq!(client.ask(seq, &event, 1), [ok(seq)]);
     }
     let told = read_until("lines dropped: standard output cannot keep up");
-    let count: u64 = told.trim().trim_start_matches('(').split(' ').next().unwrap().parse().unwrap();
+    let count: u64 = told
+        .trim()
+        .trim_start_matches('(')
+        .split(' ')
+        .next()
+        .unwrap()
+        .parse()
+        .unwrap();
     assert!(count > 100, "{told}");
     assert_eq!(client.ask(2_000, &event("after"), 1), [ok(2_000)]);
     read_until("Received event: user-event: after");
@@ -188,12 +272,17 @@ fn a_script_that_never_ends_holds_up_neither_the_agent_nor_its_end() {
         assert_eq!(client.ask(seq, &event("load"), 1), [ok(seq)]);
     }
     agent.wait_for("Script 'exec sleep 1000' is too slow: 4096 events are queued");
-    let children = Command::new("pgrep").arg("-P").arg(agent.id().to_string()).stderr(Stdio::null()).output();
+    let children = Command::new("pgrep")
+        .arg("-P")
+        .arg(agent.id().to_string())
+        .stderr(Stdio::null())
+        .output();
     agent.signal("INT");
     let (status, output) = agent.wait();
     assert_eq!(status.code(), Some(0), "{output}");
     assert!(
-        output.contains("[WARN] agent: Handlers are still running; exiting without waiting for them"),
+        output
+            .contains("[WARN] agent: Handlers are still running; exiting without waiting for them"),
         "{output}"
     );
     for script in String::from_utf8(children.unwrap().stdout).unwrap().lines() {
@@ -207,12 +296,24 @@ fn a_script_that_never_ends_holds_up_neither_the_agent_nor_its_end() {
 #[cfg(target_os = "linux")]
 fn an_agent_without_free_descriptors_logs_once_and_backs_off() {
     let mut command = Command::new("sh");
-    command.args(["-c", "ulimit -n 40; exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_thane"), "agent"]);
-    command.args(["-node=alpha", "-profile=local", "-bind=127.0.0.1:0", "-rpc-addr=127.0.0.1:0"]);
+    command.args([
+        "-c",
+        "ulimit -n 40; exec \"$0\" \"$@\"",
+        env!("CARGO_BIN_EXE_thane"),
+        "agent",
+    ]);
+    command.args([
+        "-node=alpha",
+        "-profile=local",
+        "-bind=127.0.0.1:0",
+        "-rpc-addr=127.0.0.1:0",
+    ]);
     let agent = Agent::run(command);
     agent.wait_for("Log data will now stream in");
     let address = agent.address("RPC addr");
-    let clients: Vec<_> = (0..60).map(|_| std::net::TcpStream::connect(&address).unwrap()).collect();
+    let clients: Vec<_> = (0..60)
+        .map(|_| std::net::TcpStream::connect(&address).unwrap())
+        .collect();
     let failed = "[ERR] agent.ipc: Failed to accept client: ";
     agent.wait_for(failed);
     // A tight loop would use the CPU for this whole period.
@@ -220,12 +321,18 @@ fn an_agent_without_free_descriptors_logs_once_and_backs_off() {
     let window = Duration::from_secs(1);
     thread::sleep(window);
     let spent = cpu_ticks(agent.id()) - before;
-    assert!(spent < 50, "the agent used {spent} of 100 CPU ticks while idle");
+    assert!(
+        spent < 50,
+        "the agent used {spent} of 100 CPU ticks while idle"
+    );
     assert_eq!(agent.said().matches(failed).count(), 1, "{}", agent.said());
     drop(clients);
     // Once descriptors are available again, clients are served.
     let mut client = Client::connect(&address);
-    assert_eq!(client.ask(1, &Request::Handshake { version: 1 }, 1), [ok(1)]);
+    assert_eq!(
+        client.ask(1, &Request::Handshake { version: 1 }, 1),
+        [ok(1)]
+    );
 }
 
 /// Returns a process's CPU time, in hundredths of a second. (Linux: `/proc/PID/stat`, fields 14 and 15.)
@@ -233,5 +340,10 @@ fn an_agent_without_free_descriptors_logs_once_and_backs_off() {
 fn cpu_ticks(process: u32) -> u64 {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
     let (_name, fields) = stat.rsplit_once(')').unwrap();
-    fields.split_whitespace().skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum()
+    fields
+        .split_whitespace()
+        .skip(11)
+        .take(2)
+        .map(|ticks| ticks.parse::<u64>().unwrap())
+        .sum()
 }

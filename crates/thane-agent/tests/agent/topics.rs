@@ -10,22 +10,36 @@ use crate::harness::{Agent, DEADLINE};
 
 pub(crate) fn agent(name: &str, seed: Option<&Agent>, flags: &[&str]) -> Agent {
     let node: String = format!("-node={name}");
-    let join: Option<String> = seed.map(|seed: &Agent| format!("-join={}", seed.address("Bind addr")));
-    let all: Vec<&str> =
-        [node.as_str()].into_iter().chain(join.as_deref()).chain(flags.iter().copied()).collect();
+    let join: Option<String> =
+        seed.map(|seed: &Agent| format!("-join={}", seed.address("Bind addr")));
+    let all: Vec<&str> = [node.as_str()]
+        .into_iter()
+        .chain(join.as_deref())
+        .chain(flags.iter().copied())
+        .collect();
     Agent::start(&all)
 }
 
 fn command(agent: &Agent, words: &[&str]) -> Command {
     let mut command: Command = Command::new(env!("CARGO_BIN_EXE_thane"));
-    command.args(words).env("SERF_RPC_ADDR", agent.address("RPC addr"));
+    command
+        .args(words)
+        .env("SERF_RPC_ADDR", agent.address("RPC addr"));
     command
 }
 
 /// Runs a command, and returns whether it succeeded and its output. On failure, the output includes standard error.
 pub(crate) fn thane(agent: &Agent, words: &[&str]) -> (bool, String) {
-    let Output { status, stdout, stderr } = command(agent, words).output().unwrap();
-    let said = if status.success() { stdout } else { [stdout, stderr].concat() };
+    let Output {
+        status,
+        stdout,
+        stderr,
+    } = command(agent, words).output().unwrap();
+    let said = if status.success() {
+        stdout
+    } else {
+        [stdout, stderr].concat()
+    };
     (status.success(), String::from_utf8(said).unwrap())
 }
 
@@ -39,8 +53,11 @@ pub(crate) fn wait_for_topic(agent: &Agent, topic: &str) {
 }
 
 fn publish_lines(agent: &Agent, topic: &str, lines: &[u8]) -> bool {
-    let mut child: Child =
-        command(agent, &["publish", topic, "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    let mut child: Child = command(agent, &["publish", topic, "-"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
     child.stdin.take().unwrap().write_all(lines).unwrap();
     child.wait().unwrap().success()
 }
@@ -61,24 +78,38 @@ fn messages_reach_all_members_their_handlers_and_late_joiners() {
     wait_for_topic(&second, "deploys");
     assert!(thane(&second, &["publish", "deploys", "v1"]).0);
     assert_eq!(
-        thane(&first, &["subscribe", "deploys", "-from=oldest", "-count=1"]),
+        thane(
+            &first,
+            &["subscribe", "deploys", "-from=oldest", "-count=1"]
+        ),
         (true, "v1\n".to_owned())
     );
     assert!(publish_lines(&first, "deploys", b"v2\r\nv3\nv4"));
     let expected: &str = "v1\nv2\nv3\nv4\n";
     assert_eq!(
-        thane(&second, &["subscribe", "deploys", "-from=oldest", "-count=4"]),
+        thane(
+            &second,
+            &["subscribe", "deploys", "-from=oldest", "-count=4"]
+        ),
         (true, expected.to_owned())
     );
     handled.wait_for("topic deploys first 3 v4");
-    assert_eq!(fs::read_to_string(handled.path()).unwrap().lines().count(), 4, "each once");
+    assert_eq!(
+        fs::read_to_string(handled.path()).unwrap().lines().count(),
+        4,
+        "each once"
+    );
     // A message that is still being gossiped is new to a joiner, so add members until v1 has become history.
     let until = Instant::now() + DEADLINE;
     let mut joiners = Vec::new();
     loop {
         let name = format!("late-{}", joiners.len());
         let seen = Scratch::new(&name);
-        let late = agent(&name, Some(&second), &[&script.replace(&handled.path(), &seen.path())]);
+        let late = agent(
+            &name,
+            Some(&second),
+            &[&script.replace(&handled.path(), &seen.path())],
+        );
         wait_for_topic(&late, "deploys");
         assert_eq!(
             thane(&late, &["subscribe", "deploys", "-from=oldest", "-count=4"]),
@@ -88,7 +119,10 @@ fn messages_reach_all_members_their_handlers_and_late_joiners() {
         if !seen.wait_for(&format!("{name} 1 v5")).contains(" v1") {
             break;
         }
-        assert!(Instant::now() < until, "the handlers of new members receive the history");
+        assert!(
+            Instant::now() < until,
+            "the handlers of new members receive the history"
+        );
         joiners.push((late, seen));
     }
 }
@@ -100,8 +134,22 @@ fn a_subscriber_resumes_from_its_cursor_and_honors_its_timeout() {
     assert!(thane(&alone, &["topics", "create", "log"]).0);
     let file: String = format!("-cursor-file={}", cursor.path());
     for round in 0..3 {
-        assert!(publish_lines(&alone, "log", format!("{round}a\n{round}b\n").as_bytes()));
-        let read = thane(&alone, &["subscribe", "log", "-from=oldest", &file, "-count=2", "-timeout=30s"]);
+        assert!(publish_lines(
+            &alone,
+            "log",
+            format!("{round}a\n{round}b\n").as_bytes()
+        ));
+        let read = thane(
+            &alone,
+            &[
+                "subscribe",
+                "log",
+                "-from=oldest",
+                &file,
+                "-count=2",
+                "-timeout=30s",
+            ],
+        );
         assert_eq!(read, (true, format!("{round}a\n{round}b\n")));
     }
     assert_eq!(
@@ -109,7 +157,11 @@ fn a_subscriber_resumes_from_its_cursor_and_honors_its_timeout() {
         (false, "No message arrived on 'log' for 50ms.\n".to_owned())
     );
     let mut waiting = command(&alone, &["subscribe", "log"]);
-    let waiting = waiting.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let waiting = waiting
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     assert!(thane(&alone, &["topics", "delete", "log"]).0);
     // The subscriber is notified of the deletion immediately, or finds that the topic is gone.
     let ended: Output = waiting.wait_with_output().unwrap();
@@ -121,7 +173,10 @@ fn a_subscriber_resumes_from_its_cursor_and_honors_its_timeout() {
     );
     assert!(thane(&alone, &["topics", "create", "log"]).0);
     let (is_done, said): (bool, String) = thane(&alone, &["subscribe", "log", "-from=yesterday"]);
-    assert!(!is_done && said.contains("\"yesterday\" is no cursor"), "{said}");
+    assert!(
+        !is_done && said.contains("\"yesterday\" is no cursor"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -132,14 +187,27 @@ fn an_empty_cursor_file_counts_as_none_and_belongs_to_one_reader() {
     fs::write(cursor.path(), "").unwrap();
     let file = format!("-cursor-file={}", cursor.path());
     for (line, expected) in [("v1", ""), ("v2", "v1\n"), ("v3", "v2\n")] {
-        assert_eq!(thane(&alone, &["subscribe", "log", &file, "-until-now"]), (true, expected.to_owned()));
+        assert_eq!(
+            thane(&alone, &["subscribe", "log", &file, "-until-now"]),
+            (true, expected.to_owned())
+        );
         assert!(thane(&alone, &["publish", "log", line]).0);
     }
-    let mut first = command(&alone, &["subscribe", "log", &file]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut first = command(&alone, &["subscribe", "log", &file])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut shown = [0; 3];
-    first.stdout.as_mut().unwrap().read_exact(&mut shown).unwrap();
+    first
+        .stdout
+        .as_mut()
+        .unwrap()
+        .read_exact(&mut shown)
+        .unwrap();
     assert_eq!(&shown, b"v3\n");
-    let second = command(&alone, &["subscribe", "log", &file]).output().unwrap();
+    let second = command(&alone, &["subscribe", "log", &file])
+        .output()
+        .unwrap();
     assert!(
         !second.status.success() && format!("{second:?}").contains("is in use by another command"),
         "{second:?}"
@@ -158,10 +226,18 @@ fn a_subscriber_that_changes_agents_reads_each_message_once() {
     wait_for_topic(&second, "log");
     for (round, reader) in [&first, &second, &second, &first].into_iter().enumerate() {
         for publisher in [&first, &second] {
-            assert!(publish_lines(publisher, "log", format!("{round}\n{round}\n").as_bytes()));
+            assert!(publish_lines(
+                publisher,
+                "log",
+                format!("{round}\n{round}\n").as_bytes()
+            ));
         }
-        let read =
-            command(reader, &["subscribe", "log", "-from=oldest", "-count=4", &file]).output().unwrap();
+        let read = command(
+            reader,
+            &["subscribe", "log", "-from=oldest", "-count=4", &file],
+        )
+        .output()
+        .unwrap();
         let stdout = String::from_utf8_lossy(&read.stdout);
         let stderr = String::from_utf8_lossy(&read.stderr);
         assert_eq!((&*stdout, &*stderr), (&*format!("{round}\n").repeat(4), ""));
@@ -176,18 +252,36 @@ fn a_cursor_from_another_topic_loses_nothing_and_causes_a_warning() {
     for topic in ["one", "other"] {
         assert!(thane(&alone, &["topics", "create", topic]).0);
         assert!(publish_lines(&alone, topic, b"v1\nv2\n"));
-        let read =
-            command(&alone, &["subscribe", topic, "-from=oldest", &file, "-count=2"]).output().unwrap();
-        assert_eq!((read.status.success(), &read.stdout[..]), (true, &b"v1\nv2\n"[..]));
+        let read = command(
+            &alone,
+            &["subscribe", topic, "-from=oldest", &file, "-count=2"],
+        )
+        .output()
+        .unwrap();
+        assert_eq!(
+            (read.status.success(), &read.stdout[..]),
+            (true, &b"v1\nv2\n"[..])
+        );
         let noted = String::from_utf8(read.stderr).unwrap();
-        assert_eq!(noted.contains("the cursor belongs to another topic"), topic == "other", "{noted}");
+        assert_eq!(
+            noted.contains("the cursor belongs to another topic"),
+            topic == "other",
+            "{noted}"
+        );
     }
 }
 
 #[test]
 fn an_agent_without_topics_reports_that_they_are_disabled() {
-    let without: Agent = agent("without", None, &["-disable-topics", "-event-handler=topic:deploys=true"]);
+    let without: Agent = agent(
+        "without",
+        None,
+        &["-disable-topics", "-event-handler=topic:deploys=true"],
+    );
     without.wait_for("The handler of topic 'deploys' will never run");
     let (is_done, said): (bool, String) = thane(&without, &["topics"]);
-    assert!(!is_done && said.contains("it runs with disable_topics"), "{said}");
+    assert!(
+        !is_done && said.contains("it runs with disable_topics"),
+        "{said}"
+    );
 }

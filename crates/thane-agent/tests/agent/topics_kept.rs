@@ -32,9 +32,14 @@ fn keys_of(agent: &Agent, member: &str) -> Vec<(String, String)> {
     let (is_done, said): (bool, String) = thane(agent, &["topics", "keys", "-format=json"]);
     assert!(is_done, "{said}");
     let keys: Value = serde_json::from_str(&said).unwrap();
-    let own = keys.as_array().unwrap().iter().filter(|key: &&Value| key["member"] == member);
+    let own = keys
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|key: &&Value| key["member"] == member);
     let text = |key: &Value, name: &str| key[name].as_str().unwrap().to_owned();
-    own.map(|key: &Value| (text(key, "key"), text(key, "trust"))).collect()
+    own.map(|key: &Value| (text(key, "key"), text(key, "trust")))
+        .collect()
 }
 
 fn wait_for_keys(agent: &Agent, member: &str, count: usize) -> Vec<(String, String)> {
@@ -58,13 +63,36 @@ fn topics_survive_when_all_agents_are_killed() {
     assert!(thane(&first, &["topics", "create", "deploys", "-token=ed25519"]).0);
     wait_for_topic(&second, "deploys");
     assert!(thane(&second, &["publish", "deploys", "v1"]).0);
-    assert!(thane(&first, &["subscribe", "deploys", "-from=oldest", "-count=1"]).0);
+    assert!(
+        thane(
+            &first,
+            &["subscribe", "deploys", "-from=oldest", "-count=1"]
+        )
+        .0
+    );
     assert!(thane(&first, &["publish", "deploys", "v2"]).0);
-    let (_, place): (bool, String) =
-        thane(&second, &["subscribe", "deploys", "-from=oldest", "-count=1", "-format=json"]);
+    let (_, place): (bool, String) = thane(
+        &second,
+        &[
+            "subscribe",
+            "deploys",
+            "-from=oldest",
+            "-count=1",
+            "-format=json",
+        ],
+    );
     let place: Value = serde_json::from_str(&place).unwrap();
-    let (_, portable) =
-        thane(&second, &["subscribe", "deploys", "-from=oldest", "-count=1", "-format=json", "-portable"]);
+    let (_, portable) = thane(
+        &second,
+        &[
+            "subscribe",
+            "deploys",
+            "-from=oldest",
+            "-count=1",
+            "-format=json",
+            "-portable",
+        ],
+    );
     assert!(
         portable.contains("\"cursor\":\"v3."),
         "even the first cursor has room for 1,024 publishers: {portable}"
@@ -83,10 +111,17 @@ fn topics_survive_when_all_agents_are_killed() {
         "the cursor is still valid after the restart"
     );
     assert_eq!(
-        thane(&first, &["subscribe", "deploys", "-from=oldest", "-count=3"]),
+        thane(
+            &first,
+            &["subscribe", "deploys", "-from=oldest", "-count=3"]
+        ),
         (true, "v1\nv2\nv3\n".to_owned())
     );
-    assert_eq!(wait_for_keys(&first, "second", 1), keys, "the restarted agent signs with the same key");
+    assert_eq!(
+        wait_for_keys(&first, "second", 1),
+        keys,
+        "the restarted agent signs with the same key"
+    );
     let taken: Agent = Agent::spawn(&["-node=third", &here.flag()]);
     taken.wait_for("is in use by another member; give each member its own data directory");
 }
@@ -102,27 +137,58 @@ fn a_member_that_lost_its_key_is_untrusted_until_an_operator_trusts_it() {
     let second: Agent = agent("second", Some(&first), &[]);
     wait_for_topic(&second, "deploys");
     let (is_taken, complaint) = thane(&second, &["publish", "deploys", "v1"]);
-    assert!(!is_taken && complaint.starts_with("Rejected by first: "), "{complaint}");
+    assert!(
+        !is_taken && complaint.starts_with("Rejected by first: "),
+        "{complaint}"
+    );
     first.wait_for("run 'thane topics trust second'");
     second.wait_for("first does not trust this member's key");
-    let states = |keys: &[(String, String)]| keys.iter().map(|(_, trust)| trust.clone()).collect::<Vec<_>>();
-    assert_eq!(states(&wait_for_keys(&first, "second", 2)), ["doubted", "trusted"]);
+    let states = |keys: &[(String, String)]| {
+        keys.iter()
+            .map(|(_, trust)| trust.clone())
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(
+        states(&wait_for_keys(&first, "second", 2)),
+        ["doubted", "trusted"]
+    );
     let (_, findings): (bool, String) = thane(&first, &["doctor", "-format=json"]);
     assert!(findings.contains("\"member-key\""), "{findings}");
     assert!(thane(&first, &["topics", "trust", "second"]).0);
     assert_eq!(
-        thane(&first, &["subscribe", "deploys", "-from=oldest", "-count=1", "-timeout=30s"]),
+        thane(
+            &first,
+            &[
+                "subscribe",
+                "deploys",
+                "-from=oldest",
+                "-count=1",
+                "-timeout=30s"
+            ]
+        ),
         (true, "v1\n".to_owned())
     );
     // Distrust a key, as if it had been stolen.
     let stolen: String = keys_of(&first, "second").swap_remove(1).0;
     assert!(thane(&first, &["topics", "distrust", "second", &stolen]).0);
-    assert_eq!(states(&keys_of(&first, "second")), ["trusted", "distrusted"]);
+    assert_eq!(
+        states(&keys_of(&first, "second")),
+        ["trusted", "distrusted"]
+    );
     // A key that is signed by its predecessor is trusted without an operator.
     assert!(thane(&second, &["topics", "renew-key"]).0);
     assert!(thane(&second, &["publish", "deploys", "v2"]).0);
     assert_eq!(
-        thane(&first, &["subscribe", "deploys", "-from=oldest", "-count=2", "-timeout=30s"]),
+        thane(
+            &first,
+            &[
+                "subscribe",
+                "deploys",
+                "-from=oldest",
+                "-count=2",
+                "-timeout=30s"
+            ]
+        ),
         (true, "v1\nv2\n".to_owned())
     );
 }

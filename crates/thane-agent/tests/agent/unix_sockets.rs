@@ -11,7 +11,11 @@ use crate::voters::{Folders, said};
 
 fn get(socket: &str, path: &str, headers: &str) -> String {
     let mut stream = UnixStream::connect(socket).unwrap();
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n").unwrap();
+    write!(
+        stream,
+        "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n"
+    )
+    .unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
     response
@@ -36,7 +40,10 @@ fn both_apis_are_served_with_their_token() {
     Agent::start(&flags).kill();
     let agent = Agent::start(&flags);
     for socket in [&rpc, &http] {
-        assert_eq!(fs::metadata(socket).unwrap().permissions().mode() & 0o777, 0o660);
+        assert_eq!(
+            fs::metadata(socket).unwrap().permissions().mode() & 0o777,
+            0o660
+        );
     }
     assert!(said(&agent, &["kv", "put", "-rpc-auth=sesame", "color", "blue"]).0);
     assert!(!said(&agent, &["members"]).0);
@@ -45,7 +52,10 @@ fn both_apis_are_served_with_their_token() {
 
     for taken in [&rpc, &config] {
         let (status, output) = Agent::spawn(&[&format!("-rpc-addr=unix://{taken}")]).wait();
-        assert!(!status.success() && output.contains("address already in use"), "{output}");
+        assert!(
+            !status.success() && output.contains("address already in use"),
+            "{output}"
+        );
         assert!(Path::new(taken).exists());
     }
     assert!(said(&agent, &["leave", "-rpc-auth=sesame"]).0);

@@ -18,9 +18,14 @@ const SILENCE: &str = "add table ip test; add chain ip test input { type filter 
     add rule ip test input ip daddr 127.0.0.3 drop; add rule ip test input ip saddr 127.0.0.3 drop";
 
 fn flags(number: u8, socket: &Scratch) -> Vec<String> {
-    let flags =
-        format!("agent -node=n{number} -bind=127.0.0.{number} -retry-join=127.0.0.1 -retry-interval=1s");
-    flags.split(' ').map(String::from).chain([format!("-rpc-addr=unix://{}", socket.path())]).collect()
+    let flags = format!(
+        "agent -node=n{number} -bind=127.0.0.{number} -retry-join=127.0.0.1 -retry-interval=1s"
+    );
+    flags
+        .split(' ')
+        .map(String::from)
+        .chain([format!("-rpc-addr=unix://{}", socket.path())])
+        .collect()
 }
 
 fn connect(agent: &Agent, socket: &Scratch) -> Client {
@@ -59,26 +64,69 @@ fn the_mark_reaches_only_those_who_ask_for_it() {
     });
     let mut victim = connect(&third, &sockets[2]);
     let deadline = Instant::now() + DEADLINE;
-    while Diagnosis::from_wire(victim.call(&Diagnose).unwrap()).observers.len() < 2 {
+    while Diagnosis::from_wire(victim.call(&Diagnose).unwrap())
+        .observers
+        .len()
+        < 2
+    {
         assert!(Instant::now() < deadline, "n3 has too few observers");
         std::thread::sleep(Duration::from_millis(100));
     }
     let mut client = connect(&first, &sockets[0]);
-    client.stream("member-unreachable,member-reachable").unwrap();
-    assert!(client.member_list(&MemberFilter::default()).unwrap().unreachable.is_empty());
+    client
+        .stream("member-unreachable,member-reachable")
+        .unwrap();
+    assert!(
+        client
+            .member_list(&MemberFilter::default())
+            .unwrap()
+            .unreachable
+            .is_empty()
+    );
 
-    assert!(host.beside(first.id(), "nft").arg(SILENCE).status().unwrap().success());
+    assert!(
+        host.beside(first.id(), "nft")
+            .arg(SILENCE)
+            .status()
+            .unwrap()
+            .success()
+    );
     assert_eq!(next_event(&mut client), EventName::MemberUnreachable);
     // On a slow machine, the member may have failed in the meantime.
-    let list =
-        client.member_list(&MemberFilter { name: "n3".to_owned(), ..MemberFilter::default() }).unwrap();
-    assert_eq!(list.unreachable.contains("n3"), list.members[0].status == "alive", "{list:?}");
-    let why = client.call(&Explain { node: "n3".to_owned() }).unwrap();
-    assert_eq!(why.unreachable_since_ns().is_some(), why.status == "alive", "{why:?}");
+    let list = client
+        .member_list(&MemberFilter {
+            name: "n3".to_owned(),
+            ..MemberFilter::default()
+        })
+        .unwrap();
+    assert_eq!(
+        list.unreachable.contains("n3"),
+        list.members[0].status == "alive",
+        "{list:?}"
+    );
+    let why = client
+        .call(&Explain {
+            node: "n3".to_owned(),
+        })
+        .unwrap();
+    assert_eq!(
+        why.unreachable_since_ns().is_some(),
+        why.status == "alive",
+        "{why:?}"
+    );
 
-    assert!(host.beside(first.id(), "nft").arg("flush ruleset").status().unwrap().success());
+    assert!(
+        host.beside(first.id(), "nft")
+            .arg("flush ruleset")
+            .status()
+            .unwrap()
+            .success()
+    );
     assert_eq!(next_event(&mut client), EventName::MemberReachable);
-    assert_eq!(named.wait_for("member-reachable n3"), "member-unreachable n3\nmember-reachable n3\n");
+    assert_eq!(
+        named.wait_for("member-reachable n3"),
+        "member-unreachable n3\nmember-reachable n3\n"
+    );
     first.wait_for("EventMemberUnreachable: n3 127.0.0.3");
     client.event("marker", None, false).unwrap();
     assert!(!all.wait_for("user").contains("reachable"));

@@ -24,7 +24,14 @@ impl Folders {
     }
 
     fn start(&self, name: &str, seed: Option<&Agent>) -> Agent {
-        agent(name, seed, &["-order-voters=a,b,c", &format!("-data-dir={}", self.of(name))])
+        agent(
+            name,
+            seed,
+            &[
+                "-order-voters=a,b,c",
+                &format!("-data-dir={}", self.of(name)),
+            ],
+        )
     }
 }
 
@@ -36,7 +43,11 @@ impl Drop for Folders {
 
 pub(crate) fn output_of(agent: &Agent, words: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
-    command.args(words).env("SERF_RPC_ADDR", agent.address("RPC addr")).output().unwrap()
+    command
+        .args(words)
+        .env("SERF_RPC_ADDR", agent.address("RPC addr"))
+        .output()
+        .unwrap()
 }
 
 /// Returns a command's standard output and standard error.
@@ -62,7 +73,10 @@ pub(crate) fn refused_on_terminal(agent: &Agent, words: &[&str], reason: &str) {
     // Linux reports the end of a terminal's output as an error.
     _ = std::io::Read::read_to_end(&mut fs::File::from(ours), &mut shown);
     let text = String::from_utf8_lossy(&shown);
-    assert!(!output.status.success() && text.contains(reason), "{words:?}: {text}");
+    assert!(
+        !output.status.success() && text.contains(reason),
+        "{words:?}: {text}"
+    );
 }
 
 /// Reruns a command until its output contains this text, and returns the whole output.
@@ -73,7 +87,11 @@ pub(crate) fn wait_until_said(agent: &Agent, words: &[&str], wanted: &str) -> (b
         if all.1.contains(wanted) {
             return all;
         }
-        assert!(Instant::now() < until, "{words:?} did not print {wanted:?}, but printed {}", all.1);
+        assert!(
+            Instant::now() < until,
+            "{words:?} did not print {wanted:?}, but printed {}",
+            all.1
+        );
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -92,7 +110,11 @@ fn wait_for(agent: &Agent, wanted: impl Fn(&Value) -> bool) {
 }
 
 fn state<'a>(status: &'a Value, member: &str) -> Option<&'a str> {
-    status["voters"].as_array()?.iter().find(|voter: &&Value| voter["member"] == member)?["state"].as_str()
+    status["voters"]
+        .as_array()?
+        .iter()
+        .find(|voter: &&Value| voter["member"] == member)?["state"]
+        .as_str()
 }
 
 #[test]
@@ -106,30 +128,52 @@ fn voters_are_set_up_with_one_flag_and_managed_with_commands() {
         handled.path()
     );
     let d: Agent = agent("d", Some(&a), &["-order-voters=a,b,c", &handler]);
-    wait_for(&d, |status: &Value| status["works"] == true && status["may_fail"] == 1);
+    wait_for(&d, |status: &Value| {
+        status["works"] == true && status["may_fail"] == 1
+    });
     assert!(thane(&d, &["topics", "create", "ledger", "-order=total"]).0);
     for (agent, text) in [(&d, "one"), (&a, "two"), (&c, "three")] {
         wait_for_topic(agent, "ledger");
         assert!(thane(agent, &["publish", "ledger", text]).0);
     }
     for agent in [&a, &b, &c, &d] {
-        let read: (bool, String) = thane(agent, &["subscribe", "ledger", "-from=oldest", "-until-now"]);
+        let read: (bool, String) = thane(
+            agent,
+            &["subscribe", "ledger", "-from=oldest", "-until-now"],
+        );
         assert_eq!(read, (true, "one\ntwo\nthree\n".to_owned()));
     }
     handled.wait_for("2 (order)/2 two\n3 (order)/3 three\n");
 
-    assert_eq!(thane(&d, &["order", "transfer", "b"]), (true, "'b' leads.\n".to_owned()));
+    assert_eq!(
+        thane(&d, &["order", "transfer", "b"]),
+        (true, "'b' leads.\n".to_owned())
+    );
     wait_for(&d, |status: &Value| state(status, "b") == Some("leads"));
     b.kill();
-    assert!(thane(&d, &["publish", "ledger", "four"]).0, "the other voters keep working");
-    wait_for(&d, |status: &Value| state(status, "b") == Some("unreachable") && status["may_fail"] == 0);
+    assert!(
+        thane(&d, &["publish", "ledger", "four"]).0,
+        "the other voters keep working"
+    );
+    wait_for(&d, |status: &Value| {
+        state(status, "b") == Some("unreachable") && status["may_fail"] == 0
+    });
     let (is_well, said): (bool, String) = thane(&d, &["doctor", "-format=json"]);
     assert!(!is_well && said.contains("\"order-voter\""), "{said}");
-    assert_eq!(thane(&d, &["order", "remove", "b"]), (true, "Removed voter 'b'.\n".to_owned()));
+    assert_eq!(
+        thane(&d, &["order", "remove", "b"]),
+        (true, "Removed voter 'b'.\n".to_owned())
+    );
     let (_, said): (bool, String) = thane(&d, &["order", "add", "d"]);
-    assert!(said.contains("is it a live member with a -data-dir?"), "{said}");
+    assert!(
+        said.contains("is it a live member with a -data-dir?"),
+        "{said}"
+    );
     let b: Agent = folders.start("b", Some(&a));
-    assert_eq!(thane(&b, &["order", "add", "b"]), (true, "Added voter 'b'.\n".to_owned()));
+    assert_eq!(
+        thane(&b, &["order", "add", "b"]),
+        (true, "Added voter 'b'.\n".to_owned())
+    );
     wait_for(&b, |status: &Value| status["may_fail"] == 1);
 }
 
@@ -138,20 +182,31 @@ fn the_next_voter_can_be_stopped_as_soon_as_the_status_says_so() {
     let folders = Folders::new("wiped");
     let mut a = folders.start("a", None);
     let [b, mut c] = ["b", "c"].map(|name| folders.start(name, Some(&a)));
-    wait_for(&b, |status| status["works"] == true && status["may_fail"] == 1);
+    wait_for(&b, |status| {
+        status["works"] == true && status["may_fail"] == 1
+    });
     assert!(thane(&b, &["order", "transfer", "a"]).0);
     c.kill();
     let (_, status) = said(&b, &["order", "status"]);
-    assert!(!status.contains("can tolerate"), "the leader has not noticed yet, but c is gone: {status}");
+    assert!(
+        !status.contains("can tolerate"),
+        "the leader has not noticed yet, but c is gone: {status}"
+    );
 
     fs::remove_dir_all(folders.of("c")).unwrap();
     let _c = folders.start("c", Some(&a));
     wait_for(&b, |status| {
-        assert_eq!(status["voters"].as_array().map(Vec::len), Some(3), "{status}");
+        assert_eq!(
+            status["voters"].as_array().map(Vec::len),
+            Some(3),
+            "{status}"
+        );
         status["may_fail"] == 1
     });
     a.kill();
-    wait_for(&b, |status| status["works"] == true && state(status, "a") == Some("unreachable"));
+    wait_for(&b, |status| {
+        status["works"] == true && state(status, "a") == Some("unreachable")
+    });
 }
 
 #[test]
@@ -161,7 +216,10 @@ fn a_voter_without_a_data_directory_reports_it_at_startup() {
     let unordered: Agent = agent("e", None, &[]);
     assert!(thane(&unordered, &["topics", "create", "ledger", "-order=total"]).0);
     let (is_done, said): (bool, String) = thane(&unordered, &["publish", "ledger", "one"]);
-    assert!(!is_done && said.contains("total order is not available yet"), "{said}");
+    assert!(
+        !is_done && said.contains("total order is not available yet"),
+        "{said}"
+    );
     assert!(!thane(&unordered, &["order", "status"]).0);
 }
 
@@ -170,14 +228,23 @@ fn a_lost_quorum_is_reported_with_a_fix() {
     let folders = Folders::new("majority");
     let a = folders.start("a", None);
     let [b, c] = ["b", "c"].map(|name| folders.start(name, Some(&a)));
-    wait_for(&a, |status| status["works"] == true && status["may_fail"] == 1);
+    wait_for(&a, |status| {
+        status["works"] == true && status["may_fail"] == 1
+    });
     let (is_done, all) = said(&a, &["order", "transfer", "d"]);
     assert!(!is_done && all.contains("d is no voter"), "{all}");
     for _ in 0..2 {
         for name in ["c", "b"] {
-            assert_eq!(thane(&a, &["order", "transfer", name]), (true, format!("'{name}' leads.\n")));
+            assert_eq!(
+                thane(&a, &["order", "transfer", name]),
+                (true, format!("'{name}' leads.\n"))
+            );
             let (_, status) = thane(&a, &["order", "status", "-format=json"]);
-            assert_eq!(state(&serde_json::from_str(&status).unwrap(), name), Some("leads"), "at once");
+            assert_eq!(
+                state(&serde_json::from_str(&status).unwrap(), name),
+                Some("leads"),
+                "at once"
+            );
         }
     }
     assert!(thane(&a, &["order", "transfer", "a"]).0);
@@ -185,28 +252,47 @@ fn a_lost_quorum_is_reported_with_a_fix() {
         agent.kill();
     }
     wait_for(&a, |status| {
-        status["works"] == false && status["missing"].as_array().is_some_and(|missing| missing.len() == 2)
+        status["works"] == false
+            && status["missing"]
+                .as_array()
+                .is_some_and(|missing| missing.len() == 2)
     });
     let (is_well, all) = wait_until_said(&a, &["order", "status"], "b has been unreachable for");
     assert!(!is_well, "{all}");
-    assert!(all.contains("1 of 3 voters are available, and a quorum requires 2"), "{all}");
-    assert!(all.contains("Restart b, c with the same -data-dir"), "{all}");
+    assert!(
+        all.contains("1 of 3 voters are available, and a quorum requires 2"),
+        "{all}"
+    );
+    assert!(
+        all.contains("Restart b, c with the same -data-dir"),
+        "{all}"
+    );
     let (is_well, all) = said(&a, &["doctor"]);
-    assert!(!is_well && all.contains("no quorum (1 of the 2 required voters available)"), "{all}");
-    assert!(!all.contains("remove the voter"), "removing a voter needs a majority: {all}");
+    assert!(
+        !is_well && all.contains("no quorum (1 of the 2 required voters available)"),
+        "{all}"
+    );
+    assert!(
+        !all.contains("remove the voter"),
+        "removing a voter needs a majority: {all}"
+    );
 }
 
 #[test]
 fn unknown_voter_names_are_reported() {
     let folders = Folders::new("names");
-    let flags =
-        |name: &str| ["-order-voters=A,b:7946,c".to_owned(), format!("-data-dir={}", folders.of(name))];
-    let start =
-        |name: &str, seed: Option<&Agent>| agent(name, seed, &flags(name).each_ref().map(String::as_str));
+    let flags = |name: &str| {
+        [
+            "-order-voters=A,b:7946,c".to_owned(),
+            format!("-data-dir={}", folders.of(name)),
+        ]
+    };
+    let start = |name: &str, seed: Option<&Agent>| {
+        agent(name, seed, &flags(name).each_ref().map(String::as_str))
+    };
     let a = start("a", None);
     let [b, _c] = ["b", "c"].map(|name| start(name, Some(&a)));
-    let wanted =
-        "\"A\" (did you mean \"a\"?), \"b:7946\" (did you mean \"b\"?), but no member has such a name";
+    let wanted = "\"A\" (did you mean \"a\"?), \"b:7946\" (did you mean \"b\"?), but no member has such a name";
     let (is_done, _) = wait_until_said(&b, &["order", "status"], wanted);
     assert!(!is_done);
     assert!(said(&b, &["topics", "create", "ledger", "-order=total"]).0);
@@ -223,19 +309,47 @@ fn messages_get_their_place_while_another_voter_is_elected() {
     let a = folders.start("a", None);
     let [b, c] = ["b", "c"].map(|name| folders.start(name, Some(&a)));
     let d = agent("d", Some(&a), &[]);
-    wait_for(&d, |status| status["works"] == true && status["may_fail"] == 1);
-    assert!(thane(&d, &["topics", "create", "trades", "-order=total", "-authority=preferred"]).0);
+    wait_for(&d, |status| {
+        status["works"] == true && status["may_fail"] == 1
+    });
+    assert!(
+        thane(
+            &d,
+            &[
+                "topics",
+                "create",
+                "trades",
+                "-order=total",
+                "-authority=preferred"
+            ]
+        )
+        .0
+    );
     let (_, status) = thane(&d, &["order", "status", "-format=json"]);
     let status: Value = serde_json::from_str(&status).unwrap();
     for number in 0..12 {
         if number == 4 {
             let leads = |(name, _): &(&str, &Agent)| state(&status, name) == Some("leads");
-            [("a", &a), ("b", &b), ("c", &c)].into_iter().find(leads).unwrap().1.signal("KILL");
+            [("a", &a), ("b", &b), ("c", &c)]
+                .into_iter()
+                .find(leads)
+                .unwrap()
+                .1
+                .signal("KILL");
         }
         let (is_done, all) = said(&d, &["publish", "trades", &number.to_string()]);
         assert!(is_done, "{all}");
     }
-    let (_, all) = thane(&d, &["subscribe", "trades", "-from=oldest", "-until-now", "-format=json"]);
+    let (_, all) = thane(
+        &d,
+        &[
+            "subscribe",
+            "trades",
+            "-from=oldest",
+            "-until-now",
+            "-format=json",
+        ],
+    );
     assert_eq!(all.matches("\"ordered_by\"").count(), 12, "{all}");
 }
 
@@ -243,7 +357,11 @@ fn messages_get_their_place_while_another_voter_is_elected() {
 fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
     let folders = Folders::new("alone");
     let voter = |seed: Option<&Agent>| {
-        agent("a", seed, &["-order-voters=a", &format!("-data-dir={}", folders.of("a"))])
+        agent(
+            "a",
+            seed,
+            &["-order-voters=a", &format!("-data-dir={}", folders.of("a"))],
+        )
     };
     let mut a = voter(None);
     let b = agent("b", Some(&a), &["-order-voters=a"]);
@@ -253,7 +371,10 @@ fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
         assert!(thane(&b, &["publish", "ledger", number]).0);
     }
     // When a publish is acknowledged, only the voter is guaranteed to have the message, and its disk is about to be lost.
-    assert_eq!(thane(&b, &["subscribe", "ledger", "-from=oldest", "-until-now"]).1, "one\ntwo\n");
+    assert_eq!(
+        thane(&b, &["subscribe", "ledger", "-from=oldest", "-until-now"]).1,
+        "one\ntwo\n"
+    );
     a.kill();
     fs::remove_dir_all(folders.of("a")).unwrap();
     let mut a = voter(Some(&b));
@@ -266,27 +387,52 @@ fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
         assert!(said(agent, &["doctor"]).1.contains(lost));
     }
     assert_eq!(
-        wait_until_said(&a, &["subscribe", "ledger", "-from=oldest", "-count=2", "-timeout=10s"], "two").1,
+        wait_until_said(
+            &a,
+            &[
+                "subscribe",
+                "ledger",
+                "-from=oldest",
+                "-count=2",
+                "-timeout=10s"
+            ],
+            "two"
+        )
+        .1,
         "one\ntwo\n"
     );
 
     a.kill();
     let folder = folders.of("a");
-    let (is_done, all) = said(&b, &["order", "recover", "-node=a", "-above=2000000", &folder]);
-    assert!(is_done && all.contains("thane topics trust \"(order)\""), "{all}");
+    let (is_done, all) = said(
+        &b,
+        &["order", "recover", "-node=a", "-above=2000000", &folder],
+    );
+    assert!(
+        is_done && all.contains("thane topics trust \"(order)\""),
+        "{all}"
+    );
     let a = voter(Some(&b));
     wait_for(&a, |status| status["works"] == true);
     // No other member trusts the voter's new key yet, and publishers on those members are warned about it.
-    let (is_done, all) =
-        wait_until_said(&b, &["publish", "ledger", "unheard"], "does not trust their new key");
+    let (is_done, all) = wait_until_said(
+        &b,
+        &["publish", "ledger", "unheard"],
+        "does not trust their new key",
+    );
     assert!(!is_done, "{all}");
     assert!(said(&b, &["topics", "trust", "(order)"]).0);
     let (is_done, all) = said(&b, &["publish", "ledger", "three"]);
     assert!(is_done, "{all}");
     let until = Instant::now() + 2 * DEADLINE;
     loop {
-        let [at_a, at_b] =
-            [&a, &b].map(|agent| thane(agent, &["subscribe", "ledger", "-from=oldest", "-until-now"]).1);
+        let [at_a, at_b] = [&a, &b].map(|agent| {
+            thane(
+                agent,
+                &["subscribe", "ledger", "-from=oldest", "-until-now"],
+            )
+            .1
+        });
         if at_a == at_b && at_a.starts_with("one\ntwo\nunheard\n") && at_a.ends_with("\nthree\n") {
             break;
         }
@@ -303,7 +449,11 @@ fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
 fn a_recovery_under_another_name_must_be_deliberate() {
     let folders = Folders::new("renamed");
     let folder = folders.of("a");
-    let mut a = agent("a", None, &["-order-voters=a", &format!("-data-dir={folder}")]);
+    let mut a = agent(
+        "a",
+        None,
+        &["-order-voters=a", &format!("-data-dir={folder}")],
+    );
     let b = agent("b", Some(&a), &["-order-voters=a"]);
     wait_for(&a, |status| status["works"] == true);
     let recover = |flags: &[&str]| said(&b, &[&["order", "recover", &folder], flags].concat());
@@ -312,7 +462,10 @@ fn a_recovery_under_another_name_must_be_deliberate() {
 
     let before = recover(&["-look"]);
     let (is_done, all) = recover(&["-node=aa"]);
-    assert!(!is_done && all.contains("belongs to voter 'a', not 'aa'"), "{all}");
+    assert!(
+        !is_done && all.contains("belongs to voter 'a', not 'aa'"),
+        "{all}"
+    );
     assert_eq!(recover(&["-look"]), before, "the log is unchanged");
     assert!(recover(&["-node=a"]).0);
     assert!(recover(&["-node=aa", "-rename"]).0);

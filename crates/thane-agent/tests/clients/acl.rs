@@ -28,14 +28,20 @@ impl<'a> Enforcing<'a> {
             "order_voters": ["a"],
             "http_kv": "order",
         });
-        let flag = format!("-config-file={}", folder.write("agent.json", &settings.to_string()));
+        let flag = format!(
+            "-config-file={}",
+            folder.write("agent.json", &settings.to_string())
+        );
         let mut agent = Agent::start_with_token(last, &[&flag], ROOT);
         ROOT.clone_into(&mut agent.token);
         let this = Self { agent, folder };
-        wait_for(
-            "a leader",
-            || if this.status(ROOT, "kv/none") == 404 { Ok(()) } else { Err(String::new()) },
-        );
+        wait_for("a leader", || {
+            if this.status(ROOT, "kv/none") == 404 {
+                Ok(())
+            } else {
+                Err(String::new())
+            }
+        });
         this
     }
 
@@ -46,27 +52,51 @@ impl<'a> Enforcing<'a> {
 
     /// Creates a token with these rules, and optionally a built-in policy.
     pub(crate) fn token(&self, rules: &str, built_in: &str) -> String {
-        let key = format!("-operator-key={}", self.folder.path().join("operator.key").display());
+        let key = format!(
+            "-operator-key={}",
+            self.folder.path().join("operator.key").display()
+        );
         let run = |arguments: &[&str]| {
             let answer = thane(arguments, &self.agent.env());
             assert_eq!(answer.exit_code, Some(0), "{answer:?}");
             answer.stdout
         };
-        run(&["acl", "policy", "set", &key, "client", &self.folder.write("policy.hcl", rules)]);
+        run(&[
+            "acl",
+            "policy",
+            "set",
+            &key,
+            "client",
+            &self.folder.write("policy.hcl", rules),
+        ]);
         let policies = format!("-policy=client,{built_in}");
-        run(&["acl", "token", "create", &key, policies.trim_end_matches(','), "client"]).trim().to_owned()
+        run(&[
+            "acl",
+            "token",
+            "create",
+            &key,
+            policies.trim_end_matches(','),
+            "client",
+        ])
+        .trim()
+        .to_owned()
     }
 
     /// The status of a `GET` below `/v1/`.
     pub(crate) fn status(&self, token: &str, path: &str) -> u16 {
-        get(&self.agent.http(), "", &format!("/v1/{path}?token={token}")).map_or(0, |(status, _)| status)
+        get(&self.agent.http(), "", &format!("/v1/{path}?token={token}"))
+            .map_or(0, |(status, _)| status)
     }
 
     /// The permissions that were refused so far, such as `key read other/a`.
     pub(crate) fn refusals(&self) -> Vec<String> {
         let log = std::fs::read_to_string(self.folder.path().join("audit.log")).unwrap();
-        let entries = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let entries = log
+            .lines()
+            .filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let refused = entries.filter(|entry| entry["allowed"] == false);
-        refused.map(|entry| format!("{} {}", entry["action"], entry["resource"]).replace('"', "")).collect()
+        refused
+            .map(|entry| format!("{} {}", entry["action"], entry["resource"]).replace('"', ""))
+            .collect()
     }
 }

@@ -35,22 +35,48 @@ impl Browser {
     pub(crate) fn start(program: &Path) -> Self {
         // Two browsers with the same profile directory would share one process.
         static STARTED: AtomicU32 = AtomicU32::new(0);
-        let folder = Folder::new(&format!("browser-{}", STARTED.fetch_add(1, Ordering::Relaxed)));
+        let folder = Folder::new(&format!(
+            "browser-{}",
+            STARTED.fetch_add(1, Ordering::Relaxed)
+        ));
         // The shell moves the pipes to the descriptors that Chromium expects.
         let mut command = Command::new("sh");
-        command.args(["-c", r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >/dev/null 2>&1"#]).arg(program);
-        command.args(["--headless=new", "--no-sandbox", "--disable-gpu", "--hide-scrollbars"]);
-        command.args(["--remote-debugging-pipe", &format!("--user-data-dir={}", folder.path().display())]);
+        command
+            .args([
+                "-c",
+                r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >/dev/null 2>&1"#,
+            ])
+            .arg(program);
+        command.args([
+            "--headless=new",
+            "--no-sandbox",
+            "--disable-gpu",
+            "--hide-scrollbars",
+        ]);
+        command.args([
+            "--remote-debugging-pipe",
+            &format!("--user-data-dir={}", folder.path().display()),
+        ]);
         // The browser must connect only to the agent.
-        command.args(["--disable-background-networking", "--disable-component-update", "--no-first-run"]);
-        command.arg("about:blank").stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.args([
+            "--disable-background-networking",
+            "--disable-component-update",
+            "--no-first-run",
+        ]);
+        command
+            .arg("about:blank")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let commands = child.stdin.take().unwrap();
         let output = child.stdout.take().unwrap();
         let (sender, answers) = mpsc::channel();
         std::thread::spawn(move || {
             for document in BufReader::new(output).split(0).map_while(Result::ok) {
-                if sender.send(serde_json::from_slice(&document).unwrap()).is_err() {
+                if sender
+                    .send(serde_json::from_slice(&document).unwrap())
+                    .is_err()
+                {
                     return;
                 }
             }
@@ -87,17 +113,25 @@ impl Browser {
         response["result"].clone()
     }
 
-    #[expect(clippy::needless_pass_by_value, reason = "callers build the parameters in place")]
+    #[expect(
+        clippy::needless_pass_by_value,
+        reason = "callers build the parameters in place"
+    )]
     fn request(&mut self, method: &str, params: Value) -> Value {
         self.last += 1;
         let mut command = json!({ "id": self.last, "method": method, "params": params });
         if let Some(session) = &self.session {
             command["sessionId"] = session.as_str().into();
         }
-        self.commands.write_all(format!("{command}\0").as_bytes()).unwrap();
+        self.commands
+            .write_all(format!("{command}\0").as_bytes())
+            .unwrap();
         let deadline = Instant::now() + PATIENCE;
         loop {
-            match self.answers.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+            match self
+                .answers
+                .recv_timeout(deadline.saturating_duration_since(Instant::now()))
+            {
                 Ok(answer) if answer["id"] == self.last => return answer,
                 Ok(event) => self.events.push(event),
                 Err(RecvTimeoutError::Timeout) => panic!("{method} got no response"),
@@ -112,7 +146,8 @@ impl Browser {
 
     /// Sets the window size, and whether the system prefers a dark theme.
     pub(crate) fn look(&mut self, width: u32, height: u32, is_dark: bool) {
-        let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
+        let size =
+            json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
         self.call("Emulation.setDeviceMetricsOverride", size);
         let scheme = if is_dark { "dark" } else { "light" };
         let features = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
@@ -121,9 +156,13 @@ impl Browser {
 
     /// Evaluates a JavaScript expression. Promises are awaited.
     pub(crate) fn js(&mut self, expression: &str) -> Value {
-        let params = json!({ "expression": expression, "awaitPromise": true, "returnByValue": true });
+        let params =
+            json!({ "expression": expression, "awaitPromise": true, "returnByValue": true });
         let answer = self.call("Runtime.evaluate", params);
-        assert!(answer.get("exceptionDetails").is_none(), "{expression}: {answer}");
+        assert!(
+            answer.get("exceptionDetails").is_none(),
+            "{expression}: {answer}"
+        );
         answer["result"]["value"].clone()
     }
 
@@ -132,8 +171,13 @@ impl Browser {
         let deadline = Instant::now() + PATIENCE;
         let params = json!({ "expression": format!("!!({expression})"), "returnByValue": true });
         // An evaluation fails if the page navigates meanwhile, which counts as "not yet".
-        while self.request("Runtime.evaluate", params.clone())["result"]["result"]["value"] != true {
-            assert!(Instant::now() < deadline, "{expression} never became true: {}", self.js(shown));
+        while self.request("Runtime.evaluate", params.clone())["result"]["result"]["value"] != true
+        {
+            assert!(
+                Instant::now() < deadline,
+                "{expression} never became true: {}",
+                self.js(shown)
+            );
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -159,7 +203,9 @@ impl Browser {
         // Once this call returns, all earlier events are in the list.
         self.js("0");
         let text = |event: &Value| match event["method"].as_str() {
-            Some("Runtime.exceptionThrown") => Some(event["params"]["exceptionDetails"].to_string()),
+            Some("Runtime.exceptionThrown") => {
+                Some(event["params"]["exceptionDetails"].to_string())
+            }
             Some("Log.entryAdded") => Some(event["params"]["entry"]["text"].to_string()),
             _ => None,
         };
@@ -168,8 +214,9 @@ impl Browser {
 
     /// The events of this kind since the last call.
     pub(crate) fn take_events(&mut self, method: &str) -> Vec<Value> {
-        let (taken, left) =
-            std::mem::take(&mut self.events).into_iter().partition(|event| event["method"] == method);
+        let (taken, left) = std::mem::take(&mut self.events)
+            .into_iter()
+            .partition(|event| event["method"] == method);
         self.events = left;
         taken
     }

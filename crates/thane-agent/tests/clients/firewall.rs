@@ -38,7 +38,10 @@ impl Network {
         let start = |agent: usize| {
             let flags = [
                 &format!("-node={}", char::from(b'a' + agent as u8)),
-                &format!("-data-dir={}", folder.path().join(agent.to_string()).display()),
+                &format!(
+                    "-data-dir={}",
+                    folder.path().join(agent.to_string()).display()
+                ),
                 &format!("-retry-join={}", own_host(FIRST_HOST)),
                 "-retry-interval=1s",
                 "-profile=lan",
@@ -49,7 +52,10 @@ impl Network {
             command.gid(FIRST_GROUP + agent as u32);
             Agent::start_from(command, FIRST_HOST + agent as u8, &flags, "")
         };
-        let network = Self { agents: (0..VOTERS + non_voters).map(start).collect(), _folder: folder };
+        let network = Self {
+            agents: (0..VOTERS + non_voters).map(start).collect(),
+            _folder: folder,
+        };
         network.wait_until_healthy();
         Some(network)
     }
@@ -61,18 +67,29 @@ impl Network {
     /// Drops all packets between one voter and the other two, and waits until those report it as unreachable.
     pub(crate) fn cut_from_other_voters(&self, voter: usize) {
         let mut script =
-            "add table ip cut; add chain ip cut output { type filter hook output priority 0; }".to_owned();
+            "add table ip cut; add chain ip cut output { type filter hook output priority 0; }"
+                .to_owned();
         for other in (0..VOTERS).filter(|other| *other != voter) {
             for (from, to) in [(voter, other), (other, voter)] {
                 let group = FIRST_GROUP + from as u32;
                 let host = &self.agents[to].host;
-                script = format!("{script}; add rule ip cut output meta skgid {group} ip daddr {host} drop");
+                script = format!(
+                    "{script}; add rule ip cut output meta skgid {group} ip daddr {host} drop"
+                );
             }
         }
         run(Command::new("nft").arg(script));
         wait_for("the cut to take effect", || {
-            let status = thane(&["order", "status"], &self.agents[(voter + 1) % VOTERS].env()).stdout;
-            if status.contains("unreachable") { Ok(()) } else { Err(status) }
+            let status = thane(
+                &["order", "status"],
+                &self.agents[(voter + 1) % VOTERS].env(),
+            )
+            .stdout;
+            if status.contains("unreachable") {
+                Ok(())
+            } else {
+                Err(status)
+            }
         });
     }
 
@@ -83,14 +100,20 @@ impl Network {
 
     fn wait_until_healthy(&self) {
         for agent in &self.agents {
-            wait_for("a consistent read", || match get(&agent.http(), "", "/v1/kv/none?consistent") {
-                Some((404, _)) => Ok(()),
-                response => Err(format!("{response:?}")),
+            wait_for("a consistent read", || {
+                match get(&agent.http(), "", "/v1/kv/none?consistent") {
+                    Some((404, _)) => Ok(()),
+                    response => Err(format!("{response:?}")),
+                }
             });
         }
         wait_for("a leader with two followers", || {
             let status = thane(&["order", "status"], &self.agents[0].env()).stdout;
-            if status.matches("follows").count() == VOTERS - 1 { Ok(()) } else { Err(status) }
+            if status.matches("follows").count() == VOTERS - 1 {
+                Ok(())
+            } else {
+                Err(status)
+            }
         });
     }
 }
@@ -109,15 +132,26 @@ pub(crate) fn enter_namespace() -> bool {
 fn run_again_in_namespace() {
     // libtest names each test's thread after the test.
     let test = std::thread::current().name().unwrap().to_owned();
-    let has_firewall = || Command::new("unshare").args(["--net", "nft", "list", "ruleset"]).status();
+    let has_firewall = || {
+        Command::new("unshare")
+            .args(["--net", "nft", "list", "ruleset"])
+            .status()
+    };
     if !is_root() || !has_firewall().is_ok_and(|status| status.success()) {
         return eprintln!("{test} does not run: it requires root, network namespaces and `nft`");
     }
     let mut command = Command::new("unshare");
     command.arg("--net").arg(std::env::current_exe().unwrap());
-    let output = command.args(["--exact", &test, "--include-ignored"]).env(INSIDE, "1").output().unwrap();
+    let output = command
+        .args(["--exact", &test, "--include-ignored"])
+        .env(INSIDE, "1")
+        .output()
+        .unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success() && text.contains("1 passed"), "{text}");
+    assert!(
+        output.status.success() && text.contains("1 passed"),
+        "{text}"
+    );
 }
 
 fn run(command: &mut Command) {

@@ -45,7 +45,11 @@ fn installed(client: &str) -> Option<PathBuf> {
         eprintln!("{client} could not be installed; skipping its test");
         return None;
     }
-    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).parent().unwrap().join("clients").join(client);
+    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR"))
+        .parent()
+        .unwrap()
+        .join("clients")
+        .join(client);
     assert!(
         folder.is_dir(),
         "{} is missing: run `cargo xtask clients`, or skip it with {WITHOUT_CLIENTS}={client}",
@@ -73,22 +77,46 @@ impl Cluster {
         let folder = std::env::temp_dir().join(format!("thane-clients-{id}-{last}"));
         std::fs::create_dir_all(&folder).unwrap();
         let config = folder.join("alpha.json");
-        std::fs::write(&config, r#"{"rpc_auth": "sesame", "tags": {"role": "web"}}"#).unwrap();
+        std::fs::write(
+            &config,
+            r#"{"rpc_auth": "sesame", "tags": {"role": "web"}}"#,
+        )
+        .unwrap();
         let agent = |name: &str, gossip: u16, rpc: u16, more: &[String]| {
             let mut command = program();
             command.args(["agent", "-profile=local", &format!("-node={name}")]);
-            command.args([format!("-bind={host}:{gossip}"), format!("-rpc-addr={host}:{rpc}")]);
+            command.args([
+                format!("-bind={host}:{gossip}"),
+                format!("-rpc-addr={host}:{rpc}"),
+            ]);
             Reaped(command.args(more).stdout(Stdio::null()).spawn().unwrap())
         };
-        let alpha = agent("alpha", 7946, ALPHA_RPC, &[format!("-config-file={}", config.display())]);
-        let join = [format!("-retry-join={host}:7946"), "-retry-interval=1s".to_owned()];
+        let alpha = agent(
+            "alpha",
+            7946,
+            ALPHA_RPC,
+            &[format!("-config-file={}", config.display())],
+        );
+        let join = [
+            format!("-retry-join={host}:7946"),
+            "-retry-interval=1s".to_owned(),
+        ];
         let beta = agent("beta", 7947, BETA_RPC, &join);
         let env = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), format!("{host}:{BETA_RPC}"))]);
         wait_for("two members", || {
             let answer = thane(&["members", "-status=alive"], &env);
-            if answer.stdout.lines().count() == 2 { Ok(()) } else { Err(answer.stdout) }
+            if answer.stdout.lines().count() == 2 {
+                Ok(())
+            } else {
+                Err(answer.stdout)
+            }
         });
-        Self { host, beta, _alpha: alpha, folder }
+        Self {
+            host,
+            beta,
+            _alpha: alpha,
+            folder,
+        }
     }
 }
 
@@ -101,14 +129,21 @@ impl Drop for Cluster {
 /// Runs a client, and checks that it exits successfully.
 fn check(client: &mut Command) {
     let mut client = Reaped(client.spawn().unwrap());
-    assert_eq!(client.exit_code(), Some(0), "the client failed; see its standard error");
+    assert_eq!(
+        client.exit_code(),
+        Some(0),
+        "the client failed; see its standard error"
+    );
 }
 
 #[test]
 fn the_python_package_serfclient_works_unmodified() {
-    let Some(package) = installed("serfclient") else { return };
+    let Some(package) = installed("serfclient") else {
+        return;
+    };
     let mut cluster = Cluster::start(1);
-    let script = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/clients/serfclient_check.py");
+    let script =
+        PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/clients/serfclient_check.py");
     check(
         Command::new("python3")
             .arg("-B")
@@ -116,55 +151,99 @@ fn the_python_package_serfclient_works_unmodified() {
             .args([&cluster.host, &ALPHA_RPC.to_string(), &BETA_RPC.to_string()])
             .env("PYTHONPATH", package),
     );
-    assert_eq!(cluster.beta.exit_code(), Some(0), "the client made beta leave");
+    assert_eq!(
+        cluster.beta.exit_code(),
+        Some(0),
+        "the client made beta leave"
+    );
 }
 
 /// The page's first Python example connects, and each later example builds on it.
 #[test]
 fn the_python_programs_of_the_manual_work() {
-    let Some(package) = installed("serfclient") else { return };
+    let Some(package) = installed("serfclient") else {
+        return;
+    };
     let cluster = Cluster::start(4);
-    let env = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), format!("{}:{BETA_RPC}", cluster.host))]);
-    assert_eq!(thane(&["topics", "create", "deploys"], &env).exit_code, Some(0));
+    let env = BTreeMap::from([(
+        "SERF_RPC_ADDR".to_owned(),
+        format!("{}:{BETA_RPC}", cluster.host),
+    )]);
+    assert_eq!(
+        thane(&["topics", "create", "deploys"], &env).exit_code,
+        Some(0)
+    );
     let page = include_str!("../../../../docs/reference/rpc.md");
     let programs = blocks(page, "python");
     let (first, others) = programs.split_first().unwrap();
     let agent = format!("host=\"{}\", port={BETA_RPC}", cluster.host);
     let first = first.replace("host=\"127.0.0.1\", port=7373", &agent);
     assert!(first.contains(&agent) && others.len() == 3, "{programs:?}");
-    for (program, wanted) in others.iter().zip(["beta b'v2 is out'", "blue", "there is no topic"]) {
+    for (program, wanted) in others
+        .iter()
+        .zip(["beta b'v2 is out'", "blue", "there is no topic"])
+    {
         let mut python = Command::new("python3");
-        python.args(["-B", "-c", &format!("{first}{program}")]).env("PYTHONPATH", &package);
+        python
+            .args(["-B", "-c", &format!("{first}{program}")])
+            .env("PYTHONPATH", &package);
         let mut python = Reaped(python.stdout(Stdio::piped()).spawn().unwrap());
-        let mut lines = BufReader::new(python.0.stdout.take().unwrap()).lines().map_while(Result::ok);
-        assert!(lines.any(|line| line.contains(wanted)), "{wanted:?} is not printed by {program}");
+        let mut lines = BufReader::new(python.0.stdout.take().unwrap())
+            .lines()
+            .map_while(Result::ok);
+        assert!(
+            lines.any(|line| line.contains(wanted)),
+            "{wanted:?} is not printed by {program}"
+        );
     }
 }
 
 #[test]
 fn the_python_package_py_consul_works_unmodified() {
-    let Some(package) = installed("py-consul") else { return };
+    let Some(package) = installed("py-consul") else {
+        return;
+    };
     let mut agent = Agent::start(71, &["-node=a", "-tag=rack=r1"]);
     let site = Site::start(72, "one");
     let script = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/clients/py_consul_check.py");
     let mut python = Command::new("python3");
-    python.arg("-B").arg(script).args([&agent.host, "8500", &site.address()]).env("PYTHONPATH", package);
+    python
+        .arg("-B")
+        .arg(script)
+        .args([&agent.host, "8500", &site.address()])
+        .env("PYTHONPATH", package);
     check(&mut python);
-    assert_eq!(agent.process.exit_code(), Some(0), "the client made the agent leave");
+    assert_eq!(
+        agent.process.exit_code(),
+        Some(0),
+        "the client made the agent leave"
+    );
 }
 
 #[test]
 fn the_rust_crate_serf_rpc_works_unmodified() {
-    let Some(folder) = installed("serf-rpc") else { return };
+    let Some(folder) = installed("serf-rpc") else {
+        return;
+    };
     let cluster = Cluster::start(2);
     let rpc = format!("{}3:{BETA_RPC}", cluster.host.strip_suffix('2').unwrap());
     let mut six = program();
-    six.args(["agent", "-profile=local", "-node=six", "-bind=[::1]:0", &format!("-rpc-addr={rpc}")]);
+    six.args([
+        "agent",
+        "-profile=local",
+        "-node=six",
+        "-bind=[::1]:0",
+        &format!("-rpc-addr={rpc}"),
+    ]);
     let mut six = Reaped(six.stdout(Stdio::null()).spawn().unwrap());
     let env = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), rpc.clone())]);
     wait_for("an agent with an IPv6 address", || {
         let answer = thane(&["members"], &env);
-        if answer.exit_code == Some(0) { Ok(()) } else { Err(answer.stdout) }
+        if answer.exit_code == Some(0) {
+            Ok(())
+        } else {
+            Err(answer.stdout)
+        }
     });
     let guarded = format!("{}:{ALPHA_RPC}", cluster.host);
     check(Command::new(folder.join("debug/serf-rpc-check")).args([guarded, rpc]));

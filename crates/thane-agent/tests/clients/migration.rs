@@ -25,7 +25,10 @@ fn consul_settings(host: &str) -> Value {
 }
 
 fn merged(mut settings: Value, more: &Value) -> Value {
-    settings.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    settings
+        .as_object_mut()
+        .unwrap()
+        .extend(more.as_object().unwrap().clone());
     settings
 }
 
@@ -38,7 +41,10 @@ struct Api {
 
 impl Api {
     fn new(address: String, token: &str) -> Self {
-        Self { address, token: token.to_owned() }
+        Self {
+            address,
+            token: token.to_owned(),
+        }
     }
 
     fn with_token(&self, token: &str) -> Self {
@@ -49,17 +55,30 @@ impl Api {
     fn send(&self, method: &str, path: &str, body: &[u8]) -> (u16, Vec<u8>) {
         let exchange = || {
             let mut stream = TcpStream::connect(&self.address).ok()?;
-            stream.set_read_timeout(Some(Duration::from_secs(30))).ok()?;
-            let head = format!("X-Consul-Token: {}\r\nContent-Length: {}", self.token, body.len());
+            stream
+                .set_read_timeout(Some(Duration::from_secs(30)))
+                .ok()?;
+            let head = format!(
+                "X-Consul-Token: {}\r\nContent-Length: {}",
+                self.token,
+                body.len()
+            );
             stream
                 .write_all(
-                    &[format!("{method} /v1/{path} HTTP/1.0\r\n{head}\r\n\r\n").as_bytes(), body].concat(),
+                    &[
+                        format!("{method} /v1/{path} HTTP/1.0\r\n{head}\r\n\r\n").as_bytes(),
+                        body,
+                    ]
+                    .concat(),
                 )
                 .ok()?;
             let mut response = Vec::new();
             stream.read_to_end(&mut response).ok()?;
             let end = response.windows(4).position(|bytes| bytes == b"\r\n\r\n")?;
-            Some((str::from_utf8(response.get(9..12)?).ok()?.parse().ok()?, response.split_off(end + 4)))
+            Some((
+                str::from_utf8(response.get(9..12)?).ok()?.parse().ok()?,
+                response.split_off(end + 4),
+            ))
         };
         exchange().unwrap_or_default()
     }
@@ -71,7 +90,13 @@ impl Api {
     /// Sends a request that must succeed, and returns its JSON.
     fn ok(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Value {
         let (status, body) = self.send(method, path, body.as_ref());
-        assert_eq!(status, 200, "{method} {path} at {}: {}", self.address, String::from_utf8_lossy(&body));
+        assert_eq!(
+            status,
+            200,
+            "{method} {path} at {}: {}",
+            self.address,
+            String::from_utf8_lossy(&body)
+        );
         serde_json::from_slice(&body).unwrap_or_default()
     }
 
@@ -109,10 +134,13 @@ impl Api {
     /// Waits until Consul has left its legacy ACL mode, in which every server starts.
     fn wait_for_acls(&self) {
         self.wait_for_leader();
-        wait_for(
-            "ACLs",
-            || if self.status("GET", "acl/policies") == 200 { Ok(()) } else { Err(String::new()) },
-        );
+        wait_for("ACLs", || {
+            if self.status("GET", "acl/policies") == 200 {
+                Ok(())
+            } else {
+                Err(String::new())
+            }
+        });
     }
 
     fn create_policy(&self, name: &str, rules: &str) -> Value {
@@ -122,7 +150,9 @@ impl Api {
     /// Creates a token, and returns its secret and its accessor ID.
     fn create_token(&self, token: &Value) -> (String, String) {
         let created = self.put("acl/token", token);
-        ["SecretID", "AccessorID"].map(|field| created[field].as_str().unwrap().to_owned()).into()
+        ["SecretID", "AccessorID"]
+            .map(|field| created[field].as_str().unwrap().to_owned())
+            .into()
     }
 
     fn register_database(&self, port: u16) {
@@ -132,9 +162,11 @@ impl Api {
             { "CheckID": "sql", "Name": "SQL", "ServiceID": "db-1", "Status": "passing", "Output": "fine", "Definition": definition },
             { "CheckID": "ping", "Name": "Ping", "Status": "warning" },
         ]);
-        let node =
-            json!({ "Node": "hosted db", "Address": "db.example.com", "NodeMeta": { "provider": "aws" } });
-        self.put("catalog/register", &merged(node, &json!({ "Service": service, "Checks": checks })));
+        let node = json!({ "Node": "hosted db", "Address": "db.example.com", "NodeMeta": { "provider": "aws" } });
+        self.put(
+            "catalog/register",
+            &merged(node, &json!({ "Service": service, "Checks": checks })),
+        );
     }
 
     /// The fields of the database that a client can rely on.
@@ -151,8 +183,17 @@ impl Api {
             "/Service/Tags",
             "/Service/Meta",
         ];
-        let of_check = ["/CheckID", "/Name", "/Status", "/Output", "/ServiceID", "/Definition/TCP"];
-        let checks = checks.iter().flat_map(|check| of_check.map(|field| check.pointer(field)));
+        let of_check = [
+            "/CheckID",
+            "/Name",
+            "/Status",
+            "/Output",
+            "/ServiceID",
+            "/Definition/TCP",
+        ];
+        let checks = checks
+            .iter()
+            .flat_map(|check| of_check.map(|field| check.pointer(field)));
         own.map(|field| found[0].pointer(field))
             .into_iter()
             .chain(checks)

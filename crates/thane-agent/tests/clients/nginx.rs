@@ -32,24 +32,38 @@ fn write_script(folder: &Folder, name: &str, script: &str) -> String {
 
 /// Sets up the directory as a substitute for /etc/nginx, and adds `thane` and an `nginx` wrapper that uses it. Returns the wrapper.
 fn configure(programs: &Path, folder: &Folder, balancer: &str, upstream: &str) -> String {
-    let temporary =
-        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path tmp;"));
-    let server = format!("server {{ listen {balancer}; {} }}", block(PAGE, "nginx", "proxy_pass"));
-    let http = format!("http {{ access_log off; {} {upstream} {server} }}", temporary.concat());
-    folder.write("nginx.conf", &format!("daemon off; pid nginx.pid; events {{}} {http}"));
+    let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|kind| format!("{kind}_temp_path tmp;"));
+    let server = format!(
+        "server {{ listen {balancer}; {} }}",
+        block(PAGE, "nginx", "proxy_pass")
+    );
+    let http = format!(
+        "http {{ access_log off; {} {upstream} {server} }}",
+        temporary.concat()
+    );
+    folder.write(
+        "nginx.conf",
+        &format!("daemon off; pid nginx.pid; events {{}} {http}"),
+    );
     symlink(program().get_program(), folder.path().join("thane")).unwrap();
     let real = programs.join("bin/nginx");
     let root = folder.path().display();
     write_script(
         folder,
         "nginx",
-        &format!("#!/bin/sh\nexec {} -e stderr -p {root} -c nginx.conf \"$@\"\n", real.display()),
+        &format!(
+            "#!/bin/sh\nexec {} -e stderr -p {root} -c nginx.conf \"$@\"\n",
+            real.display()
+        ),
     )
 }
 
 #[test]
 fn nginx_follows_a_service() {
-    let Some(programs) = installed("nginx") else { return };
+    let Some(programs) = installed("nginx") else {
+        return;
+    };
     let agent = Agent::start(31, &["-node=a"]);
     let one = Site::start(32, "one");
     let two = Site::start(33, "two");
@@ -64,26 +78,51 @@ fn nginx_follows_a_service() {
     folder.write("web.j2", &block(PAGE, "jinja", "upstream web"));
     let nginx = configure(&programs, &folder, &balancer, "include conf.d/*.conf;");
 
-    run(&["template", "-once", &format!("{root}/web.j2:{root}/conf.d/web.conf")]);
+    run(&[
+        "template",
+        "-once",
+        &format!("{root}/web.j2:{root}/conf.d/web.conf"),
+    ]);
     let _nginx = Nginx(Reaped(Command::new("/bin/sh").arg(&nginx).spawn().unwrap()));
     wait_for_answers(&balancer, &[(200, "one")]);
     let line = block(PAGE, "sh", "conf.d/web.conf").replace("/etc/nginx", &root.to_string());
     let mut follow = Command::new("/bin/sh");
-    follow.args(["-c", &format!("exec {line}")]).current_dir(folder.path()).envs(agent.env());
+    follow
+        .args(["-c", &format!("exec {line}")])
+        .current_dir(folder.path())
+        .envs(agent.env());
     follow.env("PATH", format!("{root}:/usr/bin:/bin"));
     let log = fs::File::create(folder.path().join("log")).unwrap();
     let _follow = Reaped(follow.stdout(log).stderr(Stdio::null()).spawn().unwrap());
     let wait_for_text = |file: &str, wanted: &str| {
         wait_for(file, || {
             let text = fs::read_to_string(folder.path().join(file)).unwrap();
-            if text.contains(wanted) { Ok(()) } else { Err(text) }
+            if text.contains(wanted) {
+                Ok(())
+            } else {
+                Err(text)
+            }
         });
     };
 
     // nginx would reject the whole file because of this name.
-    run(&["services", "register", "-name=web", "-id=named", "-address=nosuch.invalid", "-port=80"]);
+    run(&[
+        "services",
+        "register",
+        "-name=web",
+        "-id=named",
+        "-address=nosuch.invalid",
+        "-port=80",
+    ]);
     // Nothing listens there, so nginx passes these requests on to the next server.
-    run(&["services", "register", "-name=web", "-id=six", "-address=::1", "-port=1"]);
+    run(&[
+        "services",
+        "register",
+        "-name=web",
+        "-id=six",
+        "-address=::1",
+        "-port=1",
+    ]);
     agent.register_web("web-2", &two);
     wait_for_answers(&balancer, &[(200, "one"), (200, "two")]);
     wait_for_text("conf.d/web.conf", "server [::1]:1;");
@@ -93,18 +132,32 @@ fn nginx_follows_a_service() {
 
     run(&["services", "deregister", "web-2"]);
     wait_for_text("log", "not replaced");
-    assert!(Command::new("/bin/sh").args([&nginx, "-t"]).status().unwrap().success());
+    assert!(
+        Command::new("/bin/sh")
+            .args([&nginx, "-t"])
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 #[test]
 #[ignore = "`cargo xtask clients --all` runs it"]
 fn nginx_follows_the_members_with_a_tag() {
-    let Some(programs) = installed("nginx") else { return };
+    let Some(programs) = installed("nginx") else {
+        return;
+    };
     let folder = Folder::new("nginx-members");
     let root = folder.path().display().to_string();
     let balancer = format!("{}:8000", own_host(35));
-    let here = |text: &str| text.replace("/etc/nginx/upstreams", &root).replace("/usr/local/bin", &root);
-    let upstream = PAGE.split('`').find(|code| code.starts_with("upstream web { include")).unwrap();
+    let here = |text: &str| {
+        text.replace("/etc/nginx/upstreams", &root)
+            .replace("/usr/local/bin", &root)
+    };
+    let upstream = PAGE
+        .split('`')
+        .find(|code| code.starts_with("upstream web { include"))
+        .unwrap();
     let nginx = configure(&programs, &folder, &balancer, &here(upstream));
     folder.write("web.conf", "server 127.0.0.1:1 down;");
     let _nginx = Nginx(Reaped(Command::new("/bin/sh").arg(nginx).spawn().unwrap()));
@@ -112,8 +165,11 @@ fn nginx_follows_the_members_with_a_tag() {
 
     let script = here(&block(PAGE, "sh", "web.new"));
     write_script(&folder, "backends", &script);
-    let handler =
-        script.lines().find_map(|line| line.strip_prefix("# thane agent ")).unwrap().replace('\'', "");
+    let handler = script
+        .lines()
+        .find_map(|line| line.strip_prefix("# thane agent "))
+        .unwrap()
+        .replace('\'', "");
     let mut command = program();
     command
         .env("PATH", format!("{root}:/usr/bin:/bin"))
@@ -125,7 +181,11 @@ fn nginx_follows_the_members_with_a_tag() {
             site,
             Agent::start(
                 last,
-                &[&format!("-node={name}"), "-tag=role=web", &format!("-retry-join={}", edge.host)],
+                &[
+                    &format!("-node={name}"),
+                    "-tag=role=web",
+                    &format!("-retry-join={}", edge.host),
+                ],
             ),
         )
     };

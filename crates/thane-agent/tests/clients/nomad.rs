@@ -52,28 +52,39 @@ struct Nomad {
 impl Nomad {
     fn run(&self, arguments: &[&str]) -> Result<String, String> {
         let mut command = Command::new(&self.program);
-        let output =
-            command.args(arguments).env("NOMAD_ADDR", format!("http://{}", self.address)).output().unwrap();
+        let output = command
+            .args(arguments)
+            .env("NOMAD_ADDR", format!("http://{}", self.address))
+            .output()
+            .unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        if output.status.success() { Ok(text) } else { Err(format!("{output:?}")) }
+        if output.status.success() {
+            Ok(text)
+        } else {
+            Err(format!("{output:?}"))
+        }
     }
 }
 
 impl Drop for Nomad {
     fn drop(&mut self) {
-        _ = Command::new("kill").args(["-INT", &self.process.id().to_string()]).status();
+        _ = Command::new("kill")
+            .args(["-INT", &self.process.id().to_string()])
+            .status();
         _ = self.process.wait();
     }
 }
 
 #[test]
 fn nomad_registers_the_services_of_its_jobs() {
-    let Some(programs) = installed("nomad") else { return };
+    let Some(programs) = installed("nomad") else {
+        return;
+    };
     let agent = Agent::start(51, &["-node=a"]);
     let folder = Folder::new("nomad");
     let host = own_host(52);
-    let addresses =
-        format!("{{ http = \"{host}\" rpc = \"{host}\" serf = \"{host}\" }}").replace("\" ", "\"\n");
+    let addresses = format!("{{ http = \"{host}\" rpc = \"{host}\" serf = \"{host}\" }}")
+        .replace("\" ", "\"\n");
     let settings = format!(
         "disable_update_check = true\ndata_dir = \"{}\"\naddresses {addresses}\nadvertise {addresses}\n\
          client {{\n  network_interface = \"lo\"\n  options = {{\n    \"fingerprint.denylist\" = \
@@ -86,18 +97,40 @@ fn nomad_registers_the_services_of_its_jobs() {
     let job = folder.write("job.hcl", JOB);
     let program = programs.join("bin/nomad");
     let mut command = Command::new(&program);
-    command.args(["agent", "-dev", "-log-level=ERROR", &format!("-config={settings}")]).stdout(Stdio::null());
-    let nomad = Nomad { program, address: format!("{host}:4646"), process: command.spawn().unwrap() };
+    command
+        .args([
+            "agent",
+            "-dev",
+            "-log-level=ERROR",
+            &format!("-config={settings}"),
+        ])
+        .stdout(Stdio::null());
+    let nomad = Nomad {
+        program,
+        address: format!("{host}:4646"),
+        process: command.spawn().unwrap(),
+    };
     wait_for("a Nomad client", || {
         let nodes = nomad.run(&["node", "status"])?;
-        if nodes.contains("ready") { Ok(()) } else { Err(nodes) }
+        if nodes.contains("ready") {
+            Ok(())
+        } else {
+            Err(nodes)
+        }
     });
     nomad.run(&["job", "run", "-detach", &job]).unwrap();
-    let health =
-        |query: &str| get(&agent.http(), "", &format!("/v1/health/service/web{query}")).unwrap_or_default().1;
+    let health = |query: &str| {
+        get(&agent.http(), "", &format!("/v1/health/service/web{query}"))
+            .unwrap_or_default()
+            .1
+    };
     wait_for("its service", || {
         let answer = health("?passing&tag=v1");
-        if answer.contains("_nomad-task-") { Ok(()) } else { Err(answer) }
+        if answer.contains("_nomad-task-") {
+            Ok(())
+        } else {
+            Err(answer)
+        }
     });
     nomad.run(&["job", "stop", "-detach", "web"]).unwrap();
     wait_for("the job's service to be removed", || {

@@ -36,12 +36,19 @@ fn check_accessibility(browser: &mut Browser, axe: &str) {
         browser.look(width, 800, is_dark);
         for view in ["map", "members", "services", "topics", "store", "locks"] {
             browser.js(&format!("location.hash = '#/{view}'"));
-            browser.wait(&format!("document.documentElement.dataset.view === '{view}'"), "location.hash");
+            browser.wait(
+                &format!("document.documentElement.dataset.view === '{view}'"),
+                "location.hash",
+            );
             browser.js(&format!("{axe}; 0"));
             let found = browser.js(
                 "axe.run().then(({ violations }) => violations.map((it) => `${it.id}: ${it.nodes.map((node) => node.html)}`))",
             );
-            assert_eq!(found, Value::Array(Vec::new()), "{view}, {width} pixels, dark: {is_dark}");
+            assert_eq!(
+                found,
+                Value::Array(Vec::new()),
+                "{view}, {width} pixels, dark: {is_dark}"
+            );
         }
     }
     browser.look(1280, 800, false);
@@ -51,7 +58,11 @@ fn check_accessibility(browser: &mut Browser, axe: &str) {
 fn filter(browser: &mut Browser) {
     browser.press("/", 191, "/");
     for letter in ["r", "o", "l", "e", "=", "d", "b"] {
-        browser.press(letter, u32::from(letter.as_bytes()[0].to_ascii_uppercase()), letter);
+        browser.press(
+            letter,
+            u32::from(letter.as_bytes()[0].to_ascii_uppercase()),
+            letter,
+        );
     }
     browser.wait("location.hash === '#/map?find=role=db'", "location.hash");
     browser.press("Escape", 27, "");
@@ -70,7 +81,9 @@ fn check_service_panel(browser: &mut Browser) {
 
 #[test]
 fn the_web_ui_shows_what_happens_and_why() {
-    let (Some(axe), Some(mut browser)) = (installed("axe"), start_browser()) else { return };
+    let (Some(axe), Some(mut browser)) = (installed("axe"), start_browser()) else {
+        return;
+    };
     let axe = std::fs::read_to_string(axe.join("axe_playwright_python/axe.min.js")).unwrap();
     let a = Agent::start(101, &["-node=web-1", "-tag=role=web"]);
     let join = format!("-retry-join={}", a.host);
@@ -95,7 +108,10 @@ fn the_web_ui_shows_what_happens_and_why() {
     a.register_web("web-1", &site);
     says(&mut browser, SIDE, "web registered on web-1");
     for id in ["-id=api-1", "-id=api-2"] {
-        thane(&["services", "register", "-name=api", "-tag=canary", id], &a.env());
+        thane(
+            &["services", "register", "-name=api", "-tag=canary", id],
+            &a.env(),
+        );
     }
     says(&mut browser, MAIN, "2 of 2");
     says(&mut browser, SIDE, "api registered on web-1");
@@ -118,15 +134,26 @@ fn the_web_ui_shows_what_happens_and_why() {
     browser.js("location.hash = '#/map'");
     drop(db);
     says(&mut browser, MAIN, "1 failed");
-    says(&mut browser, SIDE, "db-1 has failed: the host is up, but the agent is not running");
-    assert_eq!(browser.js("document.body.textContent.includes('db-1 agrees')"), false);
-    let caching = "fetch('/v1/thane/ui/key/config/color').then((it) => it.headers.get('cache-control'))";
+    says(
+        &mut browser,
+        SIDE,
+        "db-1 has failed: the host is up, but the agent is not running",
+    );
+    assert_eq!(
+        browser.js("document.body.textContent.includes('db-1 agrees')"),
+        false
+    );
+    let caching =
+        "fetch('/v1/thane/ui/key/config/color').then((it) => it.headers.get('cache-control'))";
     assert_eq!(browser.js(caching), "no-store");
     browser.js(
         "[...document.querySelectorAll('.wrong a')].find((it) => it.textContent.includes('db-1')).click()",
     );
     says(&mut browser, SIDE, "was refused: the host is up");
-    browser.wait("location.hash === '#/map?show=member/db-1'", "location.hash");
+    browser.wait(
+        "location.hash === '#/map?show=member/db-1'",
+        "location.hash",
+    );
     browser.js("history.back()");
     browser.wait("location.hash === '#/map'", "location.hash");
 
@@ -146,7 +173,13 @@ fn the_web_ui_shows_what_happens_and_why() {
 fn hang(browser: &mut Browser, agent: &Agent) {
     let signal = |name: &str| {
         let pid = agent.process.0.id().to_string();
-        assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
+        assert!(
+            Command::new("kill")
+                .args([name, &pid])
+                .status()
+                .unwrap()
+                .success()
+        );
     };
     signal("-STOP");
     says(browser, HEADLINE, "web-1 is not responding");
@@ -156,11 +189,17 @@ fn hang(browser: &mut Browser, agent: &Agent) {
 
 #[test]
 fn the_live_page_takes_its_token_from_the_address_and_hides_it() {
-    let Some(mut browser) = start_browser() else { return };
+    let Some(mut browser) = start_browser() else {
+        return;
+    };
     let folder = Folder::new("token");
     let config = folder.write("token.json", r#"{"rpc_auth": "open sesame#1"}"#);
     // The plain `start` helper would wait for a response to a request without a token.
-    let a = Agent::start_with_token(105, &["-node=a", &format!("-config-file={config}")], "open sesame#1");
+    let a = Agent::start_with_token(
+        105,
+        &["-node=a", &format!("-config-file={config}")],
+        "open sesame#1",
+    );
     browser.open(&format!("http://{}/ui/", a.http()));
     says(&mut browser, HEADLINE, "Authentication required");
     browser.js("document.querySelector('.sign-in input').value = 'open sesame#1'; document.querySelector('.sign-in button').click()");
@@ -171,14 +210,21 @@ fn the_live_page_takes_its_token_from_the_address_and_hides_it() {
     let mut env = a.env();
     env.insert("SERF_RPC_AUTH".to_owned(), "open sesame#1".to_owned());
     let address = thane(&["ui", "-print"], &env).stdout;
-    assert!(address.starts_with(&format!("http://{}/ui/#token=", a.http())), "{address}");
+    assert!(
+        address.starts_with(&format!("http://{}/ui/#token=", a.http())),
+        "{address}"
+    );
     // Leave the page first. Otherwise only the URL fragment would change, and the page would not reload.
     browser.open("about:blank");
     browser.open(address.trim());
     says(&mut browser, HEADLINE, "a is alone");
     wait_for("an address without a token", || {
         let address = browser.js("location.href").to_string();
-        if address.contains("sesame") { Err(address) } else { Ok(()) }
+        if address.contains("sesame") {
+            Err(address)
+        } else {
+            Ok(())
+        }
     });
     assert_eq!(browser.complaints(), [""; 0]);
 }
@@ -186,34 +232,58 @@ fn the_live_page_takes_its_token_from_the_address_and_hides_it() {
 /// Browsers allow six connections per host, and keep pages that the user has left in a cache.
 #[test]
 fn a_page_that_was_left_closes_its_stream() {
-    let Some(mut browser) = start_browser() else { return };
+    let Some(mut browser) = start_browser() else {
+        return;
+    };
     let a = Agent::start(107, &["-node=a"]);
     for visit in 1..=8 {
         browser.open("about:blank");
         let began = Instant::now();
         browser.open(&format!("http://{}/ui/", a.http()));
         says(&mut browser, HEADLINE, "a is alone");
-        assert!(began.elapsed() < Duration::from_secs(20), "visit {visit} took {:?}", began.elapsed());
+        assert!(
+            began.elapsed() < Duration::from_secs(20),
+            "visit {visit} took {:?}",
+            began.elapsed()
+        );
     }
 }
 
 #[test]
 fn the_locks_view_shows_holders_waiters_and_stale_data_as_text() {
-    let (Some(axe), Some(mut browser)) = (installed("axe"), start_browser()) else { return };
+    let (Some(axe), Some(mut browser)) = (installed("axe"), start_browser()) else {
+        return;
+    };
     let axe = std::fs::read_to_string(axe.join("axe_playwright_python/axe.min.js")).unwrap();
     let folder = Folder::new("locks-view");
     let data = format!("-data-dir={}/data", folder.path().display());
     let voter = Agent::start(142, &["-node=voter", "-order-voters=voter", &data]);
-    let viewer = Agent::start(143, &["-node=viewer", &format!("-retry-join={}", voter.host)]);
+    let viewer = Agent::start(
+        143,
+        &["-node=viewer", &format!("-retry-join={}", voter.host)],
+    );
     wait_for("a leader", || {
-        let answer = thane(&["kv", "-consistent", "put", "config/motd", ODD_NAME], &viewer.env());
-        if answer.exit_code == Some(0) { Ok(()) } else { Err(answer.stdout) }
+        let answer = thane(
+            &["kv", "-consistent", "put", "config/motd", ODD_NAME],
+            &viewer.env(),
+        );
+        if answer.exit_code == Some(0) {
+            Ok(())
+        } else {
+            Err(answer.stdout)
+        }
     });
     // The job ends when the test closes its input.
     let lock = |agent: &Agent| {
         let mut command = program();
         command.args(["lock", ODD_NAME, "cat"]).envs(agent.env());
-        Reaped(command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap())
+        Reaped(
+            command
+                .stdin(Stdio::piped())
+                .stderr(Stdio::null())
+                .spawn()
+                .unwrap(),
+        )
     };
     let _holder = lock(&voter);
     browser.look(1280, 800, false);
@@ -222,9 +292,14 @@ fn the_locks_view_shows_holders_waiters_and_stale_data_as_text() {
         says(&mut browser, MAIN, text);
     }
     let _waiter = lock(&viewer);
-    says(&mut browser, "(document.querySelector('.locks ol')?.textContent ?? '')", "viewer");
+    says(
+        &mut browser,
+        "(document.querySelector('.locks ol')?.textContent ?? '')",
+        "viewer",
+    );
     browser.js("location.hash = '#/members'");
-    let marked = "[...document.querySelectorAll('.role')].map((it) => it.parentNode.textContent).join()";
+    let marked =
+        "[...document.querySelectorAll('.role')].map((it) => it.parentNode.textContent).join()";
     browser.wait(&format!("{marked} === 'voter voter'"), MAIN);
     browser.js("location.hash = '#/map'");
     says(&mut browser, MAIN, "consistent keys");
@@ -242,7 +317,11 @@ fn the_locks_view_shows_holders_waiters_and_stale_data_as_text() {
     drop(voter);
     says(&mut browser, MAIN, "Stale for");
     says(&mut browser, HEADLINE, "Quorum lost");
-    says(&mut browser, "document.getElementById('main').innerText", "Fencing token");
+    says(
+        &mut browser,
+        "document.getElementById('main').innerText",
+        "Fencing token",
+    );
     assert_eq!(browser.complaints(), [""; 0]);
 }
 
@@ -267,22 +346,42 @@ const PICTURE_BYTES_MAX: usize = 300_000;
 /// With `THANE_BLESS=1`, the screenshot is written into the manual.
 #[test]
 fn the_picture_of_the_readme_is_made_of_real_agents() {
-    let Some(mut browser) = start_browser() else { return };
+    let Some(mut browser) = start_browser() else {
+        return;
+    };
     let site = Site::start(110, "shop");
     let folder = Folder::new("picture");
     let mut agents: Vec<Agent> = Vec::new();
     for ((name, place, service), last) in CAST.into_iter().zip(111..) {
-        let seed = agents.first().map(|seed| format!("-retry-join={}", seed.host));
+        let seed = agents
+            .first()
+            .map(|seed| format!("-retry-join={}", seed.host));
         let name = format!("-node={name}");
         let place = format!("-tag=dc={place}");
         let data = format!("-data-dir={}/{last}", folder.path().display());
-        let flags: Vec<&str> = [name.as_str(), &place, &data].into_iter().chain(seed.as_deref()).collect();
+        let flags: Vec<&str> = [name.as_str(), &place, &data]
+            .into_iter()
+            .chain(seed.as_deref())
+            .collect();
         let agent = Agent::start(last, &flags);
         let is_unhealthy = name == "-node=api-3";
-        let checked = if is_unhealthy { format!("{}:1", site.host) } else { site.address() };
+        let checked = if is_unhealthy {
+            format!("{}:1", site.host)
+        } else {
+            site.address()
+        };
         let check = format!("-check-tcp={checked}");
-        let register = ["services", "register", "-port=8080", "-check-interval=1s", &check];
-        let answer = thane(&[&register[..], &[&format!("-name={service}")]].concat(), &agent.env());
+        let register = [
+            "services",
+            "register",
+            "-port=8080",
+            "-check-interval=1s",
+            &check,
+        ];
+        let answer = thane(
+            &[&register[..], &[&format!("-name={service}")]].concat(),
+            &agent.env(),
+        );
         assert_eq!(answer.exit_code, Some(0), "{answer:?}");
         agents.push(agent);
     }
@@ -291,7 +390,10 @@ fn the_picture_of_the_readme_is_made_of_real_agents() {
     says(&mut browser, MAIN, "11 alive");
     says(&mut browser, SIDE, "checkout is unhealthy on api-3");
     says(&mut browser, MAIN, "4 of 4");
-    thane(&["event", "deploy", "storefront 2026.12.2"], &agents[0].env());
+    thane(
+        &["event", "deploy", "storefront 2026.12.2"],
+        &agents[0].env(),
+    );
     agents.remove(2);
     says(&mut browser, SIDE, "web-3 has failed");
     // Wait for the rings around recently changed members to fade.
@@ -299,7 +401,11 @@ fn the_picture_of_the_readme_is_made_of_real_agents() {
     let picture = browser.picture();
     assert!(picture.len() < PICTURE_BYTES_MAX, "{} bytes", picture.len());
     if std::env::var_os("THANE_BLESS").is_some() {
-        std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/page.png"), picture).unwrap();
+        std::fs::write(
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/page.png"),
+            picture,
+        )
+        .unwrap();
     }
 }
 
@@ -312,14 +418,21 @@ struct Simulation {
 impl Simulation {
     fn start(setup: &[&str]) -> Self {
         let mut command = program();
-        command.args(["sim", "-ui", "-nodes=2000", "-set", "zones=6"]).args(setup);
+        command
+            .args(["sim", "-ui", "-nodes=2000", "-set", "zones=6"])
+            .args(setup);
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
-        let output = BufReader::new(process.stdout.take().unwrap()).lines().map_while(Result::ok);
+        let output = BufReader::new(process.stdout.take().unwrap())
+            .lines()
+            .map_while(Result::ok);
         let address = output.into_iter().find_map(|line| {
             let (_, address) = line.split_once("web UI is at ")?;
             Some(address.split(';').next()?.to_owned())
         });
-        Self { address: address.unwrap(), _process: Reaped(process) }
+        Self {
+            address: address.unwrap(),
+            _process: Reaped(process),
+        }
     }
 }
 
@@ -327,7 +440,10 @@ impl Simulation {
 fn received(browser: &mut Browser) -> u64 {
     browser.js("0");
     let bytes = browser.take_events("Network.dataReceived");
-    bytes.iter().filter_map(|event| event["params"]["encodedDataLength"].as_u64()).sum()
+    bytes
+        .iter()
+        .filter_map(|event| event["params"]["encodedDataLength"].as_u64())
+        .sum()
 }
 
 /// `cargo test --release -p thane-agent --test clients -- --ignored --nocapture page::` prints the web UI's resource usage.
@@ -339,14 +455,22 @@ fn what_the_page_costs() {
     let quiet = Simulation::start(&["-set", "duration=10m"]);
     browser.open(&quiet.address);
     says(&mut browser, MAIN, "2,000 alive");
-    eprintln!("the first load with 2,000 members: {} bytes", received(&mut browser));
+    eprintln!(
+        "the first load with 2,000 members: {} bytes",
+        received(&mut browser)
+    );
     std::thread::sleep(Duration::from_secs(60));
     received(&mut browser);
     std::thread::sleep(Duration::from_secs(60));
     eprintln!("a quiet minute: {} bytes", received(&mut browser));
     drop(quiet);
 
-    let cut = Simulation::start(&["-fault", "partition 20% at 10s for 60s", "-set", "duration=60s"]);
+    let cut = Simulation::start(&[
+        "-fault",
+        "partition 20% at 10s for 60s",
+        "-set",
+        "duration=60s",
+    ]);
     browser.open(&cut.address);
     browser.wait(&format!("/[1-9][0-9]* suspect/.test({MAIN})"), HEADLINE);
     let frames = browser.js(
@@ -369,24 +493,48 @@ fn what_the_page_costs() {
     std::thread::sleep(Duration::from_secs(5));
     let used = || {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", agent.process.0.id())).unwrap();
-        let fields = stat.rsplit_once(") ").unwrap().1.split(' ').skip(11).take(2);
-        fields.map(|ticks| ticks.parse::<u64>().unwrap()).sum::<u64>()
+        let fields = stat
+            .rsplit_once(") ")
+            .unwrap()
+            .1
+            .split(' ')
+            .skip(11)
+            .take(2);
+        fields
+            .map(|ticks| ticks.parse::<u64>().unwrap())
+            .sum::<u64>()
     };
     let before = used();
     std::thread::sleep(Duration::from_secs(30));
     // A tick is a hundredth of a second.
-    eprintln!("an agent with {} open pages: {:.2} % of a core", pages.len(), (used() - before) as f64 / 30.0);
+    eprintln!(
+        "an agent with {} open pages: {:.2} % of a core",
+        pages.len(),
+        (used() - before) as f64 / 30.0
+    );
 }
 
 #[test]
 fn a_click_on_the_map_of_cells_leads_into_one() {
-    let Some(mut browser) = start_browser() else { return };
+    let Some(mut browser) = start_browser() else {
+        return;
+    };
     let a = Agent::start(124, &["-node=web-1", "-cell=eu"]);
-    let _odd =
-        Agent::start(125, &[&format!("-node={ODD_NAME}"), "-cell=us", &format!("-retry-join={}", a.host)]);
+    let _odd = Agent::start(
+        125,
+        &[
+            &format!("-node={ODD_NAME}"),
+            "-cell=us",
+            &format!("-retry-join={}", a.host),
+        ],
+    );
     wait_for("the other cell", || {
         let cells = thane(&["cells"], &a.env()).stdout;
-        if cells.contains("2 cells") { Ok(()) } else { Err(cells) }
+        if cells.contains("2 cells") {
+            Ok(())
+        } else {
+            Err(cells)
+        }
     });
     browser.open(&format!("http://{}/ui/#/cells", a.http()));
     says(&mut browser, MAIN, "2 live members in 2 cells");

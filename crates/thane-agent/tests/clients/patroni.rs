@@ -29,15 +29,30 @@ struct Programs {
 impl Programs {
     fn installed() -> Option<Self> {
         let patroni = installed("patroni")?;
-        let postgres = installed("postgresql")?.join("bin/postgres").canonicalize().unwrap();
-        Some(Self { patroni, postgresql: postgres.parent().unwrap().to_owned() })
+        let postgres = installed("postgresql")?
+            .join("bin/postgres")
+            .canonicalize()
+            .unwrap();
+        Some(Self {
+            patroni,
+            postgresql: postgres.parent().unwrap().to_owned(),
+        })
     }
 
     fn start_patroni(&self, settings: &Path) -> Reaped {
         let mut command = unprivileged(Path::new("python3"));
-        command.args(["-B", "-m", "patroni"]).arg(settings).env("PYTHONPATH", &self.patroni);
+        command
+            .args(["-B", "-m", "patroni"])
+            .arg(settings)
+            .env("PYTHONPATH", &self.patroni);
         // By default, Patroni writes a password file into its home directory.
-        Reaped(command.env("HOME", settings.parent().unwrap()).stdout(Stdio::null()).spawn().unwrap())
+        Reaped(
+            command
+                .env("HOME", settings.parent().unwrap())
+                .stdout(Stdio::null())
+                .spawn()
+                .unwrap(),
+        )
     }
 
     fn patronictl(&self, settings: &Path, subcommand: &str) -> String {
@@ -61,7 +76,9 @@ fn unprivileged(program: &Path) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--reuid=postgres", "--regid=postgres", "--clear-groups"]);
     // Python and the clients may be in a directory that only root can read.
-    command.args(["--inh-caps=+dac_override", "--ambient-caps=+dac_override"]).arg(program);
+    command
+        .args(["--inh-caps=+dac_override", "--ambient-caps=+dac_override"])
+        .arg(program);
     command
 }
 
@@ -85,7 +102,13 @@ struct Machine<'a> {
 }
 
 impl<'a> Machine<'a> {
-    fn start(name: &'static str, host: &str, store: &Store, programs: &'a Programs, folder: &Folder) -> Self {
+    fn start(
+        name: &'static str,
+        host: &str,
+        store: &Store,
+        programs: &'a Programs,
+        folder: &Folder,
+    ) -> Self {
         let data = folder.path().join(name);
         let settings = json!({
             "scope": "demo",
@@ -119,7 +142,12 @@ impl<'a> Machine<'a> {
             },
         });
         let settings = folder.write(&format!("{name}.json"), &settings.to_string());
-        Self { name, data, programs, patroni: programs.start_patroni(Path::new(&settings)) }
+        Self {
+            name,
+            data,
+            programs,
+            patroni: programs.start_patroni(Path::new(&settings)),
+        }
     }
 
     /// Kills Patroni and Postgres without warning, as a power failure does.
@@ -127,11 +155,19 @@ impl<'a> Machine<'a> {
         self.patroni.0.kill().unwrap();
         let file = std::fs::read_to_string(self.data.join("postmaster.pid")).unwrap();
         let postmaster = file.lines().next().unwrap();
-        assert!(Command::new("kill").args(["-KILL", postmaster]).status().unwrap().success());
+        assert!(
+            Command::new("kill")
+                .args(["-KILL", postmaster])
+                .status()
+                .unwrap()
+                .success()
+        );
     }
 
     fn power_on(&mut self) {
-        self.patroni = self.programs.start_patroni(&self.data.with_extension("json"));
+        self.patroni = self
+            .programs
+            .start_patroni(&self.data.with_extension("json"));
     }
 }
 
@@ -140,30 +176,44 @@ impl Drop for Machine<'_> {
         // Patroni would start PostgreSQL again.
         _ = self.patroni.0.kill();
         let mut stop = unprivileged(&self.programs.postgresql.join("pg_ctl"));
-        stop.args(["stop", "--silent", "--mode=immediate", "--pgdata"]).arg(&self.data);
+        stop.args(["stop", "--silent", "--mode=immediate", "--pgdata"])
+            .arg(&self.data);
         _ = stop.status();
     }
 }
 
 /// Returns the working servers by role: `leader`, `sync_standby` or `replica`.
 fn roles(hosts: &[String]) -> BTreeMap<String, String> {
-    let answer = hosts.iter().find_map(|host| get(&format!("{host}:8008"), "", "/cluster"));
+    let answer = hosts
+        .iter()
+        .find_map(|host| get(&format!("{host}:8008"), "", "/cluster"));
     let (_, body) = answer.unwrap_or_default();
     let cluster: Value = serde_json::from_str(&body).unwrap_or_default();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let members = cluster["members"].as_array().into_iter().flatten();
     // A replica that runs may have to be rewound before it can follow the leader.
     let works = |member: &&Value| {
-        let state = if member["role"] == "leader" { "running" } else { "streaming" };
+        let state = if member["role"] == "leader" {
+            "running"
+        } else {
+            "streaming"
+        };
         member["state"] == state
     };
-    members.filter(works).map(|member| (text(&member["role"]), text(&member["name"]))).collect()
+    members
+        .filter(works)
+        .map(|member| (text(&member["role"]), text(&member["name"])))
+        .collect()
 }
 
 fn wait_for_all_roles(hosts: &[String]) {
     wait_for("a leader, a synchronous standby and a replica", || {
         let roles = roles(hosts);
-        if roles.len() == 3 { Ok(()) } else { Err(format!("{roles:?}")) }
+        if roles.len() == 3 {
+            Ok(())
+        } else {
+            Err(format!("{roles:?}"))
+        }
     });
 }
 
@@ -176,9 +226,16 @@ struct Database {
 
 impl Database {
     fn run(&self, sql: &str) -> Result<String, String> {
-        let output = Command::new(&self.psql).args(["-XAtqc", sql, &self.address]).output().unwrap();
+        let output = Command::new(&self.psql)
+            .args(["-XAtqc", sql, &self.address])
+            .output()
+            .unwrap();
         let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        if output.status.success() { Ok(text) } else { Err(format!("{output:?}")) }
+        if output.status.success() {
+            Ok(text)
+        } else {
+            Err(format!("{output:?}"))
+        }
     }
 
     /// Writes rows 1, 2, 3 and so on. Sends each number once the row is committed, until the receiver is gone.
@@ -206,8 +263,9 @@ impl<'a> Cluster<'a> {
     fn start(programs: &'a Programs, folder: &Folder, stores: &[Store; 3], hosts: [u8; 3]) -> Self {
         let names = ["pg1", "pg2", "pg3"];
         let hosts = hosts.map(own_host);
-        let machines =
-            (0..3).map(|at| Machine::start(names[at], &hosts[at], &stores[at], programs, folder)).collect();
+        let machines = (0..3)
+            .map(|at| Machine::start(names[at], &hosts[at], &stores[at], programs, folder))
+            .collect();
         wait_for("a leader", || leader(&hosts));
         wait_for_all_roles(&hosts);
 
@@ -215,19 +273,32 @@ impl<'a> Cluster<'a> {
             "host={} port=5432 user=postgres dbname=postgres target_session_attrs=read-write connect_timeout=2",
             hosts.join(",")
         );
-        let database = Database { psql: programs.postgresql.join("psql"), address };
-        database.run("CREATE TABLE rows (number int PRIMARY KEY)").unwrap();
+        let database = Database {
+            psql: programs.postgresql.join("psql"),
+            address,
+        };
+        database
+            .run("CREATE TABLE rows (number int PRIMARY KEY)")
+            .unwrap();
         let (sender, committed) = mpsc::channel();
         let writer = database.clone();
         std::thread::spawn(move || writer.write_rows(&sender));
         assert_eq!(committed.iter().nth(49), Some(50));
-        Self { machines, hosts, database, committed }
+        Self {
+            machines,
+            hosts,
+            database,
+            committed,
+        }
     }
 
     /// The index of the machine that accepts writes.
     fn primary(&self) -> Result<usize, String> {
         let host = self.database.run("SELECT host(inet_server_addr())")?;
-        self.hosts.iter().position(|known| *known == host).ok_or(host)
+        self.hosts
+            .iter()
+            .position(|known| *known == host)
+            .ok_or(host)
     }
 
     fn wait_for_another_primary(&self, former: usize) {
@@ -243,18 +314,26 @@ impl<'a> Cluster<'a> {
         while self.committed.try_recv().is_ok() {}
         let last = self.committed.iter().nth(9).unwrap();
         let count = format!("SELECT count(*) FROM rows WHERE number <= {last}");
-        assert_eq!(self.database.run(&count), Ok(last.to_string()), "a committed row is lost");
+        assert_eq!(
+            self.database.run(&count),
+            Ok(last.to_string()),
+            "a committed row is lost"
+        );
     }
 }
 
 fn leader(hosts: &[String]) -> Result<String, String> {
-    roles(hosts).remove("leader").ok_or_else(|| "there is none".to_owned())
+    roles(hosts)
+        .remove("leader")
+        .ok_or_else(|| "there is none".to_owned())
 }
 
 #[test]
 #[ignore = "`cargo xtask clients --all` runs it"]
 fn no_committed_row_is_lost_with_the_machine_of_the_primary() {
-    let Some(programs) = Programs::installed() else { return };
+    let Some(programs) = Programs::installed() else {
+        return;
+    };
     let folder = Folder::new("patroni");
     let acl = Enforcing::start(91, &folder);
     let token = acl.token_from_manual("service/demo", "");
@@ -272,17 +351,26 @@ fn no_committed_row_is_lost_with_the_machine_of_the_primary() {
 #[test]
 #[ignore = "`cargo xtask clients --all` runs it"]
 fn the_same_failover_is_timed_with_etcd() {
-    let (Some(programs), Some(etcd)) = (Programs::installed(), installed("etcd")) else { return };
+    let (Some(programs), Some(etcd)) = (Programs::installed(), installed("etcd")) else {
+        return;
+    };
     let folder = Folder::new("patroni-etcd");
     let host = own_host(95);
     let mut command = Command::new(etcd.join("bin/etcd"));
     command.args(
-        ["--listen-client-urls", "--advertise-client-urls"].map(|flag| format!("{flag}=http://{host}:2379")),
+        ["--listen-client-urls", "--advertise-client-urls"]
+            .map(|flag| format!("{flag}=http://{host}:2379")),
     );
-    command.arg(format!("--listen-peer-urls=http://{host}:2380")).current_dir(folder.path());
+    command
+        .arg(format!("--listen-peer-urls=http://{host}:2380"))
+        .current_dir(folder.path());
     let _etcd = Reaped(command.stderr(Stdio::null()).spawn().unwrap());
-    let took =
-        fail_over(&programs, &folder, ("etcd3", json!({"host": format!("{host}:2379")})), [96, 97, 98]);
+    let took = fail_over(
+        &programs,
+        &folder,
+        ("etcd3", json!({"host": format!("{host}:2379")})),
+        [96, 97, 98],
+    );
     println!("with etcd another server takes writes after {took:.1?}");
 }
 
@@ -293,13 +381,24 @@ fn fail_over(
     (kind, settings): (&'static str, Value),
     hosts: [u8; 3],
 ) -> Duration {
-    let store = Store { kind, settings, retry_timeout: 3 };
-    let mut cluster = Cluster::start(programs, folder, &[store.clone(), store.clone(), store], hosts);
+    let store = Store {
+        kind,
+        settings,
+        retry_timeout: 3,
+    };
+    let mut cluster = Cluster::start(
+        programs,
+        folder,
+        &[store.clone(), store.clone(), store],
+        hosts,
+    );
 
     let primary = cluster.primary().unwrap();
     cluster.machines[primary].lose_power();
     let since = Instant::now();
-    wait_for("a commit", || cluster.database.run("CREATE TABLE IF NOT EXISTS later ()"));
+    wait_for("a commit", || {
+        cluster.database.run("CREATE TABLE IF NOT EXISTS later ()")
+    });
     let took = since.elapsed();
     cluster.wait_for_another_primary(primary);
     cluster.assert_no_row_is_lost();
@@ -309,7 +408,9 @@ fn fail_over(
     wait_for_all_roles(&cluster.hosts);
     let table = programs.patronictl(&lost.data.with_extension("json"), "list");
     let is_listed = |name: &str, role: &str| {
-        table.lines().any(|line| line.contains(&format!("| {name} ")) && line.contains(role))
+        table
+            .lines()
+            .any(|line| line.contains(&format!("| {name} ")) && line.contains(role))
     };
     assert!(
         is_listed(&leader(&cluster.hosts).unwrap(), "Leader") && !is_listed(lost.name, "Leader"),
@@ -332,13 +433,21 @@ fn stores_at(network: &Network, first: usize) -> [Store; 3] {
 #[test]
 #[ignore = "`cargo xtask clients --all` runs it"]
 fn the_primary_stays_and_can_fail_over_while_one_voter_is_cut_from_the_others() {
-    let Some(programs) = Programs::installed() else { return };
-    let Some(network) = Network::start(3) else { return };
+    let Some(programs) = Programs::installed() else {
+        return;
+    };
+    let Some(network) = Network::start(3) else {
+        return;
+    };
     let folder = Folder::new("patroni-non-voters");
     let mut cluster = Cluster::start(&programs, &folder, &stores_at(&network, 3), [92, 93, 94]);
 
     // A demotion restarts the server, so the start time also reveals a demotion that ended between two queries.
-    let identity = || cluster.database.run("SELECT inet_server_addr(), pg_postmaster_start_time()");
+    let identity = || {
+        cluster
+            .database
+            .run("SELECT inet_server_addr(), pg_postmaster_start_time()")
+    };
     let original = identity().unwrap();
     for voter in 0..3 {
         network.cut_from_other_voters(voter);
@@ -367,17 +476,31 @@ fn the_primary_stays_and_can_fail_over_while_one_voter_is_cut_from_the_others() 
 #[test]
 #[ignore = "`cargo xtask clients --all` runs it"]
 fn another_server_takes_over_when_the_voter_of_the_primary_is_cut_from_the_others() {
-    let Some(programs) = Programs::installed() else { return };
-    let Some(network) = Network::start(0) else { return };
+    let Some(programs) = Programs::installed() else {
+        return;
+    };
+    let Some(network) = Network::start(0) else {
+        return;
+    };
     let folder = Folder::new("patroni-voters");
     let cluster = Cluster::start(&programs, &folder, &stores_at(&network, 0), [92, 93, 94]);
 
     let primary = cluster.primary().unwrap();
-    let address = format!("host={} port=5432 user=postgres dbname=postgres", cluster.hosts[primary]);
-    let former = Database { address, ..cluster.database.clone() };
+    let address = format!(
+        "host={} port=5432 user=postgres dbname=postgres",
+        cluster.hosts[primary]
+    );
+    let former = Database {
+        address,
+        ..cluster.database.clone()
+    };
     network.cut_from_other_voters(primary);
     cluster.wait_for_another_primary(primary);
-    assert_ne!(former.run("SELECT pg_is_in_recovery()").as_deref(), Ok("f"), "there are two primaries");
+    assert_ne!(
+        former.run("SELECT pg_is_in_recovery()").as_deref(),
+        Ok("f"),
+        "there are two primaries"
+    );
     cluster.assert_no_row_is_lost();
 
     network.heal();
@@ -389,7 +512,9 @@ fn another_server_takes_over_when_the_voter_of_the_primary_is_cut_from_the_other
 fn the_setup_of_the_manual_elects_a_primary_that_dns_finds() {
     const PAGE: &str = include_str!("../../../../docs/how-to/patroni.md");
 
-    let Some(programs) = Programs::installed() else { return };
+    let Some(programs) = Programs::installed() else {
+        return;
+    };
     let names = ["pg1", "pg2", "pg3"];
     let hosts = [161, 162, 163].map(own_host);
     let folders = names.map(Folder::new);
@@ -404,10 +529,16 @@ fn the_setup_of_the_manual_elects_a_primary_that_dns_finds() {
             .replace("127.0.0.1", host)
             .replace("10.0.0.0/24", "127.0.0.0/8")
             .replace("/var/lib", &directory.to_string())
-            .replace("/usr/lib/postgresql/17/bin", programs.postgresql.to_str().unwrap())
+            .replace(
+                "/usr/lib/postgresql/17/bin",
+                programs.postgresql.to_str().unwrap(),
+            )
             .replace(":5432", &format!(":{}", 15432 + at));
         for (number, seed) in (1..).zip(&hosts) {
-            text = text.replace(&format!("-retry-join=10.0.0.{number}"), &format!("-retry-join={seed}"));
+            text = text.replace(
+                &format!("-retry-join=10.0.0.{number}"),
+                &format!("-retry-join={seed}"),
+            );
         }
         text.replace("10.0.0.1", host)
     };
@@ -415,15 +546,23 @@ fn the_setup_of_the_manual_elects_a_primary_that_dns_finds() {
         let line = adapt(block(PAGE, "sh", "thane agent"), at);
         let mut agent = program();
         agent.args(line.split_whitespace().skip(1).filter(|word| *word != "\\"));
-        agent.args([format!("-rpc-addr={}:7373", hosts[at]), format!("-dns-addr={}:8600", hosts[at])]);
+        agent.args([
+            format!("-rpc-addr={}:7373", hosts[at]),
+            format!("-dns-addr={}:8600", hosts[at]),
+        ]);
         Reaped(agent.stdout(Stdio::null()).spawn().unwrap())
     });
-    wait_for("a Raft leader", || match get(&format!("{}:8500", hosts[2]), "", "/v1/kv/none") {
-        Some((404, _)) => Ok(()),
-        response => Err(format!("{response:?}")),
+    wait_for("a Raft leader", || {
+        match get(&format!("{}:8500", hosts[2]), "", "/v1/kv/none") {
+            Some((404, _)) => Ok(()),
+            response => Err(format!("{response:?}")),
+        }
     });
     let _machines = [0, 1, 2].map(|at| {
-        let file = folders[at].write("patroni.yml", &adapt(block(PAGE, "yaml", "scope: demo"), at));
+        let file = folders[at].write(
+            "patroni.yml",
+            &adapt(block(PAGE, "yaml", "scope: demo"), at),
+        );
         let data = folders[at].path().join("postgresql/demo");
         Machine {
             name: names[at],
@@ -435,6 +574,14 @@ fn the_setup_of_the_manual_elects_a_primary_that_dns_finds() {
     let primary = wait_for("a leader", || leader(&hosts));
     wait_for_all_roles(&hosts);
     let primary = names.iter().position(|name| *name == primary).unwrap();
-    wait_for_address(&format!("{}:8600", hosts[0]), "primary.demo.service.consul", &hosts[primary]);
-    assert!(programs.patronictl(&folders[0].path().join("patroni.yml"), "list").contains("Leader"));
+    wait_for_address(
+        &format!("{}:8600", hosts[0]),
+        "primary.demo.service.consul",
+        &hosts[primary],
+    );
+    assert!(
+        programs
+            .patronictl(&folders[0].path().join("patroni.yml"), "list")
+            .contains("Leader")
+    );
 }

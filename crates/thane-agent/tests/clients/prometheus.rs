@@ -17,19 +17,25 @@ use crate::support::{Reaped, wait_for};
 fn with_resolver(resolvers: &str, program: &Path) -> Command {
     let mut command = Command::new("unshare");
     let script = "mount --bind \"$0\" /etc/resolv.conf && exec \"$@\"";
-    command.args(["--mount", "sh", "-c", script, resolvers]).arg(program);
+    command
+        .args(["--mount", "sh", "-c", script, resolvers])
+        .arg(program);
     command
 }
 
 #[test]
 fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
-    let Some(programs) = installed("prometheus") else { return };
+    let Some(programs) = installed("prometheus") else {
+        return;
+    };
     // Prometheus queries the machine's name servers, which must be on port 53.
     let dns = own_host(41);
     let folder = Folder::new("prometheus");
     let resolvers = folder.write("resolv.conf", &format!("nameserver {dns}\n"));
     let has_dns = UdpSocket::bind((dns.as_str(), 53)).is_ok()
-        && with_resolver(&resolvers, Path::new("true")).status().is_ok_and(|status| status.success());
+        && with_resolver(&resolvers, Path::new("true"))
+            .status()
+            .is_ok_and(|status| status.success());
     let flag = format!("-dns-addr={dns}:53");
     let flags = ["-node=a", "-tag=rack=r1", flag.as_str()];
     let agent = Agent::start(41, if has_dns { &flags } else { &flags[..2] });
@@ -39,7 +45,10 @@ fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
     let http = agent.http();
     // `refresh_interval` sets the pause between two queries.
     let mut jobs = vec![
-        ("consul", format!("consul_sd_configs: [{{server: '{http}', refresh_interval: 1s}}]")),
+        (
+            "consul",
+            format!("consul_sd_configs: [{{server: '{http}', refresh_interval: 1s}}]"),
+        ),
         (
             "tagged",
             format!(
@@ -49,7 +58,9 @@ fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
         ),
         (
             "http",
-            format!("http_sd_configs: [{{url: 'http://{http}/v1/sd/prometheus', refresh_interval: 1s}}]"),
+            format!(
+                "http_sd_configs: [{{url: 'http://{http}/v1/sd/prometheus', refresh_interval: 1s}}]"
+            ),
         ),
     ];
     if has_dns {
@@ -58,17 +69,40 @@ fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
     } else {
         eprintln!("skipped discovery by DNS, which requires root");
     }
-    let scrape: Vec<_> =
-        jobs.iter().map(|(name, how)| format!("  - job_name: {name}\n    {how}\n")).collect();
-    let settings = folder.write("prometheus.yml", &format!("scrape_configs:\n{}", scrape.concat()));
+    let scrape: Vec<_> = jobs
+        .iter()
+        .map(|(name, how)| format!("  - job_name: {name}\n    {how}\n"))
+        .collect();
+    let settings = folder.write(
+        "prometheus.yml",
+        &format!("scrape_configs:\n{}", scrape.concat()),
+    );
     let program = programs.join("bin/prometheus");
-    let mut prometheus = if has_dns { with_resolver(&resolvers, &program) } else { Command::new(program) };
+    let mut prometheus = if has_dns {
+        with_resolver(&resolvers, &program)
+    } else {
+        Command::new(program)
+    };
     let address = format!("{}:9090", own_host(44));
-    prometheus.args([format!("--config.file={settings}"), format!("--web.listen-address={address}")]);
-    prometheus.arg(format!("--storage.tsdb.path={}", folder.path().join("data").display()));
-    let _prometheus = Reaped(prometheus.args(["--log.level=error"]).stdout(Stdio::null()).spawn().unwrap());
+    prometheus.args([
+        format!("--config.file={settings}"),
+        format!("--web.listen-address={address}"),
+    ]);
+    prometheus.arg(format!(
+        "--storage.tsdb.path={}",
+        folder.path().join("data").display()
+    ));
+    let _prometheus = Reaped(
+        prometheus
+            .args(["--log.level=error"])
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap(),
+    );
     wait_for("Prometheus", || {
-        get(&address, "", "/-/ready").filter(|response| response.0 == 200).ok_or(String::new())
+        get(&address, "", "/-/ready")
+            .filter(|response| response.0 == 200)
+            .ok_or(String::new())
     });
     // Prometheus batches discovery results for 5 s, so it must notice the second instance within that time.
     agent.register_web("web-2", &two);
@@ -77,7 +111,11 @@ fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
         .flat_map(|(job, _)| {
             [&one, &two].map(|site| {
                 // SRV records contain names rather than addresses.
-                let instance = if *job == "dns" { site.name_in_dns() } else { site.address() };
+                let instance = if *job == "dns" {
+                    site.name_in_dns()
+                } else {
+                    site.address()
+                };
                 ((*job).to_owned(), instance)
             })
         })
@@ -92,13 +130,25 @@ fn wait_for_targets(address: &str, wanted: &BTreeSet<(String, String)>) {
     wait_for("all targets", || {
         let (_, answer) = get(address, "", "/api/v1/targets?state=active").unwrap_or_default();
         let answer: Value = serde_json::from_str(&answer).unwrap_or_default();
-        let targets = answer["data"]["activeTargets"].as_array().cloned().unwrap_or_default();
+        let targets = answer["data"]["activeTargets"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let found: BTreeSet<_> = targets
             .iter()
-            .map(|target| (text(&target["scrapePool"]), text(&target["labels"]["instance"])))
+            .map(|target| {
+                (
+                    text(&target["scrapePool"]),
+                    text(&target["labels"]["instance"]),
+                )
+            })
             .collect();
-        if found == *wanted { Ok(()) } else { Err(format!("{found:?}")) }
+        if found == *wanted {
+            Ok(())
+        } else {
+            Err(format!("{found:?}"))
+        }
     });
 }
 
@@ -108,30 +158,48 @@ fn start(programs: &Path, last: u8, configuration: &str) -> (String, Reaped, Fol
     let address = format!("{}:9090", own_host(last));
     folder.write("prometheus.yml", configuration);
     let mut prometheus = Command::new(programs.join("bin/prometheus"));
-    prometheus.args(["--log.level=error", &format!("--web.listen-address={address}")]);
-    (address, Reaped(prometheus.current_dir(folder.path()).spawn().unwrap()), folder)
+    prometheus.args([
+        "--log.level=error",
+        &format!("--web.listen-address={address}"),
+    ]);
+    (
+        address,
+        Reaped(prometheus.current_dir(folder.path()).spawn().unwrap()),
+        folder,
+    )
 }
 
 #[test]
 #[ignore = "`cargo xtask clients --all` runs it"]
 fn prometheus_works_with_the_configurations_of_the_manual() {
-    let Some(programs) = installed("prometheus") else { return };
+    let Some(programs) = installed("prometheus") else {
+        return;
+    };
     let agent = Agent::start(181, &["-node=a"]);
     let site = Site::start(182, "one");
     agent.register_web("web-1", &site);
-    let by_consul = block(PAGE, "yaml", "consul_sd_configs").replace("127.0.0.1:8500", &agent.http());
+    let by_consul =
+        block(PAGE, "yaml", "consul_sd_configs").replace("127.0.0.1:8500", &agent.http());
     let reference = include_str!("../../../../docs/reference/consul-api.md");
-    let by_http = block(reference, "yaml", "http_sd_configs").replace("localhost:8500", &agent.http());
-    let discovering = [start(&programs, 183, &by_consul), start(&programs, 184, &by_http)];
+    let by_http =
+        block(reference, "yaml", "http_sd_configs").replace("localhost:8500", &agent.http());
+    let discovering = [
+        start(&programs, 183, &by_consul),
+        start(&programs, 184, &by_http),
+    ];
 
     let hosts = [185, 186, 187];
-    let _agents = hosts.map(|last| Agent::start(last, &[&format!("-metrics-addr={}:9373", own_host(last))]));
+    let _agents =
+        hosts.map(|last| Agent::start(last, &[&format!("-metrics-addr={}:9373", own_host(last))]));
     let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging");
     let monitoring = include_str!("../../../../docs/operations/monitoring.md");
-    let mut configuration = block(monitoring, "yaml", "rule_files").replace("/usr/share/thane", rules);
+    let mut configuration =
+        block(monitoring, "yaml", "rule_files").replace("/usr/share/thane", rules);
     for (number, last) in (1..).zip(hosts) {
-        configuration =
-            configuration.replace(&format!("\"10.0.0.{number}:"), &format!("\"{}:", own_host(last)));
+        configuration = configuration.replace(
+            &format!("\"10.0.0.{number}:"),
+            &format!("\"{}:", own_host(last)),
+        );
     }
     let (address, _prometheus, _folder) = start(&programs, 188, &configuration);
 
@@ -140,14 +208,23 @@ fn prometheus_works_with_the_configurations_of_the_manual() {
     }
     wait_for_targets(
         &address,
-        &hosts.map(|last| ("thane".to_owned(), format!("{}:9373", own_host(last)))).into(),
+        &hosts
+            .map(|last| ("thane".to_owned(), format!("{}:9373", own_host(last))))
+            .into(),
     );
-    assert!(get(&address, "", "/api/v1/rules").unwrap().1.contains("ThaneNoQuorum"));
+    assert!(
+        get(&address, "", "/api/v1/rules")
+            .unwrap()
+            .1
+            .contains("ThaneNoQuorum")
+    );
 }
 
 #[test]
 fn prometheus_finds_only_the_targets_that_its_token_may_read() {
-    let Some(programs) = installed("prometheus") else { return };
+    let Some(programs) = installed("prometheus") else {
+        return;
+    };
     let folder = Folder::new("prometheus-acl");
     let acl = Enforcing::start(211, &folder);
     let site = Site::start(212, "one");
@@ -164,5 +241,8 @@ fn prometheus_finds_only_the_targets_that_its_token_may_read() {
     let (address, _prometheus, _folder) = start(&programs, 213, &jobs);
     wait_for_targets(&address, &[("services".to_owned(), site.address())].into());
     assert_eq!(acl.refusals(), [""; 0]);
-    assert_eq!(["kv/vault/core", "thane/keyring"].map(|path| acl.status(&token, path)), [403; 2]);
+    assert_eq!(
+        ["kv/vault/core", "thane/keyring"].map(|path| acl.status(&token, path)),
+        [403; 2]
+    );
 }

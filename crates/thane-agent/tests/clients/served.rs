@@ -19,7 +19,9 @@ pub(crate) const PAGE: &str = include_str!("../../../../docs/how-to/load-balance
 
 /// Returns the code block of a page that contains this text.
 pub(crate) fn block(page: &str, language: &str, text: &str) -> String {
-    let found = blocks(page, language).into_iter().find(|block| block.contains(text));
+    let found = blocks(page, language)
+        .into_iter()
+        .find(|block| block.contains(text));
     found.unwrap_or_else(|| panic!("no {language} block contains {text:?}"))
 }
 
@@ -29,7 +31,8 @@ pub(crate) struct Folder(PathBuf);
 
 impl Folder {
     pub(crate) fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("thane-clients-{}-{name}", std::process::id()));
+        let path =
+            std::env::temp_dir().join(format!("thane-clients-{}-{name}", std::process::id()));
         std::fs::create_dir_all(&path).unwrap();
         Self(path)
     }
@@ -81,16 +84,32 @@ impl Agent {
             &format!("-bind={host}"),
             &format!("-rpc-addr={host}:7373"),
         ]);
-        command.args([format!("-http-addr={host}:8500"), format!("-dns-addr={host}:8600")]);
+        command.args([
+            format!("-http-addr={host}:8500"),
+            format!("-dns-addr={host}:8600"),
+        ]);
         let process = Reaped(command.args(flags).stdout(Stdio::null()).spawn().unwrap());
-        let mut agent = Self { host, process, token: String::new() };
-        let path = format!("/v1/agent/self?token={}", token.replace(' ', "%20").replace('#', "%23"));
-        wait_for("an agent with HTTP", || match get(&agent.http(), "", &path) {
-            Some((200, _)) => Ok(()),
-            answer => Err(format!("{answer:?}")),
+        let mut agent = Self {
+            host,
+            process,
+            token: String::new(),
+        };
+        let path = format!(
+            "/v1/agent/self?token={}",
+            token.replace(' ', "%20").replace('#', "%23")
+        );
+        wait_for("an agent with HTTP", || {
+            match get(&agent.http(), "", &path) {
+                Some((200, _)) => Ok(()),
+                answer => Err(format!("{answer:?}")),
+            }
         });
         // Otherwise, the response came from a different process.
-        assert!(agent.process.0.try_wait().unwrap().is_none(), "{} is already in use", agent.host);
+        assert!(
+            agent.process.0.try_wait().unwrap().is_none(),
+            "{} is already in use",
+            agent.host
+        );
         agent
     }
 
@@ -117,14 +136,30 @@ impl Agent {
         let check = format!("-check-http=http://{}/", site.address());
         let id_flag = format!("-id={id}");
         let tag = "-tag=traefik.enable=true";
-        let register = ["services", "register", "-name=web", "-check-interval=1s", "-tag=metrics"];
-        let answer = thane(&[&register[..], &[&id_flag, &address, &port, &check, tag]].concat(), &self.env());
+        let register = [
+            "services",
+            "register",
+            "-name=web",
+            "-check-interval=1s",
+            "-tag=metrics",
+        ];
+        let answer = thane(
+            &[&register[..], &[&id_flag, &address, &port, &check, tag]].concat(),
+            &self.env(),
+        );
         assert_eq!(answer.exit_code, Some(0), "{answer:?}");
         wait_for("a healthy service", || {
-            let answer =
-                get(&self.http(), "", &format!("/v1/health/service/web?passing&token={}", self.token))
-                    .unwrap_or_default();
-            if answer.1.contains(&format!("\"ID\":\"{id}\"")) { Ok(()) } else { Err(answer.1) }
+            let answer = get(
+                &self.http(),
+                "",
+                &format!("/v1/health/service/web?passing&token={}", self.token),
+            )
+            .unwrap_or_default();
+            if answer.1.contains(&format!("\"ID\":\"{id}\"")) {
+                Ok(())
+            } else {
+                Err(answer.1)
+            }
         });
     }
 }
@@ -157,7 +192,12 @@ impl Site {
                 std::thread::spawn(move || answer(&stream, name));
             }
         });
-        Self { host, port, is_over, server: Some(server) }
+        Self {
+            host,
+            port,
+            is_over,
+            server: Some(server),
+        }
     }
 
     pub(crate) fn address(&self) -> String {
@@ -166,8 +206,11 @@ impl Site {
 
     /// Returns the server's endpoint with its `addr` DNS name in place of the IP address.
     pub(crate) fn name_in_dns(&self) -> String {
-        let hex: Vec<_> =
-            self.host.split('.').map(|octet| format!("{:02x}", octet.parse::<u8>().unwrap())).collect();
+        let hex: Vec<_> = self
+            .host
+            .split('.')
+            .map(|octet| format!("{:02x}", octet.parse::<u8>().unwrap()))
+            .collect();
         format!("{}.addr.dc1.consul:{}", hex.concat(), self.port)
     }
 }
@@ -196,7 +239,9 @@ fn answer(stream: &TcpStream, name: &str) {
 /// Requests `web` from a load balancer until consecutive responses are exactly these.
 pub(crate) fn wait_for_answers(balancer: &str, wanted: &[(u16, &str)]) {
     wait_for("responses from the load balancer", || {
-        let answers: Vec<_> = (0..6).map(|_| get(balancer, "web", "/").unwrap_or_default()).collect();
+        let answers: Vec<_> = (0..6)
+            .map(|_| get(balancer, "web", "/").unwrap_or_default())
+            .collect();
         let is_one = |answer: &(u16, String), wanted: &(u16, &str)| {
             answer.0 == wanted.0 && answer.1.starts_with(wanted.1)
         };
@@ -221,10 +266,14 @@ pub(crate) fn wait_for_address(server: &str, name: &str, address: &str) {
     query.extend([0, 0, 1, 0, 1]);
     let record = [&[0, 4][..], &address.parse::<Ipv4Addr>().unwrap().octets()].concat();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+    socket
+        .set_read_timeout(Some(Duration::from_secs(1)))
+        .unwrap();
     wait_for(name, || {
         let mut response = [0; 512];
-        let size = socket.send_to(&query, server).and_then(|_| socket.recv(&mut response));
+        let size = socket
+            .send_to(&query, server)
+            .and_then(|_| socket.recv(&mut response));
         let response = &response[..size.map_err(|error| error.to_string())?];
         if response.windows(record.len()).any(|bytes| bytes == record) {
             Ok(())

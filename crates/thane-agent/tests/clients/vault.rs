@@ -36,7 +36,12 @@ impl Vault {
         });
         let settings = folder.write(&format!("{host}.json"), &settings.to_string());
         let process = serve(program, &settings);
-        Self { program: program.to_owned(), host, settings, process }
+        Self {
+            program: program.to_owned(),
+            host,
+            settings,
+            process,
+        }
     }
 
     fn start_again(&mut self) {
@@ -45,16 +50,20 @@ impl Vault {
     }
 
     fn wait_until(&self, wanted: u16) {
-        wait_for("Vault's state", || match get(&format!("{}:8200", self.host), "", "/v1/sys/health") {
-            Some((status, _)) if status == wanted => Ok(()),
-            answer => Err(format!("{wanted} is wanted: {answer:?}")),
+        wait_for("Vault's state", || {
+            match get(&format!("{}:8200", self.host), "", "/v1/sys/health") {
+                Some((status, _)) if status == wanted => Ok(()),
+                answer => Err(format!("{wanted} is wanted: {answer:?}")),
+            }
         });
     }
 
     /// Runs a command that must succeed, and returns its output.
     fn run(&self, token: &str, arguments: &[&str]) -> String {
         let mut command = Command::new(&self.program);
-        command.args(arguments).env("VAULT_ADDR", format!("http://{}:8200", self.host));
+        command
+            .args(arguments)
+            .env("VAULT_ADDR", format!("http://{}:8200", self.host));
         let output = command.env("VAULT_TOKEN", token).output().unwrap();
         assert!(output.status.success(), "{arguments:?}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
@@ -63,13 +72,17 @@ impl Vault {
 
 fn serve(program: &Path, settings: &str) -> Reaped {
     let mut command = Command::new(program);
-    command.args(["server", "-log-level=error", "-config", settings]).stdout(Stdio::null());
+    command
+        .args(["server", "-log-level=error", "-config", settings])
+        .stdout(Stdio::null());
     Reaped(command.spawn().unwrap())
 }
 
 /// Stops the active Vault server with a signal, and checks that the standby takes over with the same secrets.
 fn check_takeover(last: u8, signal: &str) {
-    let Some(programs) = installed("vault") else { return };
+    let Some(programs) = installed("vault") else {
+        return;
+    };
     let program = programs.join("bin/vault");
     let folder = Folder::new(&format!("vault-{last}"));
     let acl = Enforcing::start(last, &folder);
@@ -79,7 +92,16 @@ fn check_takeover(last: u8, signal: &str) {
     let mut first = start(last + 1);
     let second = start(last + 2);
     first.wait_until(NOT_INITIALIZED);
-    let keys = first.run("", &["operator", "init", "-key-shares=1", "-key-threshold=1", "-format=json"]);
+    let keys = first.run(
+        "",
+        &[
+            "operator",
+            "init",
+            "-key-shares=1",
+            "-key-threshold=1",
+            "-format=json",
+        ],
+    );
     let keys: Value = serde_json::from_str(&keys).unwrap();
     let key = keys["unseal_keys_b64"][0].as_str().unwrap();
     let token = keys["root_token"].as_str().unwrap();
@@ -92,7 +114,13 @@ fn check_takeover(last: u8, signal: &str) {
     first.run(token, &["kv", "put", "secret/db", "password=swordfish"]);
 
     let process = first.process.0.id().to_string();
-    assert!(Command::new("kill").args([signal, &process]).status().unwrap().success());
+    assert!(
+        Command::new("kill")
+            .args([signal, &process])
+            .status()
+            .unwrap()
+            .success()
+    );
     first.process.exit_code();
     second.wait_until(ACTIVE);
     let read = ["kv", "get", "-field=password", "secret/db"];

@@ -20,7 +20,11 @@ fn lines(answer: &Answer) -> BTreeSet<&str> {
 fn both_programs_print_the_same_table_of_members_of_either_agent() {
     with_cluster(Profile::Local, |cluster| {
         let agents = pair(cluster);
-        for flags in [&["members"][..], &["members", "-detailed"], &["members", "-format=text"]] {
+        for flags in [
+            &["members"][..],
+            &["members", "-detailed"],
+            &["members", "-format=text"],
+        ] {
             let mut answers = Vec::new();
             for agent in &agents {
                 for program in BOTH {
@@ -41,8 +45,12 @@ fn both_programs_print_the_same_json_of_the_same_agent() {
     with_cluster(Profile::Local, |cluster| {
         for kind in BOTH {
             let lone = cluster.agent(kind).tag("b", "<2>").tag("a", "1").start();
-            for command in [&["members", "-format=json"][..], &["members", "-format=json", "-name=nobody"]] {
-                let [thane, serf] = BOTH.map(|program| lone.cli(program, command).succeeded().stdout);
+            for command in [
+                &["members", "-format=json"][..],
+                &["members", "-format=json", "-name=nobody"],
+            ] {
+                let [thane, serf] =
+                    BOTH.map(|program| lone.cli(program, command).succeeded().stdout);
                 assert_eq!(thane, serf, "byte for byte");
             }
         }
@@ -55,11 +63,15 @@ fn info(agent: &Agent, program: Kind) -> BTreeMap<(String, String), String> {
     let mut section = "";
     let mut values = BTreeMap::new();
     for line in answer.stdout.lines() {
-        if let Some((key, value)) = line.strip_prefix('\t').and_then(|line| line.split_once(" = ")) {
+        if let Some((key, value)) = line
+            .strip_prefix('\t')
+            .and_then(|line| line.split_once(" = "))
+        {
             values.insert((section.to_owned(), key.to_owned()), value.to_owned());
         } else {
-            section =
-                line.strip_suffix(':').unwrap_or_else(|| panic!("{line:?} is not a section: {answer:#?}"));
+            section = line
+                .strip_suffix(':')
+                .unwrap_or_else(|| panic!("{line:?} is not a section: {answer:#?}"));
         }
     }
     values
@@ -98,9 +110,15 @@ fn info_has_the_same_keys_on_both_kinds_and_the_same_values_through_both_program
             }
             assert_eq!(answers[0], answers[1]);
             key_sets.push(info(agent, Kind::Serf).into_keys().collect::<BTreeSet<_>>());
-            let json = BOTH.map(|program| agent.cli(program, &["info", "-format=json"]).succeeded().stdout);
+            let json = BOTH.map(|program| {
+                agent
+                    .cli(program, &["info", "-format=json"])
+                    .succeeded()
+                    .stdout
+            });
             for text in json {
-                let document: serde_json::Value = serde_json::from_str(&text).expect("the output is JSON");
+                let document: serde_json::Value =
+                    serde_json::from_str(&text).expect("the output is JSON");
                 assert_eq!(document["agent"]["name"], agent.name());
             }
         }
@@ -115,7 +133,10 @@ fn joining_through_the_other_programs_command_line_works() {
             let one = cluster.agent(kind).start();
             let two = cluster.agent(kind.other()).start();
             let answer = one.join_by(kind.other(), &[&two.gossip_address()]);
-            assert_eq!(answer.stdout, "Successfully joined cluster by contacting 1 nodes.\n");
+            assert_eq!(
+                answer.stdout,
+                "Successfully joined cluster by contacting 1 nodes.\n"
+            );
             cluster.wait_until_all_alive(&[&one, &two]);
         }
     });
@@ -128,12 +149,20 @@ fn the_address_of_the_agent_can_come_from_the_environment_and_a_flag_wins() {
         for agent in &agents {
             let address = agent.rpc_address();
             for program in BOTH {
-                let answer = program.run_with(["info"], &[("SERF_RPC_ADDR", &address)]).succeeded();
-                assert!(answer.stdout.contains(&format!("name = {}", agent.name())), "{answer:#?}");
+                let answer = program
+                    .run_with(["info"], &[("SERF_RPC_ADDR", &address)])
+                    .succeeded();
+                assert!(
+                    answer.stdout.contains(&format!("name = {}", agent.name())),
+                    "{answer:#?}"
+                );
                 let flag = format!("--rpc-addr={address}");
                 let wrong = [("SERF_RPC_ADDR", "127.0.0.1:1")];
                 let answer = program.run_with(["info", &flag], &wrong).succeeded();
-                assert!(answer.stdout.contains(&format!("name = {}", agent.name())), "{answer:#?}");
+                assert!(
+                    answer.stdout.contains(&format!("name = {}", agent.name())),
+                    "{answer:#?}"
+                );
             }
         }
     });
@@ -150,8 +179,13 @@ fn a_token_that_the_agent_does_not_ask_for_is_refused_by_both_kinds() {
                     answer.refused("Error connecting to Serf agent: Invalid authentication token");
                 }
                 let address = agent.rpc_address();
-                let variables = [("SERF_RPC_ADDR", address.as_str()), ("SERF_RPC_AUTH", "secret")];
-                program.run_with(["members"], &variables).refused("Invalid authentication token");
+                let variables = [
+                    ("SERF_RPC_ADDR", address.as_str()),
+                    ("SERF_RPC_AUTH", "secret"),
+                ];
+                program
+                    .run_with(["members"], &variables)
+                    .refused("Invalid authentication token");
                 agent.cli(program, &["members"]).succeeded();
             }
         }
@@ -170,7 +204,11 @@ fn a_monitor_reports_when_the_agent_exits() {
                     let text = monitor.text();
                     let last_words = "Remote side ended the monitor! This usually means that the\n\
                                       remote side has exited or crashed.\n";
-                    if text.ends_with(last_words) { Ok(()) } else { Err(text) }
+                    if text.ends_with(last_words) {
+                        Ok(())
+                    } else {
+                        Err(text)
+                    }
                 });
             }
         }
@@ -182,12 +220,22 @@ fn a_monitor_shows_the_log_lines_of_the_level_it_asks_for() {
     with_cluster(Profile::Local, |cluster| {
         for agent in pair(cluster) {
             for program in BOTH {
-                agent.cli(program, &["monitor", "-log-level=LOUD"]).refused("Unknown log level: LOUD");
+                agent
+                    .cli(program, &["monitor", "-log-level=LOUD"])
+                    .refused("Unknown log level: LOUD");
                 let monitor = cluster.monitor(program, &agent);
                 cluster.wait_for("the agent's own join in the log backlog", || {
                     let text = monitor.text();
-                    let line = format!("[INFO] serf: EventMemberJoin: {} {}", agent.name(), agent.ip());
-                    if text.contains(&line) { Ok(()) } else { Err(text) }
+                    let line = format!(
+                        "[INFO] serf: EventMemberJoin: {} {}",
+                        agent.name(),
+                        agent.ip()
+                    );
+                    if text.contains(&line) {
+                        Ok(())
+                    } else {
+                        Err(text)
+                    }
                 });
             }
         }
@@ -198,7 +246,8 @@ fn a_monitor_shows_the_log_lines_of_the_level_it_asks_for() {
 /// and a line about unused arguments.
 fn alike(thane: &Answer, serf: &Answer) -> bool {
     let unused = thane.stderr.starts_with("Not used: ") && thane.stderr.lines().count() == 1;
-    let hint = unused || thane.code != Some(0) && !thane.stderr.is_empty() && !thane.stdout.is_empty();
+    let hint =
+        unused || thane.code != Some(0) && !thane.stderr.is_empty() && !thane.stdout.is_empty();
     thane.code == serf.code
         && thane.stdout.is_empty() == serf.stdout.is_empty()
         && (hint || thane.stderr.is_empty() == serf.stderr.is_empty())
@@ -293,8 +342,12 @@ fn a_dead_rpc_address_is_named_by_every_command() {
                 ("event", Some("a")),
                 ("monitor", None),
             ] {
-                let line = [command, "-rpc-addr=127.0.0.1:1"].into_iter().chain(argument);
-                let answer = program.run(line).refused("Error connecting to Serf agent: ");
+                let line = [command, "-rpc-addr=127.0.0.1:1"]
+                    .into_iter()
+                    .chain(argument);
+                let answer = program
+                    .run(line)
+                    .refused("Error connecting to Serf agent: ");
                 assert!(answer.stdout.contains("127.0.0.1:1"), "{answer:#?}");
             }
             for bad in ["127.0.0.1", "no-such-host.invalid:7373", ":::"] {
@@ -324,7 +377,11 @@ fn a_key_made_by_either_program_starts_an_agent_of_the_other() {
             let key = program.run(["keygen"]).succeeded().stdout;
             let key = key.strip_suffix('\n').expect("a line");
             assert_eq!(key.len(), 44, "32 bytes in base64: {key:?}");
-            assert_ne!(program.run(["keygen"]).succeeded().stdout.trim(), key, "keys are random");
+            assert_ne!(
+                program.run(["keygen"]).succeeded().stdout.trim(),
+                key,
+                "keys are random"
+            );
             let one = cluster.agent(program.other()).key(key).start();
             let two = cluster.agent(program).key(key).joining(&one).start();
             cluster.wait_until_all_alive(&[&one, &two]);

@@ -39,12 +39,19 @@ fn every_agent_estimates_every_round_trip() {
         });
         assert_eq!(estimates.len(), 4 * 6);
         for (pair, rtt) in &estimates {
-            assert!((0.0..1000.0).contains(rtt), "{rtt} ms for {pair:?} on one machine");
+            assert!(
+                (0.0..1000.0).contains(rtt),
+                "{rtt} ms for {pair:?} on one machine"
+            );
         }
         for agent in &agents {
             for program in BOTH {
                 let stats = agent.cli(program, &["info"]).succeeded().stdout;
-                assert!(stats.contains("coordinate_resets = 0"), "{}: {stats}", agent.name());
+                assert!(
+                    stats.contains("coordinate_resets = 0"),
+                    "{}: {stats}",
+                    agent.name()
+                );
             }
             let log = agent.log();
             // Neither agent logs anything about the coordinates that it accepts.

@@ -17,15 +17,28 @@ fn the_second_agent_discovers_the_first() {
             // Serf logs this if it finds only itself, or an agent that is not up yet.
             cluster.tolerate("[ERR] agent.mdns: Failed to join");
             let name = format!("found-by-{}-{}", second.word(), process::id());
-            let start = |kind| cluster.agent(kind).flag(format!("-discover={name}")).start();
+            let start = |kind| {
+                cluster
+                    .agent(kind)
+                    .flag(format!("-discover={name}"))
+                    .start()
+            };
             let first = start(second.other());
             let found = start(second);
             let both = [(first.name(), "alive"), (found.name(), "alive")];
             cluster.wait_for_members_within(ROUNDS, &[&first, &found], &both);
-            assert!(found.log().contains(&format!("mDNS cluster: {name}")), "{}", found.log());
+            assert!(
+                found.log().contains(&format!("mDNS cluster: {name}")),
+                "{}",
+                found.log()
+            );
             cluster.wait_within(ROUNDS, "the log line about the join", || {
                 let log = found.log();
-                if log.contains("[INFO] agent.mdns: Joined ") { Ok(()) } else { Err(log) }
+                if log.contains("[INFO] agent.mdns: Joined ") {
+                    Ok(())
+                } else {
+                    Err(log)
+                }
             });
         });
     }

@@ -34,21 +34,41 @@ pub(crate) fn tolerate_refusals(cluster: &Cluster) {
 fn a_cluster_of_both_kinds_runs_with_a_key_of_every_size() {
     for key in KEYS {
         with_cluster(Profile::Local, |cluster| {
-            let seed = cluster.agent(Kind::Thane).key(key).recording("user").start();
-            let serf = cluster.agent(Kind::Serf).key(key).recording("user").joining(&seed).start();
-            let thane = cluster.agent(Kind::Thane).key(key).recording("user").joining(&serf).start();
+            let seed = cluster
+                .agent(Kind::Thane)
+                .key(key)
+                .recording("user")
+                .start();
+            let serf = cluster
+                .agent(Kind::Serf)
+                .key(key)
+                .recording("user")
+                .joining(&seed)
+                .start();
+            let thane = cluster
+                .agent(Kind::Thane)
+                .key(key)
+                .recording("user")
+                .joining(&serf)
+                .start();
             let agents = [&seed, &serf, &thane];
             cluster.wait_until_all_alive(&agents);
             serf.own_cli(&["tags", "-set", "sealed=yes"]).succeeded();
             thane.own_cli(&["tags", "-set", "sealed=yes"]).succeeded();
             cluster.wait_until_all_alive(&agents);
             for sender in agents {
-                sender.own_cli(&["event", "-coalesce=false", sender.name()]).succeeded();
+                sender
+                    .own_cli(&["event", "-coalesce=false", sender.name()])
+                    .succeeded();
             }
             for agent in agents {
                 cluster.wait_for("an event from each agent", || {
                     let count = agent.recorded().len();
-                    if count == 3 { Ok(()) } else { Err(format!("{count} events at {}", agent.name())) }
+                    if count == 3 {
+                        Ok(())
+                    } else {
+                        Err(format!("{count} events at {}", agent.name()))
+                    }
                 });
                 assert!(agent.log().contains("Encrypted: true"), "{}", agent.log());
             }
@@ -61,14 +81,26 @@ fn a_crash_in_an_encrypted_cluster_is_seen_by_both_kinds() {
     with_cluster(Profile::Local, |cluster| {
         cluster.tolerate_lost_members();
         let thane = cluster.agent(Kind::Thane).key(KEYS[2]).start();
-        let serf = cluster.agent(Kind::Serf).key(KEYS[2]).joining(&thane).start();
+        let serf = cluster
+            .agent(Kind::Serf)
+            .key(KEYS[2])
+            .joining(&thane)
+            .start();
         for kind in BOTH {
-            let member = cluster.named_agent(kind, kind.word()).key(KEYS[2]).joining(&serf).start();
+            let member = cluster
+                .named_agent(kind, kind.word())
+                .key(KEYS[2])
+                .joining(&serf)
+                .start();
             cluster.wait_until_settled(&[&thane, &serf, &member]);
             member.kill();
             cluster.wait_for_members(
                 &[&thane, &serf],
-                &[(thane.name(), "alive"), (serf.name(), "alive"), (member.name(), "failed")],
+                &[
+                    (thane.name(), "alive"),
+                    (serf.name(), "alive"),
+                    (member.name(), "failed"),
+                ],
             );
             cluster.prune(&thane, Kind::Thane, &member, &serf);
             cluster.wait_until_all_alive(&[&thane, &serf]);
@@ -82,7 +114,11 @@ fn refuse_each_other(first: Option<&str>, second: Option<&str>) {
         tolerate_refusals(cluster);
         let launch = |kind, key: Option<&str>| {
             let launch = cluster.agent(kind);
-            if let Some(key) = key { launch.key(key) } else { launch }
+            if let Some(key) = key {
+                launch.key(key)
+            } else {
+                launch
+            }
         };
         for (first_kind, second_kind) in [(Kind::Thane, Kind::Serf), (Kind::Serf, Kind::Thane)] {
             let one = launch(first_kind, first).start();
@@ -93,7 +129,11 @@ fn refuse_each_other(first: Option<&str>, second: Option<&str>) {
             }
             let late = launch(second_kind, second).joining(&one).build();
             let answer = late.start_to_its_end();
-            assert_eq!(answer.code, Some(1), "a failed join at startup stops the agent: {answer:#?}");
+            assert_eq!(
+                answer.code,
+                Some(1),
+                "a failed join at startup stops the agent: {answer:#?}"
+            );
             for alone in [&one, &two] {
                 cluster.wait_until_all_alive(&[alone]);
             }
@@ -120,20 +160,41 @@ fn an_encrypted_and_an_unencrypted_agent_refuse_each_other() {
 fn a_serf_agent_with_a_keyring_and_thane_agents_with_its_primary_key_form_a_cluster() {
     with_cluster(Profile::Local, |cluster| {
         let path = cluster.path("ring.json");
-        fs::write(&path, format!("[{:?}, {OTHER_KEY:?}]\n", KEYS[2])).expect("the keyring can be written");
+        fs::write(&path, format!("[{:?}, {OTHER_KEY:?}]\n", KEYS[2]))
+            .expect("the keyring can be written");
         let ring = format!("-keyring-file={}", path.display());
-        let serf = cluster.agent(Kind::Serf).flag(ring).recording("user").start();
-        let first = cluster.agent(Kind::Thane).key(KEYS[2]).recording("user").joining(&serf).start();
-        let second = cluster.agent(Kind::Thane).key(KEYS[2]).recording("user").joining(&serf).start();
+        let serf = cluster
+            .agent(Kind::Serf)
+            .flag(ring)
+            .recording("user")
+            .start();
+        let first = cluster
+            .agent(Kind::Thane)
+            .key(KEYS[2])
+            .recording("user")
+            .joining(&serf)
+            .start();
+        let second = cluster
+            .agent(Kind::Thane)
+            .key(KEYS[2])
+            .recording("user")
+            .joining(&serf)
+            .start();
         let agents = [&serf, &first, &second];
         cluster.wait_until_all_alive(&agents);
         for agent in agents {
-            agent.own_cli(&["event", "-coalesce=false", agent.name()]).succeeded();
+            agent
+                .own_cli(&["event", "-coalesce=false", agent.name()])
+                .succeeded();
         }
         for agent in agents {
             cluster.wait_for("an event from each agent", || {
                 let count = agent.recorded().len();
-                if count == 3 { Ok(()) } else { Err(format!("{count} events at {}", agent.name())) }
+                if count == 3 {
+                    Ok(())
+                } else {
+                    Err(format!("{count} events at {}", agent.name()))
+                }
             });
         }
     });

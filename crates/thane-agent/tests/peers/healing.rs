@@ -21,7 +21,10 @@ fn sf_333_live_a_cluster_whose_members_were_all_killed_finds_itself_again() {
             .map(|number| {
                 let kind = BOTH[number % 2];
                 let machine = cluster.machine(kind, &format!("{}-{number}", kind.word()));
-                machine.snapshot().with("reconnect_interval", "250ms").start()
+                machine
+                    .snapshot()
+                    .with("reconnect_interval", "250ms")
+                    .start()
             })
             .collect();
         for machine in &machines[1..] {
@@ -32,16 +35,29 @@ fn sf_333_live_a_cluster_whose_members_were_all_killed_finds_itself_again() {
 
         let (lost, others) = all.split_last().expect("there are five agents");
         lost.kill();
-        let mut expected: Vec<_> = others.iter().map(|machine| (machine.name(), "alive")).collect();
+        let mut expected: Vec<_> = others
+            .iter()
+            .map(|machine| (machine.name(), "alive"))
+            .collect();
         expected.push((lost.name(), "failed"));
         cluster.wait_for_members(others, &expected);
         let remark = format!("# failed: {} {}\n", lost.name(), lost.gossip_address());
-        for machine in others.iter().filter(|machine| machine.kind() == Kind::Thane) {
-            let live: Vec<&Agent> =
-                others.iter().copied().filter(|other| other.name() != machine.name()).collect();
+        for machine in others
+            .iter()
+            .filter(|machine| machine.kind() == Kind::Thane)
+        {
+            let live: Vec<&Agent> = others
+                .iter()
+                .copied()
+                .filter(|other| other.name() != machine.name())
+                .collect();
             cluster.wait_for("the snapshot to be written", || {
                 machine.remembers(&live)?;
-                if machine.snapshot().contains(&remark) { Ok(()) } else { Err(machine.snapshot()) }
+                if machine.snapshot().contains(&remark) {
+                    Ok(())
+                } else {
+                    Err(machine.snapshot())
+                }
             });
         }
 
@@ -76,7 +92,9 @@ fn sf_605_live_a_partition_that_outlasts_all_memory_heals_by_itself() {
         let start = |kind: Kind, half: usize, host: u8| {
             let name = format!("{}-{host}", kind.word());
             let machine = cluster.machine_at(kind, &name, Halves::address(half, host));
-            let machine = machine.with("reconnect_interval", "500ms").with("reconnect_timeout", "2s");
+            let machine = machine
+                .with("reconnect_interval", "500ms")
+                .with("reconnect_timeout", "2s");
             machine.within(halves.prefix(half)).start()
         };
         let near = [start(Kind::Thane, 0, 1), start(Kind::Serf, 0, 2)];

@@ -28,10 +28,16 @@ fn restart(cluster: &Cluster, agent: &Agent, seed: &Agent, all: &[&Agent]) {
 fn all_receive_an_event_from_each(cluster: &Cluster, agents: &[&Agent], label: &str) {
     for sender in agents {
         let name = format!("{label}-{}", sender.name());
-        sender.own_cli(&["event", "-coalesce=false", &name]).succeeded();
+        sender
+            .own_cli(&["event", "-coalesce=false", &name])
+            .succeeded();
         for agent in agents {
             cluster.wait_for(&name, || {
-                agent.log().contains(&name).then_some(()).ok_or_else(|| agent.name().to_owned())
+                agent
+                    .log()
+                    .contains(&name)
+                    .then_some(())
+                    .ok_or_else(|| agent.name().to_owned())
             });
         }
     }
@@ -41,8 +47,12 @@ fn all_receive_an_event_from_each(cluster: &Cluster, agents: &[&Agent], label: &
 fn a_cluster_migrates_and_goes_back_without_a_failed_member() {
     with_cluster(Profile::Lan, |cluster| {
         let key_file = cluster.path("operator.key").display().to_string();
-        let public_key =
-            Kind::Thane.run(["operator", "keygen", &key_file]).succeeded().stdout.trim().to_owned();
+        let public_key = Kind::Thane
+            .run(["operator", "keygen", &key_file])
+            .succeeded()
+            .stdout
+            .trim()
+            .to_owned();
         let token = Kind::Thane.run([
             "identity",
             "token",
@@ -50,7 +60,8 @@ fn a_cluster_migrates_and_goes_back_without_a_failed_member() {
             "-role=member",
             "t*",
         ]);
-        fs::write(cluster.path("token"), token.succeeded().stdout).expect("the token can be written");
+        fs::write(cluster.path("token"), token.succeeded().stdout)
+            .expect("the token can be written");
         let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
         fs::set_permissions(cluster.path("token"), private).expect("the token's mode can be set");
 
@@ -60,9 +71,20 @@ fn a_cluster_migrates_and_goes_back_without_a_failed_member() {
         let serf = cluster.named_agent(Kind::Serf, "serf").key(KEY).start();
         let thanes = ["t1", "t2", "t3"].map(|name| {
             configure(cluster, name, &public_key, "off");
-            let file = format!("-config-file={}", cluster.path(&format!("{name}.json")).display());
-            let data = format!("-data-dir={}", cluster.path(&format!("{name}-data")).display());
-            let agent = cluster.named_agent(Kind::Thane, name).key(KEY).flag(file).flag(data).start();
+            let file = format!(
+                "-config-file={}",
+                cluster.path(&format!("{name}.json")).display()
+            );
+            let data = format!(
+                "-data-dir={}",
+                cluster.path(&format!("{name}-data")).display()
+            );
+            let agent = cluster
+                .named_agent(Kind::Thane, name)
+                .key(KEY)
+                .flag(file)
+                .flag(data)
+                .start();
             agent.join(&serf);
             agent
         });
@@ -92,9 +114,17 @@ fn a_cluster_migrates_and_goes_back_without_a_failed_member() {
                 agent.signal("HUP");
                 let logged = format!("identities are now {mode}");
                 cluster.wait_for(&logged, || {
-                    agent.log().contains(&logged).then_some(()).ok_or_else(|| agent.log())
+                    agent
+                        .log()
+                        .contains(&logged)
+                        .then_some(())
+                        .ok_or_else(|| agent.log())
                 });
-                all_receive_an_event_from_each(cluster, &all[1..], &format!("{mode}-at-{}", agent.name()));
+                all_receive_an_event_from_each(
+                    cluster,
+                    &all[1..],
+                    &format!("{mode}-at-{}", agent.name()),
+                );
             }
         }
         // Until its peers learn that it has no identity any more, they send it packets that it cannot read.
@@ -105,7 +135,11 @@ fn a_cluster_migrates_and_goes_back_without_a_failed_member() {
         restart(cluster, third, second, &all);
         all_receive_an_event_from_each(cluster, &all, "undone");
         for agent in all {
-            assert!(!agent.log().contains("EventMemberFailed"), "{}", agent.log());
+            assert!(
+                !agent.log().contains("EventMemberFailed"),
+                "{}",
+                agent.log()
+            );
         }
     });
 }

@@ -32,14 +32,23 @@ fn one_of_each_joins_a_thane_seed_with_the_default_timing() {
 #[test]
 fn ten_agents_started_apart_become_one_cluster_by_the_join_command_of_either_program() {
     with_cluster(Profile::Lan, |cluster| {
-        let agents: Vec<Agent> = (0..10).map(|n| cluster.agent(BOTH[n % 2]).start()).collect();
+        let agents: Vec<Agent> = (0..10)
+            .map(|n| cluster.agent(BOTH[n % 2]).start())
+            .collect();
         for n in 1..agents.len() {
             // Each agent joins the previous one, alternating between its own CLI and the other CLI.
             let joiner = &agents[n];
             let target = &agents[n - 1];
-            let program = if n % 4 < 2 { joiner.kind() } else { joiner.kind().other() };
+            let program = if n % 4 < 2 {
+                joiner.kind()
+            } else {
+                joiner.kind().other()
+            };
             let answer = joiner.join_by(program, &[&target.gossip_address()]);
-            assert_eq!(answer.stdout, "Successfully joined cluster by contacting 1 nodes.\n");
+            assert_eq!(
+                answer.stdout,
+                "Successfully joined cluster by contacting 1 nodes.\n"
+            );
         }
         cluster.wait_until_all_alive(&agents.iter().collect::<Vec<_>>());
     });
@@ -61,7 +70,11 @@ fn two_mixed_clusters_become_one_through_a_single_join() {
         with_cluster(Profile::Local, |cluster| {
             let (first_thane, first_serf) = pair(cluster);
             let (second_thane, second_serf) = pair(cluster);
-            let joining = if joiner == Kind::Thane { &first_thane } else { &first_serf };
+            let joining = if joiner == Kind::Thane {
+                &first_thane
+            } else {
+                &first_serf
+            };
             joining.join(&second_serf);
             cluster.wait_until_all_alive(&[&first_thane, &first_serf, &second_thane, &second_serf]);
         });
@@ -84,16 +97,26 @@ fn a_join_counts_the_addresses_that_answered_and_fails_only_if_none_did() {
             let joiner = cluster.agent(kind).start();
             let [thane, serf] = BOTH.map(|kind| cluster.agent(kind).start());
             for program in BOTH {
-                let answer = joiner.cli(program, &["join", &nobody]).refused("Error joining the cluster: ");
-                assert!(answer.stdout.contains(&nobody), "the address is named: {answer:#?}");
+                let answer = joiner
+                    .cli(program, &["join", &nobody])
+                    .refused("Error joining the cluster: ");
+                assert!(
+                    answer.stdout.contains(&nobody),
+                    "the address is named: {answer:#?}"
+                );
             }
             let thane_address = thane.gossip_address();
             let serf_address = serf.gossip_address();
             // Retry if a busy machine stalled either side for longer than the join timeout.
             cluster.wait_for("both to be joined", || {
                 let answer = joiner.own_cli(&["join", &nobody, &thane_address, &serf_address]);
-                let are_joined = answer.stdout == "Successfully joined cluster by contacting 2 nodes.\n";
-                if are_joined { Ok(()) } else { Err(format!("{answer:?}")) }
+                let are_joined =
+                    answer.stdout == "Successfully joined cluster by contacting 2 nodes.\n";
+                if are_joined {
+                    Ok(())
+                } else {
+                    Err(format!("{answer:?}"))
+                }
             });
             cluster.wait_until_all_alive(&[&joiner, &thane, &serf]);
         }
@@ -121,9 +144,17 @@ fn a_join_is_retried_until_the_seed_is_there() {
             cluster.tolerate("[WARN] agent: Join failed: ");
             let seed = cluster.agent(kind.other()).build();
             let retry = format!("-retry-join={}", seed.ip());
-            let joiner = cluster.agent(kind).flag(retry).flag("-retry-interval=1s").start();
+            let joiner = cluster
+                .agent(kind)
+                .flag(retry)
+                .flag("-retry-interval=1s")
+                .start();
             cluster.wait_for("a first attempt that fails", || {
-                if joiner.log().contains("Join failed") { Ok(()) } else { Err(joiner.log()) }
+                if joiner.log().contains("Join failed") {
+                    Ok(())
+                } else {
+                    Err(joiner.log())
+                }
             });
             seed.start();
             cluster.wait_until_all_alive(&[&seed, &joiner]);
@@ -152,8 +183,14 @@ fn an_advertised_address_is_the_one_that_others_see_and_probe() {
                     Err(format!("{rows:?}"))
                 }
             });
-            let row = rows.iter().find(|row| row.name == member.name()).expect("the member is listed");
-            assert_eq!((row.address.as_str(), row.port), (format!("{ip}:7950").as_str(), 7950));
+            let row = rows
+                .iter()
+                .find(|row| row.name == member.name())
+                .expect("the member is listed");
+            assert_eq!(
+                (row.address.as_str(), row.port),
+                (format!("{ip}:7950").as_str(), 7950)
+            );
             assert_eq!(row.status, "alive");
         }
     });

@@ -16,7 +16,11 @@ fn watched(cluster: &Cluster, kind: Kind) -> (Agent, Agent, Agent) {
 #[track_caller]
 fn wait_for_status(cluster: &Cluster, watchers: [&Agent; 2], member: &Agent, status: &str) {
     let [first, second] = watchers;
-    let expected = [(first.name(), "alive"), (second.name(), "alive"), (member.name(), status)];
+    let expected = [
+        (first.name(), "alive"),
+        (second.name(), "alive"),
+        (member.name(), status),
+    ];
     cluster.wait_for_members(&watchers, &expected);
 }
 
@@ -28,7 +32,11 @@ fn a_member_leaves(leave: impl Fn(&Agent)) {
             cluster.tolerate("[WARN] memberlist: refuting a death notice by ");
             let (thane, serf, member) = watched(cluster, kind);
             leave(&member);
-            assert_eq!(member.wait_for_end(), Some(0), "a graceful leave exits with status 0");
+            assert_eq!(
+                member.wait_for_end(),
+                Some(0),
+                "a graceful leave exits with status 0"
+            );
             wait_for_status(cluster, [&thane, &serf], &member, "left");
             member.start();
             member.join(&thane);
@@ -141,7 +149,11 @@ fn a_failed_member_that_is_pruned_is_gone_for_all() {
                 let (thane, serf, member) = watched(cluster, kind);
                 member.kill();
                 wait_for_status(cluster, [&thane, &serf], &member, "failed");
-                let (asked, other) = if by == Kind::Thane { (&thane, &serf) } else { (&serf, &thane) };
+                let (asked, other) = if by == Kind::Thane {
+                    (&thane, &serf)
+                } else {
+                    (&serf, &thane)
+                };
                 cluster.prune(asked, by.other(), &member, other);
                 cluster.wait_until_all_alive(&[&thane, &serf]);
                 member.start();
@@ -163,7 +175,11 @@ fn a_running_member_refutes_a_forced_leave() {
             let refutation = format!("messageJoinType: {}", member.name());
             cluster.wait_for("the refutation to reach Serf", || {
                 let news = serf.log().split_off(before);
-                if news.contains(&refutation) { Ok(()) } else { Err(news) }
+                if news.contains(&refutation) {
+                    Ok(())
+                } else {
+                    Err(news)
+                }
             });
             cluster.wait_until_all_alive(&[&thane, &serf, &member]);
         });

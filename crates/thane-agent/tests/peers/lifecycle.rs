@@ -45,7 +45,11 @@ fn a_second_signal_during_a_leave_stops_the_agent_immediately() {
                 agent.signal("INT");
                 let deadline = Instant::now() + Duration::from_secs(60);
                 while !agent.log().contains("Gracefully shutting down agent...") {
-                    assert!(Instant::now() < deadline, "the leave did not start: {}", agent.log());
+                    assert!(
+                        Instant::now() < deadline,
+                        "the leave did not start: {}",
+                        agent.log()
+                    );
                     std::thread::sleep(Duration::from_millis(5));
                 }
                 agent.signal("INT");
@@ -53,7 +57,11 @@ fn a_second_signal_during_a_leave_stops_the_agent_immediately() {
                 assert!(matches!(code, Some(0 | 1)), "{code:?}: {}", agent.log());
                 code == Some(1)
             });
-            assert!(is_ended, "{} completed its leave despite a second signal", kind.word());
+            assert!(
+                is_ended,
+                "{} completed its leave despite a second signal",
+                kind.word()
+            );
         }
     });
 }
@@ -64,7 +72,11 @@ fn an_agent_prints_its_settings_at_startup() {
         let banners = BOTH.map(|kind| {
             let agent = cluster.named_agent(kind, "alpha").start();
             let log = agent.log().replace(&agent.ip().to_string(), "IP");
-            let banner = log.split("Log data will now stream").next().expect("a first part").to_owned();
+            let banner = log
+                .split("Log data will now stream")
+                .next()
+                .expect("a first part")
+                .to_owned();
             agent.own_cli(&["leave"]).succeeded();
             agent.wait_for_end();
             banner
@@ -79,9 +91,16 @@ fn an_unreachable_seed_ends_the_start_with_its_address() {
         cluster.tolerate("[WARN] agent: error joining: ");
         let nobody = cluster.agent(Kind::Serf).build();
         for kind in BOTH {
-            let answer = cluster.agent(kind).joining(&nobody).build().start_to_its_end();
+            let answer = cluster
+                .agent(kind)
+                .joining(&nobody)
+                .build()
+                .start_to_its_end();
             assert_eq!(answer.code, Some(1), "{answer:#?}");
-            assert!(answer.stdout.contains(&nobody.ip().to_string()), "the seed is named: {answer:#?}");
+            assert!(
+                answer.stdout.contains(&nobody.ip().to_string()),
+                "the seed is named: {answer:#?}"
+            );
         }
     });
 }
@@ -95,7 +114,10 @@ fn an_occupied_rpc_address_ends_the_start_with_that_address() {
             let _occupied = TcpListener::bind(&address).expect("the address is free");
             let answer = agent.start_to_its_end();
             assert_eq!(answer.code, Some(1), "{answer:#?}");
-            assert!(answer.stdout.contains(&address), "the address is named: {answer:#?}");
+            assert!(
+                answer.stdout.contains(&address),
+                "the address is named: {answer:#?}"
+            );
         }
     });
 }
@@ -108,7 +130,10 @@ fn an_occupied_gossip_address_ends_the_start_with_that_address() {
             let _occupied = TcpListener::bind(agent.gossip_address()).expect("the address is free");
             let answer = agent.start_to_its_end();
             assert_eq!(answer.code, Some(1), "{answer:#?}");
-            assert!(answer.stdout.contains(&agent.ip().to_string()), "the address is named: {answer:#?}");
+            assert!(
+                answer.stdout.contains(&agent.ip().to_string()),
+                "the address is named: {answer:#?}"
+            );
         }
     });
 }
@@ -118,7 +143,10 @@ fn an_occupied_gossip_address_ends_the_start_with_that_address() {
 fn both_refuse_to_start(cluster: &Cluster, flags: &[&str]) {
     let [thane, serf] = BOTH.map(|kind| {
         let launch: Launch<'_> = cluster.agent(kind);
-        let agent = flags.iter().fold(launch, |launch, flag| launch.flag(*flag)).build();
+        let agent = flags
+            .iter()
+            .fold(launch, |launch, flag| launch.flag(*flag))
+            .build();
         agent.start_to_its_end()
     });
     for answer in [&thane, &serf] {
@@ -186,7 +214,11 @@ fn an_agent_with_a_taken_name_gives_way() {
             let late = cluster.named_agent(second, "contested").build();
             late.spawn();
             cluster.wait_for("the late agent to run", || {
-                if late.log().contains("Log data will now stream") { Ok(()) } else { Err(late.log()) }
+                if late.log().contains("Log data will now stream") {
+                    Ok(())
+                } else {
+                    Err(late.log())
+                }
             });
             // The agent's own join may succeed, or fail because the others reject the name. The vote happens either way.
             late.own_cli(&["join", &holder.gossip_address()]);

@@ -10,7 +10,8 @@ fn wait_until_found(cluster: &Cluster, agents: &[&Agent], web: &Agent) {
             let members = agent.own_cli(&["members"]).stdout;
             let is_found = |line: &str| {
                 let mut words = line.split_whitespace();
-                (words.next(), words.next(), words.next()) == (Some("web"), Some(&wanted), Some("alive"))
+                (words.next(), words.next(), words.next())
+                    == (Some("web"), Some(&wanted), Some("alive"))
             };
             if !members.lines().any(is_found) {
                 return Err(format!("{} lists\n{members}", agent.name()));
@@ -24,21 +25,42 @@ fn made_anew(is_noticed: bool) {
     with_cluster(Profile::Lan, |cluster| {
         cluster.tolerate_lost_members();
         // The seed learns of the new address while the name is still held by the old one.
-        for text in ["Conflicting address for web", "Name conflict for 'web'", "names must be unique"] {
+        for text in [
+            "Conflicting address for web",
+            "Name conflict for 'web'",
+            "names must be unique",
+        ] {
             cluster.tolerate(text);
         }
         let serf = cluster.named_agent(Kind::Serf, "serf").start();
-        let another = cluster.named_agent(Kind::Serf, "another").joining(&serf).start();
-        let thane = cluster.named_agent(Kind::Thane, "thane").joining(&serf).start();
-        let old = cluster.named_agent(Kind::Thane, "web").joining(&serf).start();
+        let another = cluster
+            .named_agent(Kind::Serf, "another")
+            .joining(&serf)
+            .start();
+        let thane = cluster
+            .named_agent(Kind::Thane, "thane")
+            .joining(&serf)
+            .start();
+        let old = cluster
+            .named_agent(Kind::Thane, "web")
+            .joining(&serf)
+            .start();
         let stay = [&serf, &another, &thane];
         cluster.wait_until_all_alive(&[&serf, &another, &thane, &old]);
         old.kill();
         if is_noticed {
-            let expected = [("serf", "alive"), ("another", "alive"), ("thane", "alive"), ("web", "failed")];
+            let expected = [
+                ("serf", "alive"),
+                ("another", "alive"),
+                ("thane", "alive"),
+                ("web", "failed"),
+            ];
             cluster.wait_for_members(&stay, &expected);
         }
-        let new = cluster.named_agent(Kind::Thane, "web").joining(&serf).start();
+        let new = cluster
+            .named_agent(Kind::Thane, "web")
+            .joining(&serf)
+            .start();
         wait_until_found(cluster, &stay, &new);
         assert!(new.ended().is_none(), "the agent keeps running");
     });

@@ -41,7 +41,10 @@ impl End {
 }
 
 fn others<'a>(machines: &'a [Agent], than: &Agent) -> Vec<&'a Agent> {
-    machines.iter().filter(|machine| machine.name() != than.name()).collect()
+    machines
+        .iter()
+        .filter(|machine| machine.name() != than.name())
+        .collect()
 }
 
 /// Waits until each of `machines` has handled every sent event exactly once.
@@ -52,15 +55,24 @@ pub(crate) fn wait_for_events(cluster: &Cluster, machines: &[&Agent], sent: &[St
         cluster.wait_within(EVENTS_MAX, "all events to be handled", || {
             let noted = machine.noted_user_events();
             let seen: BTreeSet<&String> = noted.iter().collect();
-            let twice: Vec<_> =
-                seen.iter().filter(|name| noted.iter().filter(|n| n == *name).count() > 1).collect();
-            assert!(twice.is_empty(), "{} handled twice: {twice:?}", machine.name());
+            let twice: Vec<_> = seen
+                .iter()
+                .filter(|name| noted.iter().filter(|n| n == *name).count() > 1)
+                .collect();
+            assert!(
+                twice.is_empty(),
+                "{} handled twice: {twice:?}",
+                machine.name()
+            );
             if seen == sent {
                 return Ok(());
             }
             let missing: Vec<_> = sent.difference(&seen).take(9).collect();
             let strange: Vec<_> = seen.difference(&sent).take(9).collect();
-            Err(format!("{} is missing {missing:?} and has unexpected {strange:?}", machine.name()))
+            Err(format!(
+                "{} is missing {missing:?} and has unexpected {strange:?}",
+                machine.name()
+            ))
         });
     }
 }
@@ -70,10 +82,18 @@ pub(crate) fn wait_for_snapshot(cluster: &Cluster, machine: &Agent) {
     cluster.wait_for("the snapshot to be written", || {
         let info = machine.own_cli(&["info"]).stdout;
         let snapshot = machine.snapshot();
-        for (clock, line) in [("event_time = ", "event-clock: "), ("member_time = ", "clock: ")] {
-            let time = info.lines().find_map(|row| row.trim().strip_prefix(clock)?.parse::<u64>().ok());
+        for (clock, line) in [
+            ("event_time = ", "event-clock: "),
+            ("member_time = ", "clock: "),
+        ] {
+            let time = info
+                .lines()
+                .find_map(|row| row.trim().strip_prefix(clock)?.parse::<u64>().ok());
             let time = time.ok_or_else(|| info.clone())?;
-            let written = snapshot.lines().rev().find_map(|row| row.strip_prefix(line)?.parse().ok());
+            let written = snapshot
+                .lines()
+                .rev()
+                .find_map(|row| row.strip_prefix(line)?.parse().ok());
             if written != Some(time - 1) {
                 return Err(format!("{clock}{time}, but {written:?} in {snapshot}"));
             }
@@ -118,14 +138,23 @@ fn move_machine(cluster: &Cluster, machines: &[Agent], machine: &Agent, end: End
     }
     machine.hand_over_to(machine.kind().other());
     machine.start();
-    let expected: Vec<_> = machines.iter().map(|machine| (machine.name(), "alive")).collect();
+    let expected: Vec<_> = machines
+        .iter()
+        .map(|machine| (machine.name(), "alive"))
+        .collect();
     cluster.wait_for_members_within(RETURN_MAX, &all, &expected);
     load.send_through(&all);
     load.check();
 }
 
 /// Checks the invariants between two migrations: each machine has its keys and tags and responds, whichever binary it runs.
-fn check_machines(cluster: &Cluster, machines: &[Agent], load: &Load, keys: &[&str], tags: &[&str]) {
+fn check_machines(
+    cluster: &Cluster,
+    machines: &[Agent],
+    load: &Load,
+    keys: &[&str],
+    tags: &[&str],
+) {
     load.expect_answers(Some(machines.len()));
     let before = load.queries();
     for machine in machines {
@@ -136,21 +165,40 @@ fn check_machines(cluster: &Cluster, machines: &[Agent], load: &Load, keys: &[&s
                 let answer = machine.cli(program, &["keys", "-list"]);
                 let row = |key: &&str| format!("{key}  [{}/{}]", machines.len(), machines.len());
                 let listed = keys.iter().all(|key| answer.stdout.contains(&row(key)));
-                if answer.code == Some(0) && listed { Ok(()) } else { Err(format!("{answer:?}")) }
+                if answer.code == Some(0) && listed {
+                    Ok(())
+                } else {
+                    Err(format!("{answer:?}"))
+                }
             });
             let members = members_through(program, machine).expect("the members are listed");
             for member in members {
-                let own: Vec<(&str, &str)> =
-                    member.tags.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-                let expected: Vec<(&str, &str)> =
-                    tags.iter().map(|tag| (*tag, member.name.as_str())).collect();
-                assert_eq!(own, expected, "the tags of {} at {}", member.name, machine.name());
+                let own: Vec<(&str, &str)> = member
+                    .tags
+                    .iter()
+                    .map(|(key, value)| (key.as_str(), value.as_str()))
+                    .collect();
+                let expected: Vec<(&str, &str)> = tags
+                    .iter()
+                    .map(|tag| (*tag, member.name.as_str()))
+                    .collect();
+                assert_eq!(
+                    own,
+                    expected,
+                    "the tags of {} at {}",
+                    member.name,
+                    machine.name()
+                );
             }
         }
     }
     cluster.wait_for("a query that all members respond to", || {
         load.check();
-        if load.queries() > before { Ok(()) } else { Err(format!("{} queries", load.queries())) }
+        if load.queries() > before {
+            Ok(())
+        } else {
+            Err(format!("{} queries", load.queries()))
+        }
     });
 }
 
@@ -171,12 +219,21 @@ fn check_member_events(cluster: &Cluster, machines: &[Agent], failures: usize) {
                 if is_there {
                     Ok(())
                 } else {
-                    Err(format!("{} of {}: {told:?}", watcher.name(), machine.name()))
+                    Err(format!(
+                        "{} of {}: {told:?}",
+                        watcher.name(),
+                        machine.name()
+                    ))
                 }
             });
             let told = of_machine();
             let failed = told.iter().filter(|kind| *kind == "member-failed").count();
-            assert!(failed <= failures, "{} of {}: {told:?}", watcher.name(), machine.name());
+            assert!(
+                failed <= failures,
+                "{} of {}: {told:?}",
+                watcher.name(),
+                machine.name()
+            );
         }
     }
 }
@@ -197,7 +254,8 @@ fn serf_without_seeds_or_a_snapshot_is_rejoined_after_it_has_replaced_thane_unno
         cluster.tolerate("[WARN] memberlist: Refuting an alive message for ");
         cluster.tolerate("responds over TCP but not over UDP");
         cluster.tolerate("the peer closed the stream after 0 bytes");
-        let [stayer, moved] = ["stayer", "moved"].map(|name| cluster.machine(Kind::Thane, name).start());
+        let [stayer, moved] =
+            ["stayer", "moved"].map(|name| cluster.machine(Kind::Thane, name).start());
         moved.join(&stayer);
         cluster.wait_until_settled(&[&stayer, &moved]);
         stayer.signal("STOP");
@@ -233,7 +291,9 @@ fn a_running_cluster_is_moved_from_serf_to_thane_and_back_one_machine_at_a_time(
             .collect();
         let tag_all = |key: &str| {
             for machine in &machines {
-                machine.own_cli(&["tags", "-set", &format!("{key}={}", machine.name())]).succeeded();
+                machine
+                    .own_cli(&["tags", "-set", &format!("{key}={}", machine.name())])
+                    .succeeded();
             }
         };
         tag_all("from-serf");
@@ -254,7 +314,11 @@ fn a_running_cluster_is_moved_from_serf_to_thane_and_back_one_machine_at_a_time(
                     // Retry, as an operator would, if a busy machine did not respond in time.
                     cluster.wait_for("the key to change on all members", || {
                         let answer = machine.cli(program, &["keys", flag, SECOND_KEY]);
-                        if answer.code == Some(0) { Ok(()) } else { Err(format!("{answer:?}")) }
+                        if answer.code == Some(0) {
+                            Ok(())
+                        } else {
+                            Err(format!("{answer:?}"))
+                        }
                     });
                 }
                 keys.insert(0, SECOND_KEY);
@@ -275,7 +339,13 @@ fn a_running_cluster_is_moved_from_serf_to_thane_and_back_one_machine_at_a_time(
         let back = [End::Crash, End::Restart, End::Crash, End::Stop];
         for (machine, end) in machines.iter().zip(back) {
             move_machine(cluster, &machines, machine, end, &load);
-            check_machines(cluster, &machines, &load, &keys, &["from-serf", "from-thane"]);
+            check_machines(
+                cluster,
+                &machines,
+                &load,
+                &keys,
+                &["from-serf", "from-thane"],
+            );
         }
 
         assert!(machines.iter().all(|machine| machine.kind() == Kind::Serf));

@@ -10,20 +10,29 @@ struct Elsewhere(UdpSocket);
 
 impl Elsewhere {
     fn new(cluster: &Cluster) -> Self {
-        let socket = UdpSocket::bind((cluster.agent(Kind::Thane).ip(), 7946)).expect("the address is free");
-        socket.set_nonblocking(true).expect("the socket can be made non-blocking");
+        let socket =
+            UdpSocket::bind((cluster.agent(Kind::Thane).ip(), 7946)).expect("the address is free");
+        socket
+            .set_nonblocking(true)
+            .expect("the socket can be made non-blocking");
         Self(socket)
     }
 
     fn flag(&self) -> String {
-        format!("-advertise={}", self.0.local_addr().expect("a bound socket has an address"))
+        format!(
+            "-advertise={}",
+            self.0.local_addr().expect("a bound socket has an address")
+        )
     }
 
     /// Fails if any packet was sent to this address.
     #[track_caller]
     fn assert_nobody_came(&self) {
         let came = self.0.recv_from(&mut [0; 2048]);
-        assert!(matches!(&came, Err(error) if error.kind() == ErrorKind::WouldBlock), "{came:?}");
+        assert!(
+            matches!(&came, Err(error) if error.kind() == ErrorKind::WouldBlock),
+            "{came:?}"
+        );
     }
 }
 
@@ -33,7 +42,11 @@ fn wait_for_direct_answer(cluster: &Cluster, agent: &Agent, member: &str) {
     cluster.wait_for(&format!("{} to reach {member}", agent.name()), || {
         // The command fails if the agent does not know the member yet.
         let told = agent.cli(Kind::Thane, &["explain", "-format=json", member]);
-        if told.stdout.contains(r#""way": "direct""#) { Ok(()) } else { Err(format!("{told:?}")) }
+        if told.stdout.contains(r#""way": "direct""#) {
+            Ok(())
+        } else {
+            Err(format!("{told:?}"))
+        }
     });
 }
 
@@ -42,8 +55,14 @@ fn wait_for_direct_answer(cluster: &Cluster, agent: &Agent, member: &str) {
 fn wait_for_answers(cluster: &Cluster, agent: &Agent) {
     cluster.wait_for("all members to respond", || {
         let answer = agent.cli(Kind::Serf, &["reachability"]);
-        let are_all = answer.stdout.contains("Successfully contacted all live nodes");
-        if answer.code == Some(0) && are_all { Ok(()) } else { Err(format!("{answer:?}")) }
+        let are_all = answer
+            .stdout
+            .contains("Successfully contacted all live nodes");
+        if answer.code == Some(0) && are_all {
+            Ok(())
+        } else {
+            Err(format!("{answer:?}"))
+        }
     });
 }
 
@@ -63,7 +82,10 @@ fn site(cluster: &Cluster, networks: bool) -> ([Agent; 2], [Elsewhere; 2]) {
         }
         agents.push(launch.start());
     }
-    (agents.try_into().expect("two agents were started"), announced)
+    (
+        agents.try_into().expect("two agents were started"),
+        announced,
+    )
 }
 
 #[test]
@@ -76,15 +98,29 @@ fn sf_256_members_of_one_network_reach_each_other_there_whatever_they_announce()
         // A query spreads by gossip, and its responses go directly to the sender.
         wait_for_answers(cluster, &second);
         let told = first.cli(Kind::Serf, &["members"]).succeeded().stdout;
-        assert!(told.contains(&format!("  alive  thane_networks=site={}", first.gossip_address())), "{told}");
+        assert!(
+            told.contains(&format!(
+                "  alive  thane_networks=site={}",
+                first.gossip_address()
+            )),
+            "{told}"
+        );
         assert!(
             !told.contains(&format!("  {}  alive", first.gossip_address())),
             "the advertised address is listed: {told}"
         );
-        let line = format!("reaching {} at {}, on network site", second.name(), second.gossip_address());
+        let line = format!(
+            "reaching {} at {}, on network site",
+            second.name(),
+            second.gossip_address()
+        );
         cluster.wait_for("the first member to log it", || {
             let log = first.log();
-            if log.contains(&line) { Ok(()) } else { Err(format!("{line:?} is missing in {log}")) }
+            if log.contains(&line) {
+                Ok(())
+            } else {
+                Err(format!("{line:?} is missing in {log}"))
+            }
         });
         // Neither member ever contacted the other at its advertised address.
         for elsewhere in &announced {
@@ -101,7 +137,11 @@ fn sf_256_without_a_network_the_announced_address_is_all_there_is() {
         let ([first, second], _announced) = site(cluster, false);
         cluster.wait_for("the first member to fail", || {
             let log = second.log();
-            if log.contains(&format!("EventMemberFailed: {}", first.name())) { Ok(()) } else { Err(log) }
+            if log.contains(&format!("EventMemberFailed: {}", first.name())) {
+                Ok(())
+            } else {
+                Err(log)
+            }
         });
     });
 }
@@ -117,19 +157,32 @@ fn sf_256_a_member_that_knows_no_networks_is_served_by_those_that_do() {
             wait_for_direct_answer(cluster, &first, third.name());
             wait_for_direct_answer(cluster, &second, third.name());
             // It keeps accusing the others, and they refute each accusation, usually before it declares them failed.
-            let accuses = if kind == Kind::Serf { "Suspect" } else { "suspecting" };
+            let accuses = if kind == Kind::Serf {
+                "Suspect"
+            } else {
+                "suspecting"
+            };
             for member in [&first, &second] {
                 let accusation = format!("{accuses} {}", member.name());
                 cluster.wait_for("an accusation and its refutation", || {
                     let log = third.log();
                     let answers = member.log();
-                    let is_refuted = log.contains(&accusation) && answers.contains("memberlist: refuting a ");
-                    if is_refuted { Ok(()) } else { Err(format!("{log}\n{answers}")) }
+                    let is_refuted =
+                        log.contains(&accusation) && answers.contains("memberlist: refuting a ");
+                    if is_refuted {
+                        Ok(())
+                    } else {
+                        Err(format!("{log}\n{answers}"))
+                    }
                 });
                 let alive = format!("-name={}", member.name());
                 cluster.wait_for("an accused member to be alive", || {
                     let told = third.cli(kind, &["members", "-status=alive", &alive]);
-                    if told.stdout.contains(member.name()) { Ok(()) } else { Err(format!("{told:?}")) }
+                    if told.stdout.contains(member.name()) {
+                        Ok(())
+                    } else {
+                        Err(format!("{told:?}"))
+                    }
                 });
             }
         });

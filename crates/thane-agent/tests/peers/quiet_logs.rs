@@ -22,8 +22,12 @@ fn serf_says_nothing_bad(flags: &[&str]) {
         for (n, agent) in agents.iter().enumerate() {
             // Long and repetitive, so that it gets compressed.
             let payload = "all work and no play ".repeat(n * 4);
-            agent.own_cli(&["event", "-coalesce=false", "work", &payload]).succeeded();
-            agent.own_cli(&["tags", "-set", &format!("number={n}")]).succeeded();
+            agent
+                .own_cli(&["event", "-coalesce=false", "work", &payload])
+                .succeeded();
+            agent
+                .own_cli(&["tags", "-set", &format!("number={n}")])
+                .succeeded();
         }
         for agent in &agents {
             cluster.wait_for("all events", || {
@@ -53,7 +57,10 @@ fn serf_says_nothing_bad(flags: &[&str]) {
             agent.own_cli(&["leave"]).succeeded();
             assert_eq!(agent.wait_for_end(), Some(0));
         }
-        let mut expected: Vec<_> = stayers.iter().map(|agent| (agent.name(), "alive")).collect();
+        let mut expected: Vec<_> = stayers
+            .iter()
+            .map(|agent| (agent.name(), "alive"))
+            .collect();
         expected.extend(leavers.iter().map(|agent| (agent.name(), "left")));
         cluster.wait_for_members(&stayers.iter().collect::<Vec<_>>(), &expected);
     });

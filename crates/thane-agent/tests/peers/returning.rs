@@ -9,14 +9,19 @@ fn wait_for_sent(cluster: &Cluster, load: &Load, count: usize) {
     cluster.wait_for("more events to be sent", || {
         load.check();
         let sent = load.sent().len();
-        if sent >= enough { Ok(()) } else { Err(format!("{sent} of {enough}")) }
+        if sent >= enough {
+            Ok(())
+        } else {
+            Err(format!("{sent} of {enough}"))
+        }
     });
 }
 
 /// Starts a Serf agent and a Thane agent that stay in the cluster throughout the test.
 fn stayers(cluster: &Cluster) -> [Agent; 2] {
     cluster.tolerate_lost_members();
-    let [serf, thane] = [Kind::Serf, Kind::Thane].map(|kind| cluster.machine(kind, kind.word()).start());
+    let [serf, thane] =
+        [Kind::Serf, Kind::Thane].map(|kind| cluster.machine(kind, kind.word()).start());
     thane.join(&serf);
     cluster.wait_until_settled(&[&serf, &thane]);
     [serf, thane]
@@ -29,7 +34,9 @@ fn sf_448_465_692_live_a_member_that_ends_and_returns_under_load_handles_each_ev
     with_cluster(Profile::Lan, |cluster| {
         let [serf, thane] = stayers(cluster);
         let member = cluster.machine(Kind::Thane, "member").snapshot();
-        let member = member.with("rejoin_after_leave", true).with("start_join", vec![serf.gossip_address()]);
+        let member = member
+            .with("rejoin_after_leave", true)
+            .with("start_join", vec![serf.gossip_address()]);
         let member = member.start();
         let all = [&serf, &thane, &member];
         cluster.wait_until_settled(&all);
@@ -75,11 +82,17 @@ fn sf_692_live_a_member_without_a_snapshot_returns_and_handles_nothing_again() {
         let members = BOTH.map(|kind| {
             let seed = if kind == Kind::Thane { &serf } else { &thane };
             let machine = cluster.machine(kind, &format!("{}-member", kind.word()));
-            machine.with("start_join", vec![seed.gossip_address()]).start()
+            machine
+                .with("start_join", vec![seed.gossip_address()])
+                .start()
         });
         let all = [&serf, &thane, &members[0], &members[1]];
         cluster.wait_until_settled(&all);
-        let event = |name: &str| thane.own_cli(&["event", "-coalesce=false", name]).succeeded();
+        let event = |name: &str| {
+            thane
+                .own_cli(&["event", "-coalesce=false", name])
+                .succeeded()
+        };
         event("first");
         wait_for_events(cluster, &all, &["first".to_owned()]);
         for member in &members {
@@ -87,7 +100,11 @@ fn sf_692_live_a_member_without_a_snapshot_returns_and_handles_nothing_again() {
             member.wait_for_end();
         }
         event("missed");
-        wait_for_events(cluster, &[&serf, &thane], &["first".to_owned(), "missed".to_owned()]);
+        wait_for_events(
+            cluster,
+            &[&serf, &thane],
+            &["first".to_owned(), "missed".to_owned()],
+        );
         // A returning member would receive any event that is still being gossiped.
         cluster.wait_until_told("event_queue", &[&serf, &thane]);
         for member in &members {

@@ -1,7 +1,9 @@
 //! Key rotation in a running mixed cluster. No live member is locked out, and a member that was down can rejoin.
 
 use crate::encryption::tolerate_refusals;
-use crate::harness::{Agent, Answer, BOTH, Cluster, Kind, Load, Profile, statuses_through, with_cluster};
+use crate::harness::{
+    Agent, Answer, BOTH, Cluster, Kind, Load, Profile, statuses_through, with_cluster,
+};
 use crate::moving::wait_for_events;
 
 /// Keys of 32 bytes, in base64.
@@ -33,11 +35,25 @@ fn mixed_cluster(cluster: &Cluster, key: &str) -> Vec<Agent> {
 }
 
 /// Runs one step of a rotation. Like an operator, it retries if a busy member did not respond in time.
-pub(crate) fn step(cluster: &Cluster, agent: &Agent, program: Kind, flags: &str, key: &str) -> Answer {
-    let arguments: Vec<&str> = ["keys"].into_iter().chain(flags.split(' ')).chain([key]).collect();
+pub(crate) fn step(
+    cluster: &Cluster,
+    agent: &Agent,
+    program: Kind,
+    flags: &str,
+    key: &str,
+) -> Answer {
+    let arguments: Vec<&str> = ["keys"]
+        .into_iter()
+        .chain(flags.split(' '))
+        .chain([key])
+        .collect();
     cluster.wait_for("the key to change on all members", || {
         let answer = agent.cli(program, &arguments);
-        if answer.code == Some(0) { Ok(answer) } else { Err(format!("{answer:?}")) }
+        if answer.code == Some(0) {
+            Ok(answer)
+        } else {
+            Err(format!("{answer:?}"))
+        }
     })
 }
 
@@ -46,7 +62,11 @@ pub(crate) fn wait_for_keys(cluster: &Cluster, machines: &[&Agent], keys: &[&str
     for machine in machines {
         cluster.wait_for("the keyring file", || {
             let found = machine.keyring();
-            if found == keys { Ok(()) } else { Err(format!("{} has {found:?}", machine.name())) }
+            if found == keys {
+                Ok(())
+            } else {
+                Err(format!("{} has {found:?}", machine.name()))
+            }
         });
     }
 }
@@ -57,7 +77,9 @@ pub(crate) fn wait_for_keys(cluster: &Cluster, machines: &[&Agent], keys: &[&str
 /// Queries are paused in the meantime. In a cluster this small, Serf sends only four copies of a message, including
 /// those that go to dead members.
 fn crash(cluster: &Cluster, load: &Load, machine: &Agent, others: &[&Agent]) {
-    cluster.wait_for("the snapshot to list all members", || machine.remembers(others));
+    cluster.wait_for("the snapshot to list all members", || {
+        machine.remembers(others)
+    });
     load.expect_answers(None);
     cluster.wait_until_told("query_queue", others);
     machine.kill();
@@ -76,7 +98,11 @@ fn wait_for_queries(cluster: &Cluster, load: &Load, count: usize) {
     let enough = load.queries() + count;
     cluster.wait_for("all members to respond to queries", || {
         load.check();
-        if load.queries() >= enough { Ok(()) } else { Err(format!("{} of {enough}", load.queries())) }
+        if load.queries() >= enough {
+            Ok(())
+        } else {
+            Err(format!("{} of {enough}", load.queries()))
+        }
     });
 }
 
@@ -86,7 +112,11 @@ fn check_nobody_failed(machines: &[&Agent]) {
     for watcher in machines {
         for (event, name) in watcher.noted_member_events() {
             let is_live = machines.iter().any(|machine| machine.name() == name);
-            assert!(!is_live || event != "member-failed", "{name} failed for {}", watcher.name());
+            assert!(
+                !is_live || event != "member-failed",
+                "{name} failed for {}",
+                watcher.name()
+            );
         }
     }
 }
@@ -139,7 +169,10 @@ fn sf_579_a_member_returns(kind: Kind) {
         }
         let machines = mixed_cluster(cluster, KEYS[0]);
         let (away, live): (Vec<&Agent>, Vec<&Agent>) = {
-            let at = machines.iter().rposition(|machine| machine.kind() == kind).expect("one of each kind");
+            let at = machines
+                .iter()
+                .rposition(|machine| machine.kind() == kind)
+                .expect("one of each kind");
             let is_away = |machine: &&Agent| machine.name() == machines[at].name();
             machines.iter().partition(is_away)
         };
@@ -153,7 +186,9 @@ fn sf_579_a_member_returns(kind: Kind) {
         for flag in ["-install", "-use"] {
             let answer = step(cluster, live[0], Kind::Thane, flag, new);
             assert!(
-                answer.stderr.contains(&format!("Skipped failed members: {}. ", away.name())),
+                answer
+                    .stderr
+                    .contains(&format!("Skipped failed members: {}. ", away.name())),
                 "{answer:#?}"
             );
         }

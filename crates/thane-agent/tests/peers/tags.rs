@@ -4,20 +4,36 @@ use crate::harness::{Agent, BOTH, Cluster, Kind, Member, Profile, members_throug
 use std::collections::BTreeMap;
 
 fn tags_of(name: &str, members: &[Member]) -> BTreeMap<String, String> {
-    members.iter().find(|member| member.name == name).map(|member| member.tags.clone()).unwrap_or_default()
+    members
+        .iter()
+        .find(|member| member.name == name)
+        .map(|member| member.tags.clone())
+        .unwrap_or_default()
 }
 
 fn tags<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
-    pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    pairs
+        .into_iter()
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .collect()
 }
 
 /// Waits until `observer` lists these tags for `member`, through both CLIs.
 #[track_caller]
-fn wait_for_tags(cluster: &Cluster, observer: &Agent, member: &Agent, expected: &BTreeMap<String, String>) {
+fn wait_for_tags(
+    cluster: &Cluster,
+    observer: &Agent,
+    member: &Agent,
+    expected: &BTreeMap<String, String>,
+) {
     for kind in BOTH {
         cluster.wait_for("the new tags", || {
             let seen = tags_of(member.name(), &members_through(kind, observer)?);
-            if seen == *expected { Ok(()) } else { Err(format!("{} sees {seen:?}", observer.name())) }
+            if seen == *expected {
+                Ok(())
+            } else {
+                Err(format!("{} sees {seen:?}", observer.name()))
+            }
         });
     }
 }
@@ -51,15 +67,23 @@ fn tags_given_at_the_start_are_read_by_the_other_kind() {
 #[test]
 fn tags_changed_on_one_kind_reach_the_other() {
     with_cluster(Profile::Local, |cluster| {
-        let [thane, serf] = BOTH.map(|kind| cluster.agent(kind).tag("old", "1").tag("kept", "2").start());
+        let [thane, serf] =
+            BOTH.map(|kind| cluster.agent(kind).tag("old", "1").tag("kept", "2").start());
         serf.join(&thane);
         cluster.wait_until_all_alive(&[&thane, &serf]);
         for (changed, observer) in [(&thane, &serf), (&serf, &thane)] {
             for (program, value) in [(Kind::Thane, "by thane"), (Kind::Serf, "by serf")] {
                 let new = format!("new={value}");
-                let answer = changed.cli(program, &["tags", "-set", &new, "-delete", "old"]).succeeded();
+                let answer = changed
+                    .cli(program, &["tags", "-set", &new, "-delete", "old"])
+                    .succeeded();
                 assert_eq!(answer.stdout, "Successfully updated agent tags\n");
-                wait_for_tags(cluster, observer, changed, &tags([("kept", "2"), ("new", value)]));
+                wait_for_tags(
+                    cluster,
+                    observer,
+                    changed,
+                    &tags([("kept", "2"), ("new", value)]),
+                );
             }
         }
         cluster.wait_until_all_alive(&[&thane, &serf]);
@@ -72,14 +96,23 @@ fn a_member_that_returns_with_other_tags_is_seen_with_those() {
         cluster.tolerate_lost_members();
         for kind in BOTH {
             let observer = cluster.agent(kind.other()).start();
-            let first = cluster.named_agent(kind, "reborn").joining(&observer).tag("life", "first");
+            let first = cluster
+                .named_agent(kind, "reborn")
+                .joining(&observer)
+                .tag("life", "first");
             let ip = first.ip();
             let first = first.start();
             wait_for_tags(cluster, &observer, &first, &tags([("life", "first")]));
             first.kill();
-            cluster.wait_for_members(&[&observer], &[(observer.name(), "alive"), ("reborn", "failed")]);
-            let second =
-                cluster.named_agent_at(kind, "reborn", ip).joining(&observer).tag("life", "second").start();
+            cluster.wait_for_members(
+                &[&observer],
+                &[(observer.name(), "alive"), ("reborn", "failed")],
+            );
+            let second = cluster
+                .named_agent_at(kind, "reborn", ip)
+                .joining(&observer)
+                .tag("life", "second")
+                .start();
             wait_for_tags(cluster, &observer, &second, &tags([("life", "second")]));
             cluster.wait_until_all_alive(&[&observer, &second]);
         }
@@ -97,7 +130,9 @@ fn tags_too_long_for_a_packet_are_refused_and_change_nothing() {
         for (agent, observer) in [(&thane, &serf), (&serf, &thane)] {
             for program in BOTH {
                 let answer = agent.cli(program, &["tags", "-set", &too_long]);
-                answer.refused("Error setting tags: Encoded length of tags exceeds limit of 512 bytes");
+                answer.refused(
+                    "Error setting tags: Encoded length of tags exceeds limit of 512 bytes",
+                );
             }
             wait_for_tags(cluster, observer, agent, &tags([("kept", "1")]));
             wait_for_tags(cluster, agent, agent, &tags([("kept", "1")]));
@@ -108,8 +143,13 @@ fn tags_too_long_for_a_packet_are_refused_and_change_nothing() {
 #[test]
 fn members_can_be_chosen_by_tag_status_and_name_through_either_program() {
     with_cluster(Profile::Local, |cluster| {
-        let [thane, serf] =
-            BOTH.map(|kind| cluster.agent(kind).tag("role", kind.word()).tag("rack", "a7").start());
+        let [thane, serf] = BOTH.map(|kind| {
+            cluster
+                .agent(kind)
+                .tag("role", kind.word())
+                .tag("rack", "a7")
+                .start()
+        });
         serf.join(&thane);
         cluster.wait_until_all_alive(&[&thane, &serf]);
         let choices: [(&[&str], &[&str]); 11] = [
@@ -130,8 +170,11 @@ fn members_can_be_chosen_by_tag_status_and_name_through_either_program() {
                 for program in BOTH {
                     let arguments = [&["members"], flags].concat();
                     let answer = agent.cli(program, &arguments).succeeded();
-                    let mut names: Vec<_> =
-                        answer.stdout.lines().filter_map(|line| line.split_whitespace().next()).collect();
+                    let mut names: Vec<_> = answer
+                        .stdout
+                        .lines()
+                        .filter_map(|line| line.split_whitespace().next())
+                        .collect();
                     names.sort_unstable();
                     assert_eq!(names, expected, "{answer:#?} of {}", agent.name());
                 }

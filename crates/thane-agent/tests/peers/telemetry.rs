@@ -32,11 +32,19 @@ impl Sink {
 
     fn agent(&self, cluster: &Cluster, kind: Kind) -> Agent {
         let file = cluster.path(&format!("statsd-{}.json", kind.word()));
-        let text = format!(r#"{{"statsd_addr": "{}"}}"#, self.socket.local_addr().unwrap());
+        let text = format!(
+            r#"{{"statsd_addr": "{}"}}"#,
+            self.socket.local_addr().unwrap()
+        );
         fs::write(&file, text).unwrap();
         let snapshot = cluster.path(&format!("{}.snapshot", kind.word()));
-        let launch = cluster.agent(kind).flag(format!("-config-file={}", file.display()));
-        launch.flag(format!("-snapshot={}", snapshot.display())).flag("-event-handler=query=echo x").start()
+        let launch = cluster
+            .agent(kind)
+            .flag(format!("-config-file={}", file.display()));
+        launch
+            .flag(format!("-snapshot={}", snapshot.display()))
+            .flag("-event-handler=query=echo x")
+            .start()
     }
 }
 
@@ -52,7 +60,10 @@ fn read(socket: &UdpSocket, values: &Values) {
             let (name, rest) = line.rsplit_once(':').unwrap_or_else(|| panic!("{line}"));
             let (value, kind) = rest.split_once('|').unwrap_or_else(|| panic!("{line}"));
             let value: f64 = value.parse().unwrap_or_else(|_| panic!("{line}"));
-            values.entry(format!("{name}|{kind}")).or_default().push(value);
+            values
+                .entry(format!("{name}|{kind}"))
+                .or_default()
+                .push(value);
         }
     }
 }
@@ -85,14 +96,18 @@ fn thane_and_serf_send_statsd_the_same_names() {
         // Serf logs this for a script that does not read its input.
         cluster.tolerate("[ERR] Error writing payload: ");
         let sinks = BOTH.map(|kind| (kind, Sink::start()));
-        let agents = sinks.each_ref().map(|(kind, sink)| sink.agent(cluster, *kind));
+        let agents = sinks
+            .each_ref()
+            .map(|(kind, sink)| sink.agent(cluster, *kind));
         let [first, second] = &agents;
         first.join(second);
         second.join(first);
         let third = cluster.agent(Kind::Serf).joining(first).start();
         cluster.wait_until_settled(&[first, second, &third]);
         for agent in &agents {
-            agent.own_cli(&["event", "deploy:x y", "payload"]).succeeded();
+            agent
+                .own_cli(&["event", "deploy:x y", "payload"])
+                .succeeded();
             agent.own_cli(&["query", "-timeout=5s", "load"]).succeeded();
             agent.own_cli(&["tags", "-set", "a=b"]).succeeded();
         }
@@ -111,10 +126,14 @@ fn thane_and_serf_send_statsd_the_same_names() {
                 .iter()
                 .filter(|name| !told(name) && !newer.iter().any(|newer| name.contains(newer)))
                 .collect();
-            let failed = theirs.iter().any(|name| name.contains("serf.member.failed"));
+            let failed = theirs
+                .iter()
+                .any(|name| name.contains("serf.member.failed"));
             match (failed, missing.as_slice(), unknown.as_slice()) {
                 (true, [], []) => Ok(()),
-                _ => Err(format!("only Serf reports {missing:?}, and only Thane reports {unknown:?}")),
+                _ => Err(format!(
+                    "only Serf reports {missing:?}, and only Thane reports {unknown:?}"
+                )),
             }
         });
         // The counts of members, events and queries must be equal.
@@ -122,9 +141,15 @@ fn thane_and_serf_send_statsd_the_same_names() {
             let sums = sinks.each_ref().map(|(_kind, sink)| {
                 let mut sums = sink.values();
                 sums.retain(|name, _values| name.ends_with("|c") && name.contains(".serf."));
-                sums.into_iter().map(|(name, values)| (name, values.iter().sum::<f64>())).collect::<Vec<_>>()
+                sums.into_iter()
+                    .map(|(name, values)| (name, values.iter().sum::<f64>()))
+                    .collect::<Vec<_>>()
             });
-            if sums[0] == sums[1] { Ok(()) } else { Err(format!("{sums:#?}")) }
+            if sums[0] == sums[1] {
+                Ok(())
+            } else {
+                Err(format!("{sums:#?}"))
+            }
         });
     });
 }

@@ -22,8 +22,16 @@ pub(crate) struct Reply {
 impl Reply {
     pub(crate) fn new(seq: u64, error: &str, body: Option<ResponseBody>) -> Self {
         let mut bytes = Vec::new();
-        Response { seq, error: error.to_owned(), body }.encode(&mut bytes);
-        Self { bytes, ..Self::default() }
+        Response {
+            seq,
+            error: error.to_owned(),
+            body,
+        }
+        .encode(&mut bytes);
+        Self {
+            bytes,
+            ..Self::default()
+        }
     }
 }
 
@@ -83,7 +91,10 @@ fn serve(stream: &mut TcpStream, token: &str, reply: impl Fn(u64, &Request) -> R
 
 /// Runs a command against the agent at `address`.
 pub(crate) fn ask(address: &str, arguments: &[&str]) -> Answer {
-    thane(arguments, &BTreeMap::from([("SERF_RPC_ADDR".to_owned(), address.to_owned())]))
+    thane(
+        arguments,
+        &BTreeMap::from([("SERF_RPC_ADDR".to_owned(), address.to_owned())]),
+    )
 }
 
 /// A live member.
@@ -99,7 +110,9 @@ pub(crate) fn member(name: &str, addr: &[u8]) -> Member {
 }
 
 /// Responds to every request with these members.
-pub(crate) fn with_members(members: &[Member]) -> impl Fn(u64, &Request) -> Reply + Send + Clone + 'static {
+pub(crate) fn with_members(
+    members: &[Member],
+) -> impl Fn(u64, &Request) -> Reply + Send + Clone + 'static {
     let members = members.to_vec();
     move |seq, _request| Reply::new(seq, "", Some(ResponseBody::Members(members.clone())))
 }

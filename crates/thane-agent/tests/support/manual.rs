@@ -12,10 +12,14 @@ pub(crate) fn blocks(page: &str, language: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut lines = page.lines();
     while let Some(line) = lines.next() {
-        let Some(begins) = line.trim_start().strip_prefix("```") else { continue };
+        let Some(begins) = line.trim_start().strip_prefix("```") else {
+            continue;
+        };
         let indentation = line.len() - line.trim_start().len();
         let block = lines.by_ref().take_while(|line| line.trim() != "```");
-        let block: String = block.flat_map(|line| [line.get(indentation..).unwrap_or(""), "\n"]).collect();
+        let block: String = block
+            .flat_map(|line| [line.get(indentation..).unwrap_or(""), "\n"])
+            .collect();
         if begins == language {
             found.push(block);
         }
@@ -31,7 +35,11 @@ pub(crate) fn with_transcripts<'a>(lines: impl Iterator<Item = &'a str>) -> Stri
         if line.starts_with("```") {
             in_transcript = line == "```console";
             writeln!(text, "{}", if in_transcript { "```sh" } else { line }).unwrap();
-        } else if let Some(line) = if in_transcript { line.strip_prefix("$ ") } else { Some(line) } {
+        } else if let Some(line) = if in_transcript {
+            line.strip_prefix("$ ")
+        } else {
+            Some(line)
+        } {
             writeln!(text, "{line}").unwrap();
         }
     }

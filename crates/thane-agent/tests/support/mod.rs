@@ -43,8 +43,13 @@ pub(crate) struct Answer {
 /// Builds a command for the binary, isolated from the environment of the test run.
 pub(crate) fn program() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
-    for variable in ["SERF_RPC_ADDR", "SERF_RPC_AUTH", "THANE_RPC_ADDR", "THANE_TOKEN", "THANE_OPERATOR_KEY"]
-    {
+    for variable in [
+        "SERF_RPC_ADDR",
+        "SERF_RPC_AUTH",
+        "THANE_RPC_ADDR",
+        "THANE_TOKEN",
+        "THANE_OPERATOR_KEY",
+    ] {
         command.env_remove(variable);
     }
     command.stdin(Stdio::null());
@@ -54,19 +59,32 @@ pub(crate) fn program() -> Command {
 /// Returns the commands in `cli_states.json` by name. They were recorded while the cluster was changing.
 pub(crate) fn state_goldens() -> BTreeMap<String, Golden> {
     let all = goldens(include_str!("../goldens/cli_states.json"));
-    all.into_iter().map(|golden| (golden.name.clone(), golden)).collect()
+    all.into_iter()
+        .map(|golden| (golden.name.clone(), golden))
+        .collect()
 }
 
 /// Prints the number of matching recordings, for the table of `cargo xtask compat`.
 pub(crate) fn tell_compat(what: &str, same: usize, listed: usize) {
-    eprintln!("compat: command line: {what} | cases={} same={same} listed={listed}", same + listed);
+    eprintln!(
+        "compat: command line: {what} | cases={} same={same} listed={listed}",
+        same + listed
+    );
 }
 
 /// Runs the binary to completion.
 pub(crate) fn thane<A: AsRef<str>>(arguments: &[A], env: &BTreeMap<String, String>) -> Answer {
-    let output = program().envs(env).args(arguments.iter().map(AsRef::as_ref)).output().unwrap();
+    let output = program()
+        .envs(env)
+        .args(arguments.iter().map(AsRef::as_ref))
+        .output()
+        .unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    Answer { exit_code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }
+    Answer {
+        exit_code: output.status.code(),
+        stdout: text(output.stdout),
+        stderr: text(output.stderr),
+    }
 }
 
 /// Compares a stream with the recording. Help text is compared only by the names that it mentions.
@@ -78,14 +96,24 @@ pub(crate) fn check_stream(what: &str, found: &str, recorded: &str) {
     let help = found
         .strip_prefix(before)
         .unwrap_or_else(|| panic!("{what} should begin with {before:?}: {found:?}"));
-    assert!(help.starts_with("Usage: thane "), "{what} should have a help text: {found:?}");
-    let words = usage.trim_end().trim_end_matches('>').split_whitespace().skip(2);
+    assert!(
+        help.starts_with("Usage: thane "),
+        "{what} should have a help text: {found:?}"
+    );
+    let words = usage
+        .trim_end()
+        .trim_end_matches('>')
+        .split_whitespace()
+        .skip(2);
     for word in words.filter(|word| !["flags", "commands"].contains(word)) {
         let is_listed = |line: &str| {
             let first = line.split_whitespace().next().unwrap_or_default();
             first == word || first.split_once('=').is_some_and(|(flag, _)| flag == word)
         };
-        assert!(help.lines().any(is_listed), "{what}: {word} is not in the help: {help}");
+        assert!(
+            help.lines().any(is_listed),
+            "{what}: {word} is not in the help: {help}"
+        );
     }
 }
 
@@ -95,12 +123,15 @@ pub(crate) fn check_stderr(answer: &Answer, golden: &Golden) {
     let name = &golden.name;
     let recorded = golden.stderr.as_str();
     if recorded.contains("<usage text") {
-        return check_stream(&format!("standard error of {name}"), &answer.stderr, recorded);
+        return check_stream(
+            &format!("standard error of {name}"),
+            &answer.stderr,
+            recorded,
+        );
     }
-    let hint = answer
-        .stderr
-        .strip_prefix(recorded)
-        .unwrap_or_else(|| panic!("standard error of {name} should begin with {recorded:?}: {answer:?}"));
+    let hint = answer.stderr.strip_prefix(recorded).unwrap_or_else(|| {
+        panic!("standard error of {name} should begin with {recorded:?}: {answer:?}")
+    });
     let is_hint = hint.lines().count() == 1 && hint.ends_with(".\n") || hint.ends_with("?\n");
     if golden.exit_code == 0 {
         let note = match name.as_str() {
@@ -115,8 +146,13 @@ pub(crate) fn check_stderr(answer: &Answer, golden: &Golden) {
             }
             // A warning about unused arguments, with a suggestion.
             _ if hint.starts_with("Not used: ") && hint.lines().count() == 1 => {
-                let (words, _) = hint["Not used: ".len()..].split_once("; ").unwrap_or_default();
-                assert!(!words.is_empty() && golden.argv.join(" ").ends_with(words), "{name}: {hint}");
+                let (words, _) = hint["Not used: ".len()..]
+                    .split_once("; ")
+                    .unwrap_or_default();
+                assert!(
+                    !words.is_empty() && golden.argv.join(" ").ends_with(words),
+                    "{name}: {hint}"
+                );
                 hint
             }
             _ => "",
@@ -140,7 +176,9 @@ pub(crate) fn wait_for<T>(what: &str, mut found: impl FnMut() -> Result<T, Strin
     loop {
         match found() {
             Ok(value) => return value,
-            Err(reason) if Instant::now() > deadline => panic!("waited a minute for {what}: {reason}"),
+            Err(reason) if Instant::now() > deadline => {
+                panic!("waited a minute for {what}: {reason}")
+            }
             Err(_not_yet) => std::thread::sleep(Duration::from_millis(50)),
         }
     }
@@ -175,8 +213,14 @@ pub(crate) fn rows(table: &str) -> BTreeSet<String> {
         tags.sort_unstable();
         format!("{padding}{}", tags.join(","))
     };
-    let row =
-        |line: &str| line.split("  ").map(sorted_tags).collect::<Vec<_>>().join("  ").trim_end().to_owned();
+    let row = |line: &str| {
+        line.split("  ")
+            .map(sorted_tags)
+            .collect::<Vec<_>>()
+            .join("  ")
+            .trim_end()
+            .to_owned()
+    };
     table.lines().map(row).collect()
 }
 
@@ -194,17 +238,33 @@ pub(crate) fn told(text: &str) -> Vec<String> {
 /// Returns the stable part of `info`, which describes the agent itself. The rest is counters and machine details.
 pub(crate) fn stable_info(text: &str) -> Vec<String> {
     let is_volatile = |line: &str| {
-        ["arch", "cpu_count", "goroutines", "max_procs", "os", "version"]
-            .map(|key| format!("\t{key} = "))
+        [
+            "arch",
+            "cpu_count",
+            "goroutines",
+            "max_procs",
+            "os",
+            "version",
+        ]
+        .map(|key| format!("\t{key} = "))
+        .iter()
+        .any(|key| line.starts_with(key))
+            || [
+                "_time = ",
+                "_queue = ",
+                "coordinate_resets = ",
+                "health_score = ",
+            ]
             .iter()
-            .any(|key| line.starts_with(key))
-            || ["_time = ", "_queue = ", "coordinate_resets = ", "health_score = "]
-                .iter()
-                .any(|key| line.contains(key))
+            .any(|key| line.contains(key))
     };
     // For volatile lines, compare only the key.
     let stable = |line: &str| {
-        if is_volatile(line) { line.split(" = ").next().unwrap().to_owned() } else { line.to_owned() }
+        if is_volatile(line) {
+            line.split(" = ").next().unwrap().to_owned()
+        } else {
+            line.to_owned()
+        }
     };
     text.lines().map(stable).collect()
 }
@@ -212,7 +272,9 @@ pub(crate) fn stable_info(text: &str) -> Vec<String> {
 /// Returns the status and body of a response, or `None` if the server does not respond. An empty host defaults to the address.
 pub(crate) fn get(address: &str, host: &str, path: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(address).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(10))).ok()?;
+    stream
+        .set_read_timeout(Some(Duration::from_secs(10)))
+        .ok()?;
     let host = if host.is_empty() { address } else { host };
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n").ok()?;
     let mut text = String::new();

@@ -27,9 +27,24 @@ impl OnTerminal {
         grantpt(&ours).unwrap();
         unlockpt(&ours).unwrap();
         let path = ptsname(&ours, Vec::new()).unwrap().into_string().unwrap();
-        let theirs = OpenOptions::new().read(true).write(true).open(path).unwrap();
-        tcsetwinsize(&theirs, Winsize { ws_row: 25, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 }).unwrap();
-        command.stdout(Stdio::from(theirs.try_clone().unwrap())).stderr(Stdio::from(theirs));
+        let theirs = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(path)
+            .unwrap();
+        tcsetwinsize(
+            &theirs,
+            Winsize {
+                ws_row: 25,
+                ws_col: columns,
+                ws_xpixel: 0,
+                ws_ypixel: 0,
+            },
+        )
+        .unwrap();
+        command
+            .stdout(Stdio::from(theirs.try_clone().unwrap()))
+            .stderr(Stdio::from(theirs));
         let process = Reaped(command.spawn().unwrap());
         // The terminal reaches end-of-file only once all handles are closed, and the command holds copies of them.
         command.stdout(Stdio::null()).stderr(Stdio::null());
@@ -47,7 +62,11 @@ impl OnTerminal {
                 }
             }
         });
-        Self { process, chunks, shown: String::new() }
+        Self {
+            process,
+            chunks,
+            shown: String::new(),
+        }
     }
 
     /// Waits until `text` is shown.

@@ -41,7 +41,16 @@ impl Writer {
     pub(super) fn new(meta: &[u8], size: u64, state: Chunks) -> Self {
         let pending = Cursor::new([small_entry(META, meta), header(STATE, size)].concat());
         let sums = Some([sum_of(meta), sum_of(&[])]);
-        Self(GzEncoder::new(Tar { pending, state, size, written: 0, sums }, Compression::fast()))
+        Self(GzEncoder::new(
+            Tar {
+                pending,
+                state,
+                size,
+                written: 0,
+                sums,
+            },
+            Compression::fast(),
+        ))
     }
 
     pub(super) fn percent(&self) -> u64 {
@@ -52,7 +61,9 @@ impl Writer {
 
 impl fmt::Debug for Writer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Writer").field("percent", &self.percent()).finish()
+        f.debug_struct("Writer")
+            .field("percent", &self.percent())
+            .finish()
     }
 }
 
@@ -90,7 +101,9 @@ impl Read for Tar {
 
 fn header(name: &str, size: u64) -> Vec<u8> {
     let mut header = tar::Header::new_ustar();
-    header.set_path(name).expect("invariant: the names of the entries are short and relative");
+    header
+        .set_path(name)
+        .expect("invariant: the names of the entries are short and relative");
     header.set_size(size);
     header.set_mode(0o600);
     header.set_cksum();
@@ -117,7 +130,10 @@ fn sums_file(sums: [Context; 2]) -> String {
     let mut text = String::new();
     for (sum, name) in sums.into_iter().zip([META, STATE]) {
         // Writing to a string cannot fail.
-        sum.finish().as_ref().iter().for_each(|byte| _ = write!(text, "{byte:02x}"));
+        sum.finish()
+            .as_ref()
+            .iter()
+            .for_each(|byte| _ = write!(text, "{byte:02x}"));
         _ = writeln!(text, "  {name}");
     }
     text
@@ -130,7 +146,10 @@ pub(super) fn read<T>(
     read_state: impl FnOnce(&mut dyn BufRead) -> io::Result<()>,
 ) -> Result<T, Error> {
     let mut magic = Vec::new();
-    (&mut file).take(2).read_to_end(&mut magic).map_err(|error| Error::invalid(error.to_string()))?;
+    (&mut file)
+        .take(2)
+        .read_to_end(&mut magic)
+        .map_err(|error| Error::invalid(error.to_string()))?;
     if magic != GZIP_MAGIC {
         return Err(Error::invalid(match magic.first() {
             None => "the file is empty",
@@ -145,15 +164,21 @@ pub(super) fn read<T>(
     let mut entries = archive.entries().map_err(damaged)?.raw(true);
     let mut next = |name: &str, size_max: u64| {
         let entry = entries.next().transpose().map_err(damaged)?;
-        let entry = entry.filter(|entry| *entry.path_bytes() == *name.as_bytes() && entry.size() <= size_max);
+        let entry = entry
+            .filter(|entry| *entry.path_bytes() == *name.as_bytes() && entry.size() <= size_max);
         entry.ok_or_else(|| {
-            Error::invalid(format!("the file is damaged or not a backup: it has no valid {name}"))
+            Error::invalid(format!(
+                "the file is damaged or not a backup: it has no valid {name}"
+            ))
         })
     };
 
     let meta = read_all(next(META, SMALL_BYTES_MAX)?)?;
     let parsed = read_meta(&meta)?;
-    let mut state = BufReader::new(Summing { source: next(STATE, BYTES_MAX)?, sum: sum_of(&[]) });
+    let mut state = BufReader::new(Summing {
+        source: next(STATE, BYTES_MAX)?,
+        sum: sum_of(&[]),
+    });
     read_state(&mut state).map_err(damaged)?;
     let expected = sums_file([sum_of(&meta), state.into_inner().sum]);
     if read_all(next(SUMS, SMALL_BYTES_MAX)?)? != expected.as_bytes() {

@@ -90,9 +90,12 @@ impl Form<Value> for Typed {
             KeyValue::Value(bytes) => Value::Register(bytes.into()),
             KeyValue::Counter(sum) => Value::Counter(sum),
             KeyValue::Set(elements) => Value::Set(elements.into_iter().collect()),
-            KeyValue::Map(fields) => {
-                Value::Map(fields.into_iter().map(|(name, bytes)| (name, bytes.into())).collect())
-            }
+            KeyValue::Map(fields) => Value::Map(
+                fields
+                    .into_iter()
+                    .map(|(name, bytes)| (name, bytes.into()))
+                    .collect(),
+            ),
         })
     }
 }
@@ -115,7 +118,12 @@ pub(super) fn of(backup: Backup) -> Vec<Record> {
     }
     if let Some(topics) = backup.topics {
         records.push(Record::Topics);
-        for TopicHistory { name, settings, messages } in topics {
+        for TopicHistory {
+            name,
+            settings,
+            messages,
+        } in topics
+        {
             records.push(Record::Topic { name, settings });
             records.extend(messages.into_iter().map(Record::Message));
         }
@@ -147,22 +155,37 @@ impl Record {
     pub(super) fn add_to(self, backup: &mut Backup) -> io::Result<()> {
         match self {
             Self::Consistent(position) => {
-                backup.consistent = Some(KeysBackup { position, pairs: Vec::new() });
+                backup.consistent = Some(KeysBackup {
+                    position,
+                    pairs: Vec::new(),
+                });
             }
             Self::ConsistentKey(pair) => started(backup.consistent.as_mut())?.pairs.push(pair),
             Self::Store => backup.store = Some(Vec::new()),
             Self::StoreKey(key) => started(backup.store.as_mut())?.push(key),
             Self::Topics => backup.topics = Some(Vec::new()),
             Self::Topic { name, settings } => {
-                started(backup.topics.as_mut())?.push(TopicHistory { name, settings, messages: Vec::new() });
+                started(backup.topics.as_mut())?.push(TopicHistory {
+                    name,
+                    settings,
+                    messages: Vec::new(),
+                });
             }
             Self::Message(message) => {
-                started(started(backup.topics.as_mut())?.last_mut())?.messages.push(message);
+                started(started(backup.topics.as_mut())?.last_mut())?
+                    .messages
+                    .push(message);
             }
             Self::Catalog => backup.catalog = Some(Vec::new()),
             // Any other key would overwrite the system records of another feature.
             Self::CatalogEntry(key) => {
-                started(backup.catalog.as_mut().filter(|_| key.key.starts_with(external::PREFIX)))?.push(key);
+                started(
+                    backup
+                        .catalog
+                        .as_mut()
+                        .filter(|_| key.key.starts_with(external::PREFIX)),
+                )?
+                .push(key);
             }
             Self::Operator => backup.operator = Some(Vec::new()),
             Self::Signed(record) => started(backup.operator.as_mut())?.push(record),
@@ -172,7 +195,13 @@ impl Record {
             Self::QueriesHistory(history) => backup.histories.queries = Some(history),
             Self::Queries => backup.queries = Some(Vec::new()),
             Self::Query(key) => {
-                started(backup.queries.as_mut().filter(|_| key.key.starts_with(prepared::PREFIX)))?.push(key);
+                started(
+                    backup
+                        .queries
+                        .as_mut()
+                        .filter(|_| key.key.starts_with(prepared::PREFIX)),
+                )?
+                .push(key);
             }
         }
         Ok(())

@@ -48,7 +48,10 @@ impl Summary {
     pub fn read(file: impl BufRead) -> Result<Self, Error> {
         let mut summary = Self::default();
         let manifest = read_records(file, |record| summary.count(record))?;
-        Ok(Self { manifest, ..summary })
+        Ok(Self {
+            manifest,
+            ..summary
+        })
     }
 
     /// Returns the reason why this backup is evidently not a later state of the data in `earlier`, if there is one.
@@ -58,17 +61,40 @@ impl Summary {
         {
             return Some(format!("is of cell {cell} instead of cell {other}"));
         }
-        let has_keys = |section: &Option<Keys>| section.as_ref().is_some_and(|section| section.keys > 0);
+        let has_keys =
+            |section: &Option<Keys>| section.as_ref().is_some_and(|section| section.keys > 0);
         let sections = [
-            ("consistent", has_keys(&earlier.consistent), self.consistent.is_some()),
+            (
+                "consistent",
+                has_keys(&earlier.consistent),
+                self.consistent.is_some(),
+            ),
             ("store", has_keys(&earlier.store), self.store.is_some()),
-            ("topics", earlier.topics.iter().flatten().next().is_some(), self.topics.is_some()),
-            ("catalog", has_keys(&earlier.catalog), self.catalog.is_some()),
-            ("queries", has_keys(&earlier.queries), self.queries.is_some()),
+            (
+                "topics",
+                earlier.topics.iter().flatten().next().is_some(),
+                self.topics.is_some(),
+            ),
+            (
+                "catalog",
+                has_keys(&earlier.catalog),
+                self.catalog.is_some(),
+            ),
+            (
+                "queries",
+                has_keys(&earlier.queries),
+                self.queries.is_some(),
+            ),
             // A deleted policy or token leaves a record behind.
-            ("operator", has_keys(&earlier.operator), has_keys(&self.operator)),
+            (
+                "operator",
+                has_keys(&earlier.operator),
+                has_keys(&self.operator),
+            ),
         ];
-        if let Some((name, ..)) = sections.into_iter().find(|(_, had_data, is_there)| *had_data && !is_there)
+        if let Some((name, ..)) = sections
+            .into_iter()
+            .find(|(_, had_data, is_there)| *had_data && !is_there)
         {
             return Some(format!("is missing the section '{name}'"));
         }
@@ -85,7 +111,8 @@ impl Summary {
             Record::Topic { name, .. } => Some(name.as_str()),
             _ => None,
         };
-        self.names.extend(name.map(|name| BuildHasherDefault::<DefaultHasher>::default().hash_one(name)));
+        self.names
+            .extend(name.map(|name| BuildHasherDefault::<DefaultHasher>::default().hash_one(name)));
         match record {
             Record::Consistent(position) => {
                 self.revision = Some(position.revision);
@@ -97,9 +124,13 @@ impl Summary {
             Record::Store => self.store = Some(Keys::default()),
             Record::StoreKey(key) => started(self.store.as_mut())?.add(&key.key, size(&key.value)),
             Record::Catalog => self.catalog = Some(Keys::default()),
-            Record::CatalogEntry(key) => started(self.catalog.as_mut())?.add(&key.key, size(&key.value)),
+            Record::CatalogEntry(key) => {
+                started(self.catalog.as_mut())?.add(&key.key, size(&key.value))
+            }
             Record::Operator => self.operator = Some(Keys::default()),
-            Record::Signed(record) => started(self.operator.as_mut())?.add("", record.as_bytes().len()),
+            Record::Signed(record) => {
+                started(self.operator.as_mut())?.add("", record.as_bytes().len())
+            }
             Record::Queries => self.queries = Some(Keys::default()),
             Record::Query(key) => started(self.queries.as_mut())?.add(&key.key, size(&key.value)),
             Record::StoreHistory(_)
@@ -108,7 +139,11 @@ impl Summary {
             | Record::Member(_) => {}
             Record::Topics => self.topics = Some(Vec::new()),
             Record::Topic { name, .. } => {
-                started(self.topics.as_mut())?.push(Topic { name, messages: 0, bytes: 0 });
+                started(self.topics.as_mut())?.push(Topic {
+                    name,
+                    messages: 0,
+                    bytes: 0,
+                });
             }
             Record::Message(message) => {
                 let topic = started(started(self.topics.as_mut())?.last_mut())?;
@@ -131,7 +166,10 @@ fn size(value: &Value) -> usize {
     match value {
         Value::Register(bytes) => bytes.len(),
         Value::Set(elements) => elements.iter().map(String::len).sum(),
-        Value::Map(fields) => fields.iter().map(|(name, value)| name.len() + value.len()).sum(),
+        Value::Map(fields) => fields
+            .iter()
+            .map(|(name, value)| name.len() + value.len())
+            .sum(),
         _ => size_of::<i64>(),
     }
 }

@@ -3,7 +3,8 @@
 use thane::{Error, ErrorKind};
 use thane_wire::legacy_errors;
 use thane_wire::rpc::{
-    AskCells, CellAnswer, Command, Incoming, Record, Request, Response, ResponseDecoder, ValueDecoder,
+    AskCells, CellAnswer, Command, Incoming, Record, Request, Response, ResponseDecoder,
+    ValueDecoder,
 };
 
 use super::{Client, RpcError};
@@ -46,7 +47,11 @@ fn failed_call(answer: &CellAnswer) -> Error {
         _ => None,
     };
     let error = typed.unwrap_or_else(|| legacy_errors::agent_error(&answer.error));
-    if answer.is_uncertain { error.with_kind(ErrorKind::InDoubt) } else { error }
+    if answer.is_uncertain {
+        error.with_kind(ErrorKind::InDoubt)
+    } else {
+        error
+    }
 }
 
 impl Client {
@@ -88,8 +93,11 @@ impl Client {
         let body = request[values.next_value()?.map_or(0, <[u8]>::len)..].to_vec();
         // The wrapping command itself goes to the local agent.
         let cell = self.cell.take();
-        let mut ask =
-            AskCells { cells: cell.iter().cloned().collect(), command: command.name().to_owned(), body };
+        let mut ask = AskCells {
+            cells: cell.iter().cloned().collect(),
+            command: command.name().to_owned(),
+            body,
+        };
         let mut poll = || loop {
             let arrived = self.call(&std::mem::take(&mut ask))?;
             for answer in arrived.answers {

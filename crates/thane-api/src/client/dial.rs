@@ -36,7 +36,10 @@ pub(super) fn dial(address: &str, timeout: Duration) -> anyhow::Result<Socket> {
             Err(error) => {
                 let failure = match error.kind() {
                     io::ErrorKind::TimedOut => anyhow!("dial tcp {candidate}: i/o timeout"),
-                    _ => anyhow!("dial tcp {candidate}: connect: {}", hostport::error_text(&error)),
+                    _ => anyhow!(
+                        "dial tcp {candidate}: connect: {}",
+                        hostport::error_text(&error)
+                    ),
                 };
                 first_error.get_or_insert(failure);
             }
@@ -68,11 +71,17 @@ mod tests {
     fn bad_addresses_get_the_same_errors_as_in_go() {
         for (address, message) in [
             ("", "dial tcp: missing address"),
-            ("127.0.0.1", "dial tcp: address 127.0.0.1: missing port in address"),
+            (
+                "127.0.0.1",
+                "dial tcp: address 127.0.0.1: missing port in address",
+            ),
             ("[::1]", "dial tcp: address [::1]: missing port in address"),
             ("[::1", "dial tcp: address [::1: missing ']' in address"),
             ("::1", "dial tcp: address ::1: too many colons in address"),
-            ("a:b:1", "dial tcp: address a:b:1: too many colons in address"),
+            (
+                "a:b:1",
+                "dial tcp: address a:b:1: too many colons in address",
+            ),
             ("127.0.0.1:x", "dial tcp: lookup tcp/x: unknown port"),
             (
                 "127.070.0.1:7373",
@@ -82,7 +91,9 @@ mod tests {
             ("127.0.0.1:70000", "dial tcp: address 70000: invalid port"),
         ] {
             assert_eq!(
-                dial(address, Duration::from_secs(1)).unwrap_err().to_string(),
+                dial(address, Duration::from_secs(1))
+                    .unwrap_err()
+                    .to_string(),
                 message,
                 "dialling {address:?}"
             );
@@ -93,10 +104,16 @@ mod tests {
     fn a_closed_port_refuses_in_gos_words() {
         // The port stays bound without a listener, so that no other process takes it.
         let held = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        held.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+        held.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())
+            .unwrap();
         let address = held.local_addr().unwrap().as_socket().unwrap();
-        let error = dial(&address.to_string(), Duration::from_secs(1)).unwrap_err().to_string();
-        assert_eq!(error, format!("dial tcp {address}: connect: connection refused"));
+        let error = dial(&address.to_string(), Duration::from_secs(1))
+            .unwrap_err()
+            .to_string();
+        assert_eq!(
+            error,
+            format!("dial tcp {address}: connect: connection refused")
+        );
     }
 
     #[test]
@@ -105,7 +122,10 @@ mod tests {
         let address = listener.local_addr().unwrap();
         for address in [address.to_string(), format!(":{}", address.port())] {
             let stream = dial(&address, Duration::from_secs(1)).unwrap();
-            assert_eq!(stream.peer_addr().unwrap().as_socket(), listener.local_addr().ok());
+            assert_eq!(
+                stream.peer_addr().unwrap().as_socket(),
+                listener.local_addr().ok()
+            );
         }
     }
 }

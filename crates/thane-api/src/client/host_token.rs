@@ -39,7 +39,11 @@ impl Client {
             return;
         }
         let file = contents(path, FILE_BYTES_MAX).unwrap_or_default();
-        let peer = self.stream.peer_addr().ok().and_then(|peer| peer.as_socket());
+        let peer = self
+            .stream
+            .peer_addr()
+            .ok()
+            .and_then(|peer| peer.as_socket());
         if let Some(secret) = secret_for(&String::from_utf8_lossy(&file), address, peer) {
             // After a refusal the connection stays anonymous, and its next request reports that.
             _ = self.authenticate(secret.to_owned());
@@ -63,7 +67,11 @@ mod tests {
         ] {
             let file = format!("thane-host-token-1:s {own}");
             assert_eq!(render(own, "s"), file);
-            assert_eq!(secret_for(&file, dialed, dialed.parse().ok()), expected, "{own} and {dialed}");
+            assert_eq!(
+                secret_for(&file, dialed, dialed.parse().ok()),
+                expected,
+                "{own} and {dialed}"
+            );
         }
     }
 }

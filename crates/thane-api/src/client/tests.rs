@@ -17,7 +17,9 @@ fn agent(
         let mut buffer = [0; 1024];
         loop {
             while let Some((seq, request)) = decoder.next_request().unwrap() {
-                let Some(bytes) = reply(seq, request) else { return };
+                let Some(bytes) = reply(seq, request) else {
+                    return;
+                };
                 stream.write_all(&bytes).unwrap();
             }
             match stream.read(&mut buffer) {
@@ -31,7 +33,12 @@ fn agent(
 
 fn response(seq: u64, error: &str, body: Option<ResponseBody>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    Response { seq, error: error.to_owned(), body }.encode(&mut bytes);
+    Response {
+        seq,
+        error: error.to_owned(),
+        body,
+    }
+    .encode(&mut bytes);
     bytes
 }
 
@@ -56,7 +63,10 @@ fn records_that_overtake_an_answer_are_kept_in_order() {
     assert_eq!(client.members().unwrap(), []);
     let soon = Some(Instant::now() + Duration::from_secs(30));
     for line in ["one", "two", "three"] {
-        assert_eq!(client.next_record(soon).unwrap(), Some(Record::Log(line.to_owned())));
+        assert_eq!(
+            client.next_record(soon).unwrap(),
+            Some(Record::Log(line.to_owned()))
+        );
     }
     assert_eq!(client.next_record(Some(Instant::now())).unwrap(), None);
     drop(client);
@@ -83,7 +93,10 @@ fn a_rejection_is_distinguished_from_a_closed_connection() {
         _ => None,
     });
     let mut client = Client::connect(&address.to_string(), "").unwrap();
-    assert_eq!(client.event("deploy", None, true).unwrap_err().to_string(), "too big");
+    assert_eq!(
+        client.event("deploy", None, true).unwrap_err().to_string(),
+        "too big"
+    );
     assert_eq!(client.members().unwrap_err().to_string(), "client closed");
     thread.join().unwrap();
 }
@@ -97,7 +110,10 @@ fn a_silent_agent_causes_a_timeout() {
     let suspended = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = suspended.local_addr().unwrap().to_string();
     let error = Client::connect_within(&address, "", SHORT).unwrap_err();
-    assert!(matches!(error, ConnectError::Lost(RpcError::Silent(SHORT))), "{error:?}");
+    assert!(
+        matches!(error, ConnectError::Lost(RpcError::Silent(SHORT))),
+        "{error:?}"
+    );
 
     let (address, thread) = agent(|seq, request| match request {
         Request::Handshake { .. } => Some(response(seq, "", None)),
@@ -110,7 +126,10 @@ fn a_silent_agent_causes_a_timeout() {
     let error = client.members().unwrap_err();
     assert!(matches!(error, RpcError::Silent(SHORT)), "{error:?}");
     // Socket timers may fire slightly early.
-    assert!(started.elapsed() + Duration::from_millis(20) >= SHORT, "the client waited for the full timeout");
+    assert!(
+        started.elapsed() + Duration::from_millis(20) >= SHORT,
+        "the client waited for the full timeout"
+    );
     drop(client);
     thread.join().unwrap();
 }
@@ -121,7 +140,9 @@ fn a_server_that_is_not_an_agent_is_detected() {
     let address = listener.local_addr().unwrap();
     let thread = thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
-        stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").unwrap();
+        stream
+            .write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+            .unwrap();
         let mut buffer = Vec::new();
         _ = stream.read_to_end(&mut buffer);
     });

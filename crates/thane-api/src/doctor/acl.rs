@@ -11,20 +11,41 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
         let remedy = "Give every client a token. When the audit log shows no more anonymous requests, remove \
             acl_anonymous_policy and reload the agent.";
         let severity = Severity::Warning;
-        findings.push(Finding::new(severity, "acl-anonymous-policy", view.name(), what, remedy));
+        findings.push(Finding::new(
+            severity,
+            "acl-anonymous-policy",
+            view.name(),
+            what,
+            remedy,
+        ));
     }
     for (setting, policy) in &view.diagnosis.acl_missing_policies {
-        let what = format!("{setting} names the policy '{policy}', which does not exist and grants nothing");
-        let remedy =
-            "Create the policy with 'thane acl policy set', or correct the setting and reload the agent.";
-        findings.push(Finding::new(Severity::Error, "acl-policy-missing", view.name(), what, remedy));
+        let what = format!(
+            "{setting} names the policy '{policy}', which does not exist and grants nothing"
+        );
+        let remedy = "Create the policy with 'thane acl policy set', or correct the setting and reload the agent.";
+        findings.push(Finding::new(
+            Severity::Error,
+            "acl-policy-missing",
+            view.name(),
+            what,
+            remedy,
+        ));
     }
     let open = view.diagnosis.members_without_acl.iter().flatten();
-    let (own, others): (Vec<_>, Vec<_>) = open.map(String::as_str).partition(|name| *name == view.name());
+    let (own, others): (Vec<_>, Vec<_>) = open
+        .map(String::as_str)
+        .partition(|name| *name == view.name());
     if !own.is_empty() {
         let what = "this agent does not enforce ACLs, although other members do, so its clients can bypass the rules";
         let remedy = "Set acl = true, and restart the agent.";
-        findings.push(Finding::new(Severity::Error, "acl-not-everywhere", view.name(), what, remedy));
+        findings.push(Finding::new(
+            Severity::Error,
+            "acl-not-everywhere",
+            view.name(),
+            what,
+            remedy,
+        ));
     }
     if !others.is_empty() {
         let what = format!(
@@ -33,7 +54,13 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
         );
         let remedy = "Set acl = true on those agents and restart them. Upgrade them first if they run an older release. \
             If one is gone permanently, remove it with 'thane force-leave -prune'.";
-        findings.push(Finding::new(Severity::Error, "acl-not-everywhere", "cluster", what, remedy));
+        findings.push(Finding::new(
+            Severity::Error,
+            "acl-not-everywhere",
+            "cluster",
+            what,
+            remedy,
+        ));
     }
     findings
 }

@@ -15,15 +15,28 @@ const NAMED_MAX: usize = 8;
 
 pub(super) fn of_fleet(view: &View) -> Vec<Finding> {
     let silent = view.diagnosis.cells_silent.iter().map(|(cell, &seconds)| {
-        let what = format!("no update received for {}", span(Duration::from_secs(seconds)));
+        let what = format!(
+            "no update received for {}",
+            span(Duration::from_secs(seconds))
+        );
         let remedy = format!(
             "Check the cell's members and the network. If the cell is permanently gone, run 'thane \
             cells remove {cell}'."
         );
-        Finding::new(Severity::Warning, "cell-silent", format!("cell {cell}"), what, remedy)
+        Finding::new(
+            Severity::Warning,
+            "cell-silent",
+            format!("cell {cell}"),
+            what,
+            remedy,
+        )
     });
-    let large =
-        view.diagnosis.cells_live.iter().filter(|(_, live)| **live > MEMBERS_MAX).map(|(cell, live)| {
+    let large = view
+        .diagnosis
+        .cells_live
+        .iter()
+        .filter(|(_, live)| **live > MEMBERS_MAX)
+        .map(|(cell, live)| {
             let remedy = format!(
                 "Split it into cells of about 1,000 members with -cell={cell}/{}.",
                 live.div_ceil(1000)
@@ -46,13 +59,24 @@ pub(super) fn of_fleet(view: &View) -> Vec<Finding> {
 }
 
 fn unreachable(view: &View) -> impl Iterator<Item = Finding> {
-    view.diagnosis.cells_unreachable.iter().map(|(cell, reason)| {
-        // An error states the problem and, after a semicolon, the fix.
-        let (problem, fix) = reason.split_once("; ").unwrap_or((reason, "run 'thane doctor' in that cell"));
-        let what = format!("cannot be reached: {problem}");
-        let remedy = format!("To fix this, {fix}.");
-        Finding::new(Severity::Warning, "cell-unreachable", format!("cell {cell}"), what, remedy)
-    })
+    view.diagnosis
+        .cells_unreachable
+        .iter()
+        .map(|(cell, reason)| {
+            // An error states the problem and, after a semicolon, the fix.
+            let (problem, fix) = reason
+                .split_once("; ")
+                .unwrap_or((reason, "run 'thane doctor' in that cell"));
+            let what = format!("cannot be reached: {problem}");
+            let remedy = format!("To fix this, {fix}.");
+            Finding::new(
+                Severity::Warning,
+                "cell-unreachable",
+                format!("cell {cell}"),
+                what,
+                remedy,
+            )
+        })
 }
 
 fn mixing(view: &View) -> Option<Finding> {
@@ -82,10 +106,17 @@ fn not_found(view: &View) -> Option<Finding> {
 }
 
 fn without_cell(view: &View) -> Option<Finding> {
-    let live = view.members.iter().filter(|it| it.status == MemberStatus::Alive);
+    let live = view
+        .members
+        .iter()
+        .filter(|it| it.status == MemberStatus::Alive);
     let (with, without): (Vec<_>, Vec<_>) = live.partition(|it| it.tags.contains_key(CELL_TAG));
     let tag = &with.first().filter(|_| !without.is_empty())?.tags[CELL_TAG];
-    let names: Vec<_> = without.iter().take(NAMED_MAX).map(|it| it.name.as_str()).collect();
+    let names: Vec<_> = without
+        .iter()
+        .take(NAMED_MAX)
+        .map(|it| it.name.as_str())
+        .collect();
     let more = if without.len() > NAMED_MAX {
         format!(" and {} more", without.len() - NAMED_MAX)
     } else {
@@ -112,11 +143,21 @@ mod tests {
     #[test]
     fn silent_and_large_cells_and_attempts_to_mix_are_found() {
         let found = |section: &str, key: &str, value: &str| {
-            let diagnosis = [(section.to_owned(), [(key.to_owned(), value.to_owned())].into())].into();
-            format!("{:?}", of_fleet(&View::new("", Diagnosis::from_wire(diagnosis), Vec::new())))
+            let diagnosis = [(
+                section.to_owned(),
+                [(key.to_owned(), value.to_owned())].into(),
+            )]
+            .into();
+            format!(
+                "{:?}",
+                of_fleet(&View::new("", Diagnosis::from_wire(diagnosis), Vec::new()))
+            )
         };
         assert!(found("cells_silent", "us", "7200").contains("cells remove us"));
-        assert!(found("cells_unreachable", "us", "it is closed; open it").contains("To fix this, open it."));
+        assert!(
+            found("cells_unreachable", "us", "it is closed; open it")
+                .contains("To fix this, open it.")
+        );
         assert!(found("cells_live", "us", "5001").contains("-cell=us/6"));
         assert_eq!(found("cells_live", "us", "5000"), "[]");
         assert!(found("recent", "cell_merges_refused", "2").contains("cells-mixing"));

@@ -16,8 +16,7 @@ use crate::documents::members::ip_of;
 const LEAVE_MAX: Duration = Duration::from_secs(60);
 
 /// Advice for when many members have failed.
-pub(super) const ONE_CAUSE: &str =
-    "Simultaneous failures usually share a cause. Check the network, switches, power and recent deployments.";
+pub(super) const ONE_CAUSE: &str = "Simultaneous failures usually share a cause. Check the network, switches, power and recent deployments.";
 
 /// The number of characters of a key that are shown.
 pub const KEY_CHARS: usize = 4;
@@ -36,7 +35,11 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
     findings.extend(places::checks(own));
     findings.extend(services::of_cluster(own));
     findings.extend(super::cells::of_fleet(own));
-    findings.extend(std::iter::once(own).chain(peers).filter_map(super::reach::check));
+    findings.extend(
+        std::iter::once(own)
+            .chain(peers)
+            .filter_map(super::reach::check),
+    );
     findings.extend(former_members(own).or_else(|| alone(own)));
     findings.extend(tcp_only(own));
     findings.extend(relayed_only(own));
@@ -68,7 +71,9 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
 pub(super) fn unchecked(own: &View, peers: &[View]) -> Vec<String> {
     let mut unchecked = Vec::new();
     if peers.is_empty() && own.members.len() > 1 {
-        unchecked.push("other members' views: add -member=NAME to get a member's own findings".to_owned());
+        unchecked.push(
+            "other members' views: add -member=NAME to get a member's own findings".to_owned(),
+        );
     }
     unchecked.extend(replicas::unchecked(own));
     if !own.diagnosis.health.encrypted && !identity::is_required(own) {
@@ -88,7 +93,13 @@ pub(super) fn unchecked(own: &View, peers: &[View]) -> Vec<String> {
 pub(super) fn unreachable_peer(SilentPeer { rpc_addr, reason }: &SilentPeer) -> Finding {
     let remedy = "This agent's view was not compared. Check that it is a Thane agent, that its RPC listens on this \
         address, and that it uses the same token.";
-    Finding::new(Severity::Warning, "peer-unreachable", rpc_addr, reason, remedy)
+    Finding::new(
+        Severity::Warning,
+        "peer-unreachable",
+        rpc_addr,
+        reason,
+        remedy,
+    )
 }
 
 /// Reports members that have failed, are suspect, or are stuck leaving.
@@ -98,20 +109,33 @@ fn members(own: &View, troubled: &[Explanation]) -> Vec<Finding> {
     let more: Vec<&str> = own
         .members
         .iter()
-        .filter(|member| member.status == MemberStatus::Failed && !explained.contains(member.name.as_str()))
+        .filter(|member| {
+            member.status == MemberStatus::Failed && !explained.contains(member.name.as_str())
+        })
         .filter(|member| !own.failed_with_its_location(&member.name))
         .map(|member| member.name.as_str())
         .collect();
     if !more.is_empty() {
         let what = format!("{} more members have failed", more.len());
-        findings.push(Finding::new(Severity::Error, "member-failed", some_of(&more), what, ONE_CAUSE));
+        findings.push(Finding::new(
+            Severity::Error,
+            "member-failed",
+            some_of(&more),
+            what,
+            ONE_CAUSE,
+        ));
     }
     findings
 }
 
 /// Reports all unreachable members in one finding, since a partition marks many at once.
 fn unreachable_members(own: &View) -> Option<Finding> {
-    let names: Vec<&str> = own.diagnosis.unreachable.iter().map(String::as_str).collect();
+    let names: Vec<&str> = own
+        .diagnosis
+        .unreachable
+        .iter()
+        .map(String::as_str)
+        .collect();
     let first = *names.first()?;
     let what = "marked as unreachable: the observers get no response over UDP or TCP, so discovery prefers other members";
     let advice = "Check the power and the network. The mark ends when the member responds again or is declared failed.";
@@ -120,7 +144,13 @@ fn unreachable_members(own: &View) -> Option<Finding> {
         1 => format!("{first} is unreachable"),
         count => format!("{count} members are unreachable"),
     };
-    let finding = Finding::new(Severity::Warning, "member-unreachable", some_of(&names), what, remedy);
+    let finding = Finding::new(
+        Severity::Warning,
+        "member-unreachable",
+        some_of(&names),
+        what,
+        remedy,
+    );
     Some(finding.in_short(first, headline, advice, None))
 }
 
@@ -144,11 +174,21 @@ fn troubled_member(why: &Explanation) -> Option<Finding> {
             let what = format!("failed {} ago{cause}", span(ago));
             let headline = format!("{} has failed{}", why.name, in_short(why));
             let since = u64::try_from(why.since_ns / 1_000_000).ok();
-            let finding = Finding::new(Severity::Error, "member-failed", subject, what, remedy.trim());
+            let finding = Finding::new(
+                Severity::Error,
+                "member-failed",
+                subject,
+                what,
+                remedy.trim(),
+            );
             Some(finding.in_short(&why.name, headline, advice, since))
         }
         (Some(MemberStatus::Leaving), _) => {
-            let since = why.evidence.iter().rev().find(|record| record.kind == "leave-intent");
+            let since = why
+                .evidence
+                .iter()
+                .rev()
+                .find(|record| record.kind == "leave-intent");
             let since = since.map_or(for_ns, |record| why.now_ns.saturating_sub(record.at_ns));
             let since = Duration::from_nanos(u64::try_from(since).unwrap_or(0));
             let (severity, kind) = if since > LEAVE_MAX {
@@ -162,8 +202,19 @@ fn troubled_member(why: &Explanation) -> Option<Finding> {
         (_, "suspect") => {
             let what = format!("suspected for {}{cause}", span(ago));
             let headline = format!("{} is not responding", why.name);
-            let finding = Finding::new(Severity::Warning, "member-suspect", subject, what, remedy.trim());
-            Some(finding.in_short(&why.name, headline, advice, u64::try_from(why.since_ns / 1_000_000).ok()))
+            let finding = Finding::new(
+                Severity::Warning,
+                "member-suspect",
+                subject,
+                what,
+                remedy.trim(),
+            );
+            Some(finding.in_short(
+                &why.name,
+                headline,
+                advice,
+                u64::try_from(why.since_ns / 1_000_000).ok(),
+            ))
         }
         _ => None,
     }
@@ -171,7 +222,12 @@ fn troubled_member(why: &Explanation) -> Option<Finding> {
 
 /// Summarizes what a member's failure reveals about its machine.
 fn in_short(why: &Explanation) -> &'static str {
-    let recent = || why.evidence.iter().rev().take_while(|record| record.state != "alive");
+    let recent = || {
+        why.evidence
+            .iter()
+            .rev()
+            .take_while(|record| record.state != "alive")
+    };
     let has_tcp = |tcp: &str| recent().any(|record| record.tcp == tcp);
     if recent().any(|record| record.kind == "connections-refused") || has_tcp("refused") {
         ": the host is up, but the agent is not running"
@@ -183,7 +239,12 @@ fn in_short(why: &Explanation) -> &'static str {
 }
 
 fn former_members(own: &View) -> Option<Finding> {
-    let names: Vec<_> = own.diagnosis.former_members.iter().map(String::as_str).collect();
+    let names: Vec<_> = own
+        .diagnosis
+        .former_members
+        .iter()
+        .map(String::as_str)
+        .collect();
     if names.is_empty() {
         return None;
     }
@@ -193,15 +254,32 @@ fn former_members(own: &View) -> Option<Finding> {
     );
     let remedy = "Check the network and firewall between this host and those members. If they are gone permanently, \
         run 'thane force-leave NAME' on this agent for each of them.";
-    Some(Finding::new(Severity::Error, "alone", own.name(), what, remedy))
+    Some(Finding::new(
+        Severity::Error,
+        "alone",
+        own.name(),
+        what,
+        remedy,
+    ))
 }
 
 fn alone(own: &View) -> Option<Finding> {
-    let others: Vec<_> = own.members.iter().filter(|member| member.name != own.name()).collect();
-    if others.iter().any(|member| member.status == MemberStatus::Alive) {
+    let others: Vec<_> = own
+        .members
+        .iter()
+        .filter(|member| member.name != own.name())
+        .collect();
+    if others
+        .iter()
+        .any(|member| member.status == MemberStatus::Alive)
+    {
         return None;
     }
-    if !others.is_empty() && others.iter().all(|member| member.status == MemberStatus::Left) {
+    if !others.is_empty()
+        && others
+            .iter()
+            .all(|member| member.status == MemberStatus::Left)
+    {
         let what = "all other members have left";
         return Some(Finding::new(
             Severity::Note,
@@ -213,15 +291,25 @@ fn alone(own: &View) -> Option<Finding> {
     }
     // Check outgoing streams too. Otherwise the cause could be other agents that try to join with the wrong key.
     if others.is_empty() && own.recent.streams_undecryptable > 0 && own.recent.streams_dialed > 0 {
-        let what = "cannot join the cluster, because the members it contacts use a different gossip key";
+        let what =
+            "cannot join the cluster, because the members it contacts use a different gossip key";
         let remedy = "Run 'thane keys -list' on one of those members to find their key. Put it first in this agent's \
             keyring file, or pass it with -encrypt, and restart the agent. If they do not use encryption, start the \
             agent without a key.";
-        return Some(Finding::new(Severity::Error, "alone", own.name(), what, remedy));
+        return Some(Finding::new(
+            Severity::Error,
+            "alone",
+            own.name(),
+            what,
+            remedy,
+        ));
     }
     let (severity, what) = match own.members.len() {
         1 if own.diagnosis.cells_live.len() > 1 => return None,
-        0 | 1 => (Severity::Note, "has not joined a cluster, and is running as its only member"),
+        0 | 1 => (
+            Severity::Note,
+            "has not joined a cluster, and is running as its only member",
+        ),
         _ => (
             Severity::Error,
             "no other member is alive: either they all failed together, or this host is cut off",
@@ -255,7 +343,10 @@ fn relayed_only(own: &View) -> Vec<Finding> {
             Severity::Warning,
             "link-broken",
             format!("{name} ({addr})"),
-            format!("responds to probes from {} only through other members, or too late", own.name()),
+            format!(
+                "responds to probes from {} only through other members, or too late",
+                own.name()
+            ),
             "Packets between these two hosts are lost in at least one direction. Check their firewalls and routes for \
              the gossip port, over both UDP and TCP. If the hosts are far apart, use -profile=wan instead.",
         )
@@ -266,36 +357,66 @@ fn relayed_only(own: &View) -> Vec<Finding> {
 /// Reports members with different versions. They are all compatible, or they would not be in the same cluster.
 fn versions(own: &View) -> Option<Finding> {
     let mut speakers: BTreeMap<(u8, u8), Vec<&str>> = BTreeMap::new();
-    for member in own.members.iter().filter(|member| member.status == MemberStatus::Alive) {
+    for member in own
+        .members
+        .iter()
+        .filter(|member| member.status == MemberStatus::Alive)
+    {
         let [_, _, protocol, _, _, serf] = member.versions;
-        speakers.entry((protocol, serf)).or_default().push(&member.name);
+        speakers
+            .entry((protocol, serf))
+            .or_default()
+            .push(&member.name);
     }
     if speakers.len() < 2 {
         return None;
     }
     let groups = speakers.iter().map(|((protocol, serf), names)| {
-        format!("memberlist {protocol} with Serf {serf}: {} ({})", names.len(), some_of(names))
+        format!(
+            "memberlist {protocol} with Serf {serf}: {} ({})",
+            names.len(),
+            some_of(names)
+        )
     });
-    let what = format!("members use different protocol versions; {}", groups.collect::<Vec<_>>().join("; "));
+    let what = format!(
+        "members use different protocol versions; {}",
+        groups.collect::<Vec<_>>().join("; ")
+    );
     let remedy = "This is normal during an upgrade. Afterward, raise -protocol on the members with the lower version, \
         so that all members can use the newest features.";
-    Some(Finding::new(Severity::Note, "versions-differ", "cluster", what, remedy))
+    Some(Finding::new(
+        Severity::Note,
+        "versions-differ",
+        "cluster",
+        what,
+        remedy,
+    ))
 }
 
 /// Reports agents that run different versions of Thane.
 fn releases(own: &View, peers: &[View]) -> Option<Finding> {
-    let direct =
-        peers.iter().chain([own]).map(|view| (&view.diagnosis.agent.name, &view.diagnosis.agent.version));
+    let direct = peers
+        .iter()
+        .chain([own])
+        .map(|view| (&view.diagnosis.agent.name, &view.diagnosis.agent.version));
     let mut agents: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (name, version) in own.diagnosis.versions.iter().chain(direct).collect::<BTreeMap<_, _>>() {
+    for (name, version) in own
+        .diagnosis
+        .versions
+        .iter()
+        .chain(direct)
+        .collect::<BTreeMap<_, _>>()
+    {
         agents.entry(version).or_default().push(name);
     }
-    let groups: Vec<_> =
-        agents.iter().map(|(version, names)| format!("{version} on {}", some_of(names))).collect();
+    let groups: Vec<_> = agents
+        .iter()
+        .map(|(version, names)| format!("{version} on {}", some_of(names)))
+        .collect();
     let what = format!("agents run different Thane versions: {}", groups.join("; "));
-    let remedy =
-        "This is normal during an upgrade. Upgrade the remaining agents before you enable new features.";
-    (groups.len() > 1).then(|| Finding::new(Severity::Note, "releases-differ", "cluster", what, remedy))
+    let remedy = "This is normal during an upgrade. Upgrade the remaining agents before you enable new features.";
+    (groups.len() > 1)
+        .then(|| Finding::new(Severity::Note, "releases-differ", "cluster", what, remedy))
 }
 
 /// Returns a prefix that identifies a key. Reports get pasted into tickets and chats, so they must not contain whole
@@ -311,22 +432,42 @@ fn keys(own: &View) -> Vec<Finding> {
     }
     let health = &own.diagnosis.health;
     if let Some(failure) = &health.keys_failure {
-        let remedy =
-            "Run 'thane keys -list' to retry, and 'thane reachability' to find members that do not respond.";
-        findings.push(Finding::new(Severity::Warning, "keys-unknown", "keyring", failure, remedy));
+        let remedy = "Run 'thane keys -list' to retry, and 'thane reachability' to find members that do not respond.";
+        findings.push(Finding::new(
+            Severity::Warning,
+            "keys-unknown",
+            "keyring",
+            failure,
+            remedy,
+        ));
         return findings;
     }
     let asked = health.keys_asked.unwrap_or(0);
     let answered = health.keys_answered.unwrap_or(0);
     if answered < asked {
-        let what = format!("{} of {asked} members did not report their keys", asked - answered);
+        let what = format!(
+            "{} of {asked} members did not report their keys",
+            asked - answered
+        );
         let remedy = "Do not change keys until all members respond, or some may miss the new key. Run 'thane \
             reachability' to find the members that do not respond.";
-        findings.push(Finding::new(Severity::Warning, "keys-silent", "keyring", what, remedy));
+        findings.push(Finding::new(
+            Severity::Warning,
+            "keys-silent",
+            "keyring",
+            what,
+            remedy,
+        ));
     }
     for (name, message) in &own.diagnosis.key_messages {
         let remedy = "Check the agent's log on that member.";
-        findings.push(Finding::new(Severity::Warning, "keys-failure", name.clone(), message.clone(), remedy));
+        findings.push(Finding::new(
+            Severity::Warning,
+            "keys-failure",
+            name.clone(),
+            message.clone(),
+            remedy,
+        ));
     }
     for (key, &count) in &own.diagnosis.keys {
         if count < answered {
@@ -335,16 +476,33 @@ fn keys(own: &View) -> Vec<Finding> {
                 keys -install KEY' to add it everywhere or 'thane keys -remove KEY' to remove it. Members without a \
                 common key cannot communicate.";
             let subject = format!("key {}", abbreviated(key));
-            findings.push(Finding::new(Severity::Error, "key-coverage", subject, what, remedy));
+            findings.push(Finding::new(
+                Severity::Error,
+                "key-coverage",
+                subject,
+                what,
+                remedy,
+            ));
         }
     }
     let primary = &own.diagnosis.primary_keys;
     if primary.len() > 1 {
-        let groups: Vec<String> =
-            primary.iter().map(|(key, count)| format!("{} on {count}", abbreviated(key))).collect();
-        let what = format!("members encrypt with different primary keys: {}", groups.join(", "));
+        let groups: Vec<String> = primary
+            .iter()
+            .map(|(key, count)| format!("{} on {count}", abbreviated(key)))
+            .collect();
+        let what = format!(
+            "members encrypt with different primary keys: {}",
+            groups.join(", ")
+        );
         let remedy = "Choose a key that every member has, and run 'thane keys -use KEY'.";
-        findings.push(Finding::new(Severity::Warning, "primary-keys-differ", "keyring", what, remedy));
+        findings.push(Finding::new(
+            Severity::Warning,
+            "primary-keys-differ",
+            "keyring",
+            what,
+            remedy,
+        ));
     }
     findings
 }
@@ -352,7 +510,10 @@ fn keys(own: &View) -> Vec<Finding> {
 /// Reports where two agents see the cluster differently.
 fn differences(own: &View, peer: &View) -> Vec<Finding> {
     let by_name = |view: &View| -> BTreeMap<String, Member> {
-        view.members.iter().map(|member| (member.name.clone(), member.clone())).collect()
+        view.members
+            .iter()
+            .map(|member| (member.name.clone(), member.clone()))
+            .collect()
     };
     let ours = by_name(own);
     let theirs = by_name(peer);
@@ -367,16 +528,29 @@ fn differences(own: &View, peer: &View) -> Vec<Finding> {
              wrong address.",
             own.rpc_addr, peer.rpc_addr
         );
-        findings.push(Finding::new(Severity::Error, "views-differ", format!("{a} and {b}"), what, remedy));
+        findings.push(Finding::new(
+            Severity::Error,
+            "views-differ",
+            format!("{a} and {b}"),
+            what,
+            remedy,
+        ));
         return findings;
     }
     for name in names {
         let what = match (ours.get(name), theirs.get(name)) {
             (Some(our), Some(their)) if our.status != their.status => {
-                format!("{a} sees it as {}, but {b} sees it as {}", our.status, their.status)
+                format!(
+                    "{a} sees it as {}, but {b} sees it as {}",
+                    our.status, their.status
+                )
             }
             (Some(our), Some(their)) if (ip_of(our), our.port) != (ip_of(their), their.port) => {
-                format!("{a} sees it at {}, but {b} sees it at {}", address(our), address(their))
+                format!(
+                    "{a} sees it at {}, but {b} sees it at {}",
+                    address(our),
+                    address(their)
+                )
             }
             (Some(our), Some(their)) if our.tags != their.tags => {
                 format!("{a} and {b} see different tags for it")
@@ -394,7 +568,13 @@ fn differences(own: &View, peer: &View) -> Vec<Finding> {
             "Updates take a few seconds to spread, so check again. If the difference persists, run 'thane explain \
              {name}' against both agents with -rpc-addr. The likely cause is a partition or a one-way firewall rule."
         );
-        findings.push(Finding::new(Severity::Warning, "views-differ", name.clone(), what, remedy));
+        findings.push(Finding::new(
+            Severity::Warning,
+            "views-differ",
+            name.clone(),
+            what,
+            remedy,
+        ));
     }
     findings
 }
@@ -409,9 +589,18 @@ fn clocks(own: &View, peer: &View) -> Option<Finding> {
     let what = format!("its wall clock is {by} {way} the clock on {}", own.name());
     let remedy = "Clock skew does not affect the protocol, but timestamps in the two agents' logs and 'explain' \
         output will not line up. Check NTP on both hosts.";
-    Some(Finding::new(Severity::Note, "clocks-differ", peer.name(), what, remedy))
+    Some(Finding::new(
+        Severity::Note,
+        "clocks-differ",
+        peer.name(),
+        what,
+        remedy,
+    ))
 }
 
 fn address(member: &Member) -> String {
-    ip_of(member).map_or_else(|| "?".to_owned(), |ip| std::net::SocketAddr::new(ip, member.port).to_string())
+    ip_of(member).map_or_else(
+        || "?".to_owned(),
+        |ip| std::net::SocketAddr::new(ip, member.port).to_string(),
+    )
 }

@@ -311,11 +311,19 @@ mod tests {
             ("replica_store", "bytes_max", "7"),
             ("unproven", "b", ""),
         ] {
-            sections.entry(section.to_owned()).or_default().insert(key.to_owned(), value.to_owned());
+            sections
+                .entry(section.to_owned())
+                .or_default()
+                .insert(key.to_owned(), value.to_owned());
         }
         let again = Diagnosis::from_wire(sections.clone()).into_wire();
         for (name, section) in &sections {
-            assert!(section.iter().all(|(key, value)| again[name][key] == *value), "{name}: {again:?}");
+            assert!(
+                section
+                    .iter()
+                    .all(|(key, value)| again[name][key] == *value),
+                "{name}: {again:?}"
+            );
         }
         // Earlier releases take the presence of these sections to mean something.
         assert!(!again.contains_key("members_without_acl") && !again.contains_key("dropped"));
@@ -325,8 +333,16 @@ mod tests {
     fn unknown_and_malformed_values_are_ignored() {
         let agent = [("name", "a"), ("uptime_seconds", "soon"), ("new", "1")];
         let agent = Section::from(agent.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        let read =
-            Diagnosis::from_wire([("new".to_owned(), agent.clone()), ("agent".to_owned(), agent)].into());
-        assert_eq!((read.agent.name.as_str(), read.agent.uptime_seconds), ("a", 0));
+        let read = Diagnosis::from_wire(
+            [
+                ("new".to_owned(), agent.clone()),
+                ("agent".to_owned(), agent),
+            ]
+            .into(),
+        );
+        assert_eq!(
+            (read.agent.name.as_str(), read.agent.uptime_seconds),
+            ("a", 0)
+        );
     }
 }

@@ -7,7 +7,16 @@ use crate::exposure::Exposure;
 pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
     view.diagnosis.exposure.iter().map(|exposed| {
         // An agent of a later release may know more kinds.
-        let kind = Exposure::KINDS.into_iter().find(|kind| *kind == exposed.kind).unwrap_or("exposed");
-        Finding::new(Severity::Warning, kind, view.name(), &exposed.what, &exposed.remedy)
+        let kind = Exposure::KINDS
+            .into_iter()
+            .find(|kind| *kind == exposed.kind)
+            .unwrap_or("exposed");
+        Finding::new(
+            Severity::Warning,
+            kind,
+            view.name(),
+            &exposed.what,
+            &exposed.remedy,
+        )
     })
 }

@@ -7,8 +7,17 @@ pub(super) const NAMED_MAX: usize = 5;
 
 /// Lists the first few names.
 pub(super) fn some_of(names: &[&str]) -> String {
-    let shown = names.iter().take(NAMED_MAX).copied().collect::<Vec<_>>().join(", ");
-    if names.len() > NAMED_MAX { format!("{shown}, ...") } else { shown }
+    let shown = names
+        .iter()
+        .take(NAMED_MAX)
+        .copied()
+        .collect::<Vec<_>>()
+        .join(", ");
+    if names.len() > NAMED_MAX {
+        format!("{shown}, ...")
+    } else {
+        shown
+    }
 }
 
 /// The severity of a finding.
@@ -72,7 +81,14 @@ impl Finding {
         let subject = subject.into();
         let what = what.into();
         let remedy = remedy.into();
-        Self { severity, kind, subject, what, remedy, headline: None }
+        Self {
+            severity,
+            kind,
+            subject,
+            what,
+            remedy,
+            headline: None,
+        }
     }
 
     /// Adds a headline. `subject` is just the name.
@@ -86,7 +102,12 @@ impl Finding {
         let subject = subject.to_owned();
         let what = what.into();
         let remedy = remedy.into();
-        self.headline = Some(Headline { subject, what, remedy, since });
+        self.headline = Some(Headline {
+            subject,
+            what,
+            remedy,
+            since,
+        });
         self
     }
 
@@ -95,7 +116,12 @@ impl Finding {
         let severity = self.severity.name();
         let kind = self.kind;
         match &self.headline {
-            Some(Headline { subject, what, remedy, since }) => FindingEntry {
+            Some(Headline {
+                subject,
+                what,
+                remedy,
+                since,
+            }) => FindingEntry {
                 severity,
                 kind,
                 subject: subject.clone(),

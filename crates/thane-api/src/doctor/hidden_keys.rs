@@ -32,13 +32,20 @@ pub fn describe(hidden: &HiddenKeys) -> Option<(String, String)> {
     } else {
         "If you use both key spaces on purpose, nothing needs to change.".to_owned()
     };
-    Some((problem, format!("Move the keys with 'thane kv move -to={name}'. {otherwise}")))
+    Some((
+        problem,
+        format!("Move the keys with 'thane kv move -to={name}'. {otherwise}"),
+    ))
 }
 
 /// Using both key spaces is legitimate, so this is a warning only if a change of the setting has hidden the keys.
 pub(super) fn check(view: &View) -> Option<Finding> {
     let hidden = view.diagnosis.hidden_keys.as_ref()?;
     let (problem, remedy) = describe(hidden)?;
-    let severity = if hidden.has_switched { Severity::Warning } else { Severity::Note };
+    let severity = if hidden.has_switched {
+        Severity::Warning
+    } else {
+        Severity::Note
+    };
     Some(Finding::new(severity, "kv-hidden", "keys", problem, remedy))
 }

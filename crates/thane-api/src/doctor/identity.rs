@@ -25,7 +25,12 @@ struct Listing {
 
 const LISTINGS: [Listing; 9] = [
     Listing {
-        names: |it| it.identity_hosts_revoked.keys().map(String::as_str).collect(),
+        names: |it| {
+            it.identity_hosts_revoked
+                .keys()
+                .map(String::as_str)
+                .collect()
+        },
         kind: "identity-revoked-running",
         severity: [Severity::Note, Severity::Note],
         what: "these hosts are revoked, and keep trying to connect",
@@ -61,7 +66,12 @@ const LISTINGS: [Listing; 9] = [
         remedy: "Restart each with a join token that has -role=voter, or remove it with 'thane voters remove'.",
     },
     Listing {
-        names: |it| it.identity_revoked_voters.iter().map(String::as_str).collect(),
+        names: |it| {
+            it.identity_revoked_voters
+                .iter()
+                .map(String::as_str)
+                .collect()
+        },
         kind: "identity-voter-revoked",
         severity: [Severity::Warning, Severity::Warning],
         what: "these members are revoked, but still count toward the quorum of the voters",
@@ -93,9 +103,18 @@ const LISTINGS: [Listing; 9] = [
 
 /// The counters of traffic that only a faulty or hostile sender causes, and what was dropped.
 const ATTACKS: [(Counter, &str); 3] = [
-    (|count| count.impersonations, "messages in which a member claimed to be another"),
-    (|count| count.packets_forged, "packets that failed authentication"),
-    (|count| count.plain_streams_refused, "connections from hosts without an identity"),
+    (
+        |count| count.impersonations,
+        "messages in which a member claimed to be another",
+    ),
+    (
+        |count| count.packets_forged,
+        "packets that failed authentication",
+    ),
+    (
+        |count| count.plain_streams_refused,
+        "connections from hosts without an identity",
+    ),
 ];
 
 pub(super) fn is_required(view: &View) -> bool {
@@ -109,7 +128,8 @@ pub(super) fn is_refused(view: &View) -> bool {
 /// A revoked voter has its own finding. The usual remedy for an unreachable voter, a restart, cannot help it.
 pub(super) fn omit_revoked_voters(view: &View, about_voters: &mut Vec<Finding>) {
     let revoked = &view.diagnosis.identity_revoked_voters;
-    about_voters.retain(|finding| finding.kind != "order-voter" || !revoked.contains(&finding.subject));
+    about_voters
+        .retain(|finding| finding.kind != "order-voter" || !revoked.contains(&finding.subject));
 }
 
 /// If other members refuse this agent's identity, healthy voters look lost to it. The usual remedy,
@@ -126,9 +146,15 @@ pub(super) fn withhold_remedies_if_refused(view: &View, about_voters: &mut [Find
 
 /// The findings about the cluster, as one agent sees it.
 pub(super) fn of_cluster(view: &View) -> Vec<Finding> {
-    let listed = LISTINGS.iter().filter(|listing| !(listing.names)(&view.diagnosis).is_empty());
+    let listed = LISTINGS
+        .iter()
+        .filter(|listing| !(listing.names)(&view.diagnosis).is_empty());
     let finding = |listing: &Listing| {
-        let what = format!("{}: {}", listing.what, some_of(&(listing.names)(&view.diagnosis)));
+        let what = format!(
+            "{}: {}",
+            listing.what,
+            some_of(&(listing.names)(&view.diagnosis))
+        );
         Finding::new(
             listing.severity[usize::from(is_required(view))],
             listing.kind,
@@ -139,7 +165,12 @@ pub(super) fn of_cluster(view: &View) -> Vec<Finding> {
     };
     let mut findings: Vec<_> = listed.map(finding).collect();
     findings.extend(of_refused_hosts(view));
-    let mut optional: Vec<_> = view.diagnosis.identity_optional.iter().map(String::as_str).collect();
+    let mut optional: Vec<_> = view
+        .diagnosis
+        .identity_optional
+        .iter()
+        .map(String::as_str)
+        .collect();
     if view.diagnosis.identity.mode == Some(Mode::Optional) {
         optional.insert(0, view.name());
     }
@@ -149,7 +180,13 @@ pub(super) fn of_cluster(view: &View) -> Vec<Finding> {
             some_of(&optional)
         );
         let remedy = "When no other finding about identities remains, set identity = \"required\" on each agent, and reload it.";
-        findings.push(Finding::new(Severity::Warning, "identity-optional", "cluster", what, remedy));
+        findings.push(Finding::new(
+            Severity::Warning,
+            "identity-optional",
+            "cluster",
+            what,
+            remedy,
+        ));
     }
     findings
 }
@@ -170,23 +207,50 @@ fn of_refused_hosts(view: &View) -> impl Iterator<Item = Finding> {
 
 /// The findings about one agent.
 pub(super) fn of_agent(view: &View) -> Vec<Finding> {
-    let Identity { invalid, refused_by, refused_for, .. } = &view.diagnosis.identity;
-    let refused = match (invalid, refused_by, refused_for.as_deref().unwrap_or_default()) {
+    let Identity {
+        invalid,
+        refused_by,
+        refused_for,
+        ..
+    } = &view.diagnosis.identity;
+    let refused = match (
+        invalid,
+        refused_by,
+        refused_for.as_deref().unwrap_or_default(),
+    ) {
         (None, None, _) => None,
-        (None, Some(by), reason) => Some(format!("the member at {by} refuses this agent: {reason}")),
+        (None, Some(by), reason) => {
+            Some(format!("the member at {by} refuses this agent: {reason}"))
+        }
         (Some(reason), ..) => Some(format!("this agent's identity is not valid: {reason}")),
     };
-    let refused =
-        refused.map(|what| Finding::new(Severity::Error, "identity-refused", view.name(), what, NEW_TOKEN));
-    let dropped = ATTACKS.iter().filter(|(counter, _)| counter(&view.recent) > 0).map(|(counter, what)| {
-        let what = format!(
-            "{what} in the last {}: {}",
-            thane_term::format::span(view.window()),
-            counter(&view.recent)
-        );
-        let remedy = "They had no effect. The agent's log has the senders' addresses.";
-        Finding::new(Severity::Note, "identity-traffic-refused", view.name(), what, remedy)
+    let refused = refused.map(|what| {
+        Finding::new(
+            Severity::Error,
+            "identity-refused",
+            view.name(),
+            what,
+            NEW_TOKEN,
+        )
     });
+    let dropped = ATTACKS
+        .iter()
+        .filter(|(counter, _)| counter(&view.recent) > 0)
+        .map(|(counter, what)| {
+            let what = format!(
+                "{what} in the last {}: {}",
+                thane_term::format::span(view.window()),
+                counter(&view.recent)
+            );
+            let remedy = "They had no effect. The agent's log has the senders' addresses.";
+            Finding::new(
+                Severity::Note,
+                "identity-traffic-refused",
+                view.name(),
+                what,
+                remedy,
+            )
+        });
     refused.into_iter().chain(dropped).collect()
 }
 
@@ -196,12 +260,20 @@ mod tests {
 
     #[test]
     fn a_revoked_voter_is_not_reported_as_merely_unreachable() {
-        let diagnosis =
-            Diagnosis { identity_revoked_voters: ["v2".to_owned()].into(), ..Diagnosis::default() };
+        let diagnosis = Diagnosis {
+            identity_revoked_voters: ["v2".to_owned()].into(),
+            ..Diagnosis::default()
+        };
         let view = View::new("", diagnosis, Vec::new());
         let unreachable = |name| Finding::new(Severity::Warning, "order-voter", name, "", "");
         let mut findings = vec![unreachable("v2"), unreachable("v3")];
         omit_revoked_voters(&view, &mut findings);
-        assert_eq!(findings.iter().map(|finding| &finding.subject).collect::<Vec<_>>(), ["v3"]);
+        assert_eq!(
+            findings
+                .iter()
+                .map(|finding| &finding.subject)
+                .collect::<Vec<_>>(),
+            ["v3"]
+        );
     }
 }

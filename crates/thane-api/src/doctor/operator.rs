@@ -55,9 +55,15 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
         }
     }
     if replica.disk.as_deref() == Some("failing") {
-        let what =
-            format!("{name} cannot write them to its disk, so a restart would undo recent revocations there");
-        add(Severity::Error, "operator-disk", what, "Free space in the data directory, or repair its disk.");
+        let what = format!(
+            "{name} cannot write them to its disk, so a restart would undo recent revocations there"
+        );
+        add(
+            Severity::Error,
+            "operator-disk",
+            what,
+            "Free space in the data directory, or repair its disk.",
+        );
     }
     let bans = replica.bans.unwrap_or(0);
     if bans >= BANS_MANY {
@@ -70,7 +76,12 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     }
     let untrusted = replica.untrusted.unwrap_or(0);
     if untrusted > 0 {
-        let records: Vec<_> = view.diagnosis.records_untrusted.iter().map(String::as_str).collect();
+        let records: Vec<_> = view
+            .diagnosis
+            .records_untrusted
+            .iter()
+            .map(String::as_str)
+            .collect();
         let what = format!(
             "{untrusted} on {name} are signed by a key that is no longer trusted: {}. Such policies and tokens grant nothing, \
              and agents that missed these changes or revocations will not receive them",
@@ -78,17 +89,35 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
         );
         let remedy = "Add that key to operator_public_keys again, run 'thane operator resign' with the new key, and remove the old \
                       one. If it was stolen and no identity depends on it, leave it out, and create the policies and tokens again.";
-        add(Severity::Warning, "operator-records-untrusted", what, remedy);
+        add(
+            Severity::Warning,
+            "operator-records-untrusted",
+            what,
+            remedy,
+        );
     }
-    let missing: Vec<_> = view.diagnosis.policies_missing.iter().map(String::as_str).collect();
+    let missing: Vec<_> = view
+        .diagnosis
+        .policies_missing
+        .iter()
+        .map(String::as_str)
+        .collect();
     if !missing.is_empty() {
-        let what = format!("valid tokens name policies that do not exist: {}", some_of(&missing));
-        let remedy = "Find the tokens with 'thane acl list'. Set the policies, or revoke the tokens.";
+        let what = format!(
+            "valid tokens name policies that do not exist: {}",
+            some_of(&missing)
+        );
+        let remedy =
+            "Find the tokens with 'thane acl list'. Set the policies, or revoke the tokens.";
         add(Severity::Note, "policy-missing", what, remedy);
     }
     if !view.diagnosis.tokens_expiring.is_empty() {
-        let what = format!("these tokens expire soon: {}", described(&view.diagnosis.tokens_expiring));
-        let remedy = "Renew each with 'thane acl token rotate NAME', or revoke it if it is no longer used.";
+        let what = format!(
+            "these tokens expire soon: {}",
+            described(&view.diagnosis.tokens_expiring)
+        );
+        let remedy =
+            "Renew each with 'thane acl token rotate NAME', or revoke it if it is no longer used.";
         add(Severity::Warning, "token-expiring", what, remedy);
     }
     for (token, count) in &view.diagnosis.identity_departed {
@@ -97,14 +126,26 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
         add(Severity::Note, "identity-group-grows", what, remedy);
     }
     if !view.diagnosis.clocks_off.is_empty() {
-        let what = format!("these members' clocks are far off: {}", described(&view.diagnosis.clocks_off));
+        let what = format!(
+            "these members' clocks are far off: {}",
+            described(&view.diagnosis.clocks_off)
+        );
         let remedy = "Check NTP on these hosts. A wrong clock affects when tokens, certificates and keys with a TTL expire.";
-        findings.push(Finding::new(Severity::Warning, "clock-wrong", "cluster", what, remedy));
+        findings.push(Finding::new(
+            Severity::Warning,
+            "clock-wrong",
+            "cluster",
+            what,
+            remedy,
+        ));
     }
     findings
 }
 
 fn described(entries: &Texts) -> String {
-    let entries: Vec<_> = entries.iter().map(|(name, detail)| format!("{name} ({detail})")).collect();
+    let entries: Vec<_> = entries
+        .iter()
+        .map(|(name, detail)| format!("{name} ({detail})"))
+        .collect();
     some_of(&entries.iter().map(String::as_str).collect::<Vec<_>>())
 }

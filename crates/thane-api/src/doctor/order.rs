@@ -23,9 +23,16 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
     // Groups have the same voters, so a problem in several groups is reported once.
     let mut worst_last: Vec<_> = voters.iter().collect();
-    worst_last.sort_by_key(|voter| (voter.state == VoterState::Unreachable, !voter.problem.is_empty()));
-    let by_name: BTreeMap<_, _> =
-        worst_last.into_iter().map(|voter| (voter.member.as_str(), voter)).collect();
+    worst_last.sort_by_key(|voter| {
+        (
+            voter.state == VoterState::Unreachable,
+            !voter.problem.is_empty(),
+        )
+    });
+    let by_name: BTreeMap<_, _> = worst_last
+        .into_iter()
+        .map(|voter| (voter.member.as_str(), voter))
+        .collect();
     match outlook {
         Outlook { works: true, .. } | Outlook { voters: 0, .. } => {}
         Outlook { there, needed, .. } if there >= needed => findings.push(Finding::new(
@@ -50,7 +57,10 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
              the others are permanently lost, recover from one remaining voter: see 'thane voters recover -h'.",
         )),
     }
-    let votes: usize = by_name.values().filter(|voter| voter.state != VoterState::Learns).count();
+    let votes: usize = by_name
+        .values()
+        .filter(|voter| voter.state != VoterState::Learns)
+        .count();
     if votes > 0 && votes.is_multiple_of(2) {
         findings.push(Finding::new(
             Severity::Warning,
@@ -61,7 +71,9 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
         ));
     }
     for (name, voter) in &by_name {
-        let is_alive = members.iter().any(|it| it.name == *name && it.status == MemberStatus::Alive);
+        let is_alive = members
+            .iter()
+            .any(|it| it.name == *name && it.status == MemberStatus::Alive);
         findings.extend(one(name, voter, &outlook, is_alive));
     }
     findings.extend(together(&by_name, members));
@@ -102,7 +114,15 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
 }
 
 fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec<Finding> {
-    let OrderVoter { state, behind, slowest, sync, free, problem, .. } = voter;
+    let OrderVoter {
+        state,
+        behind,
+        slowest,
+        sync,
+        free,
+        problem,
+        ..
+    } = voter;
     let warning = |kind: &'static str, what: String, remedy: &str| {
         Finding::new(Severity::Warning, kind, name, what, remedy)
     };
@@ -164,7 +184,10 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
     if (1..FREE_MIN).contains(free) {
         findings.push(warning(
             "order-disk-full",
-            format!("has only {} MiB free on the disk that holds its -data-dir", free >> 20),
+            format!(
+                "has only {} MiB free on the disk that holds its -data-dir",
+                free >> 20
+            ),
             "Free disk space. A voter with a full disk stops participating.",
         ));
     }
@@ -174,10 +197,18 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
 /// Reports voters that share a machine, and so would fail together.
 fn together(voters: &BTreeMap<&str, &OrderVoter>, members: &[Member]) -> Option<Finding> {
     let mut machines: BTreeMap<&[u8], Vec<&str>> = BTreeMap::new();
-    for member in members.iter().filter(|member: &&Member| voters.contains_key(member.name.as_str())) {
-        machines.entry(member.addr.as_deref()?).or_default().push(&member.name);
+    for member in members
+        .iter()
+        .filter(|member: &&Member| voters.contains_key(member.name.as_str()))
+    {
+        machines
+            .entry(member.addr.as_deref()?)
+            .or_default()
+            .push(&member.name);
     }
-    let names: &Vec<&str> = machines.values().find(|names: &&Vec<&str>| names.len() > 1)?;
+    let names: &Vec<&str> = machines
+        .values()
+        .find(|names: &&Vec<&str>| names.len() > 1)?;
     Some(Finding::new(
         Severity::Warning,
         "order-one-machine",
@@ -193,53 +224,117 @@ mod tests {
     use super::*;
 
     fn voter(member: &str, state: &str) -> OrderVoter {
-        OrderVoter { member: member.into(), state: state.into(), ..OrderVoter::default() }
+        OrderVoter {
+            member: member.into(),
+            state: state.into(),
+            ..OrderVoter::default()
+        }
     }
 
     #[test]
     fn each_fault_of_the_voters_is_found() {
         let document: &str = include_str!("../../../../docs/reference/json.md");
-        let good: [OrderVoter; 3] = [voter("a", "leads"), voter("b", "follows"), voter("c", "follows")];
+        let good: [OrderVoter; 3] = [
+            voter("a", "leads"),
+            voter("b", "follows"),
+            voter("c", "follows"),
+        ];
         let kinds = |voters: &[OrderVoter], members: &[Member]| {
             let findings: Vec<Finding> = check(voters, members);
             assert!(
-                findings.iter().all(|finding: &Finding| document.contains(&format!("`{}`", finding.kind))),
+                findings
+                    .iter()
+                    .all(|finding: &Finding| document.contains(&format!("`{}`", finding.kind))),
                 "{findings:?}"
             );
-            findings.iter().map(|it: &Finding| it.kind).collect::<Vec<&str>>()
+            findings
+                .iter()
+                .map(|it: &Finding| it.kind)
+                .collect::<Vec<&str>>()
         };
         let member = |name: &str, last: u8| Member {
             name: name.into(),
             addr: Some(vec![10, 0, 0, last]),
             ..Member::default()
         };
-        assert_eq!(kinds(&good, &[member("a", 1), member("b", 2), member("d", 2)]), [""; 0]);
+        assert_eq!(
+            kinds(&good, &[member("a", 1), member("b", 2), member("d", 2)]),
+            [""; 0]
+        );
         assert_eq!(kinds(&[], &[]), [""; 0]);
-        assert_eq!(kinds(&good, &[member("a", 1), member("b", 1)]), ["order-one-machine"]);
+        assert_eq!(
+            kinds(&good, &[member("a", 1), member("b", 1)]),
+            ["order-one-machine"]
+        );
         assert_eq!(kinds(&good[..2], &[]), ["order-even"]);
         assert_eq!(kinds(&good[1..], &[]), ["order-stopped", "order-even"]);
-        let alone = [voter("a", "leads"), voter("b", "unreachable"), voter("c", "unreachable")];
-        assert_eq!(kinds(&alone, &[]), ["order-stopped", "order-voter", "order-voter"]);
+        let alone = [
+            voter("a", "leads"),
+            voter("b", "unreachable"),
+            voter("c", "unreachable"),
+        ];
+        assert_eq!(
+            kinds(&alone, &[]),
+            ["order-stopped", "order-voter", "order-voter"]
+        );
         assert!(
-            check(&alone, &[]).iter().all(|finding| !finding.remedy.contains("thane voters remove")),
+            check(&alone, &[])
+                .iter()
+                .all(|finding| !finding.remedy.contains("thane voters remove")),
             "that fails"
         );
         let cut = [good[0].clone(), good[1].clone(), voter("c", "unreachable")];
-        let alive = Member { status: MemberStatus::Alive.into(), ..member("c", 3) };
-        let unreached = OrderVoter { behind: -1, ..good[0].clone() };
-        assert_eq!(kinds(&[unreached, good[1].clone(), good[2].clone()], &[]), ["order-link"]);
+        let alive = Member {
+            status: MemberStatus::Alive.into(),
+            ..member("c", 3)
+        };
+        let unreached = OrderVoter {
+            behind: -1,
+            ..good[0].clone()
+        };
+        assert_eq!(
+            kinds(&[unreached, good[1].clone(), good[2].clone()], &[]),
+            ["order-link"]
+        );
         assert!(check(&cut, &[alive])[0].remedy.contains("firewalls"));
         for (bad, kind) in [
             (voter("c", "unreachable"), "order-voter"),
             (voter("c", "rests"), "order-voter"),
             (
-                OrderVoter { problem: "it has no working connection to b".into(), ..good[2].clone() },
+                OrderVoter {
+                    problem: "it has no working connection to b".into(),
+                    ..good[2].clone()
+                },
                 "order-link",
             ),
-            (OrderVoter { sync: 60_000, ..good[2].clone() }, "order-disk-slow"),
-            (OrderVoter { slowest: 9_000_000, ..good[2].clone() }, "order-disk-slow"),
-            (OrderVoter { behind: 2000, ..good[2].clone() }, "order-behind"),
-            (OrderVoter { free: 1 << 20, ..good[2].clone() }, "order-disk-full"),
+            (
+                OrderVoter {
+                    sync: 60_000,
+                    ..good[2].clone()
+                },
+                "order-disk-slow",
+            ),
+            (
+                OrderVoter {
+                    slowest: 9_000_000,
+                    ..good[2].clone()
+                },
+                "order-disk-slow",
+            ),
+            (
+                OrderVoter {
+                    behind: 2000,
+                    ..good[2].clone()
+                },
+                "order-behind",
+            ),
+            (
+                OrderVoter {
+                    free: 1 << 20,
+                    ..good[2].clone()
+                },
+                "order-disk-full",
+            ),
         ] {
             assert_eq!(kinds(&[good[0].clone(), good[1].clone(), bad], &[]), [kind]);
         }

@@ -250,7 +250,10 @@ const WATCHED: &[Watched] = &[
 
 /// Returns all findings about the agent with this view.
 pub(super) fn checks(view: &View) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = WATCHED.iter().filter_map(|watched| counted(view, watched)).collect();
+    let mut findings: Vec<Finding> = WATCHED
+        .iter()
+        .filter_map(|watched| counted(view, watched))
+        .collect();
     if !view.diagnosis.foreign_seeds.is_empty() {
         findings.retain(|finding| finding.kind != "other-cluster");
         findings.extend(foreign_seeds(view));
@@ -277,11 +280,19 @@ fn restart(view: &View) -> Option<Finding> {
         return None;
     }
     let uptime = view.uptime().max(Duration::from_secs(1));
-    let what =
-        format!("started {} ago, after other members had marked its previous run as gone", span(uptime));
+    let what = format!(
+        "started {} ago, after other members had marked its previous run as gone",
+        span(uptime)
+    );
     let remedy = "No action is needed if the restart was intended. Otherwise, check the previous run's log to see why \
         it stopped.";
-    Some(Finding::new(Severity::Note, "restarted", view.name(), what, remedy))
+    Some(Finding::new(
+        Severity::Note,
+        "restarted",
+        view.name(),
+        what,
+        remedy,
+    ))
 }
 
 /// Reports files that the agent cannot write. Their unsaved contents would be lost on a restart.
@@ -314,7 +325,11 @@ const DISK_HUNG: Duration = Duration::from_secs(10);
 
 fn slow_disk(view: &View) -> Option<Finding> {
     let time = Duration::from_millis(*view.diagnosis.disk.get("write_ms")?);
-    let severity = if time >= DISK_HUNG { Severity::Error } else { Severity::Warning };
+    let severity = if time >= DISK_HUNG {
+        Severity::Error
+    } else {
+        Severity::Warning
+    };
     let what = format!("has waited {} for a write to its disk", span(time));
     let remedy = "Check the disk that holds -data-dir, and the kernel's log. Until it responds, writes to the store, to \
         topics and to the catalog through this agent are slow or fail.";
@@ -365,7 +380,8 @@ fn store(view: &View) -> Option<Finding> {
     };
     let remedy = "Members synchronize their stores over TCP. Check for refused connections, and search the agents' \
         logs for 'kv'.";
-    (since >= DIFFERS).then(|| Finding::new(Severity::Warning, "kv-differs", "the store", what(), remedy))
+    (since >= DIFFERS)
+        .then(|| Finding::new(Severity::Warning, "kv-differs", "the store", what(), remedy))
 }
 
 /// Reports a store whose writers, counter parts and resets take much memory.
@@ -376,7 +392,12 @@ fn store_history(view: &View) -> Option<Finding> {
     const REPORTED_BYTES: u64 = 16 << 20;
 
     let writers = view.diagnosis.kv.as_ref()?.writers;
-    let resets = view.diagnosis.kv_history.get("resets").copied().unwrap_or_default();
+    let resets = view
+        .diagnosis
+        .kv_history
+        .get("resets")
+        .copied()
+        .unwrap_or_default();
     let mut counters: Vec<_> = view.diagnosis.kv_large_counters.iter().collect();
     let parts: u64 = counters.iter().map(|(_, parts)| **parts).sum();
     let bytes = writers * WRITER_BYTES + parts * PART_BYTES + resets * RESET_BYTES;
@@ -385,29 +406,60 @@ fn store_history(view: &View) -> Option<Finding> {
     }
 
     counters.sort_by_key(|(_, parts)| std::cmp::Reverse(**parts));
-    let mut sources = vec![format!("{writers} writers"), format!("{resets} resets of deleted counters")];
-    sources
-        .extend(counters.iter().take(3).map(|(key, parts)| format!("{parts} parts of the counter {key:?}")));
-    let what = format!("keeps {} MiB of history on every member: {}", bytes >> 20, sources.join(", "));
+    let mut sources = vec![
+        format!("{writers} writers"),
+        format!("{resets} resets of deleted counters"),
+    ];
+    sources.extend(
+        counters
+            .iter()
+            .take(3)
+            .map(|(key, parts)| format!("{parts} parts of the counter {key:?}")),
+    );
+    let what = format!(
+        "keeps {} MiB of history on every member: {}",
+        bytes >> 20,
+        sources.join(", ")
+    );
     let remedy = "Each run of an agent that writes adds to the history, and deleting a counter does not shrink it. Write \
         through long-lived agents. To start over, run 'thane kv -store export', and import the keys into a new cluster \
         with a different gossip key.";
-    Some(Finding::new(Severity::Note, "kv-history", "the store", what, remedy))
+    Some(Finding::new(
+        Severity::Note,
+        "kv-history",
+        "the store",
+        what,
+        remedy,
+    ))
 }
 
 fn set_aside(view: &View) -> Option<Finding> {
-    let keys: Vec<_> = view.diagnosis.kv_set_aside.iter().map(|key| format!("{key:?}")).collect();
+    let keys: Vec<_> = view
+        .diagnosis
+        .kv_set_aside
+        .iter()
+        .map(|key| format!("{key:?}"))
+        .collect();
     if keys.is_empty() {
         return None;
     }
-    let what = format!("has set aside values that may have been deleted, such as {}", keys.join(", "));
+    let what = format!(
+        "has set aside values that may have been deleted, such as {}",
+        keys.join(", ")
+    );
     let remedy = format!(
         "A member returned with old values, and Thane 0.1.1 had not recorded whether they were deleted. Review them with \
          'thane kv -store export {SET_ASIDE_PREFIX}', but do not import them over the live keys: a set or map has only \
          the missing elements or fields, and a counter's amount may already be in the live counter. Write back what you need, \
          and then run 'thane kv -store delete -recurse {SET_ASIDE_PREFIX}'."
     );
-    Some(Finding::new(Severity::Warning, "kv-set-aside", "the store", what, remedy))
+    Some(Finding::new(
+        Severity::Warning,
+        "kv-set-aside",
+        "the store",
+        what,
+        remedy,
+    ))
 }
 
 /// Reports topics that do not converge, and members whose messages are rejected.
@@ -429,7 +481,10 @@ fn topics(view: &View) -> Vec<Finding> {
     // With identities, nobody can vouch for the key of a member that is gone, so there is nothing to repair.
     let can_be_repaired = |name: &&String| {
         !super::identity::is_required(view)
-            || view.members.iter().any(|member| member.name == **name && member.status != MemberStatus::Left)
+            || view
+                .members
+                .iter()
+                .any(|member| member.name == **name && member.status != MemberStatus::Left)
     };
     let doubted = view.diagnosis.keys_doubted.keys().filter(can_be_repaired).map(|member: &String| {
         Finding::new(
@@ -469,7 +524,12 @@ fn topics(view: &View) -> Vec<Finding> {
             ),
         )
     });
-    let doubters: Vec<&str> = view.diagnosis.key_doubted_by.iter().map(String::as_str).collect();
+    let doubters: Vec<&str> = view
+        .diagnosis
+        .key_doubted_by
+        .iter()
+        .map(String::as_str)
+        .collect();
     let distrusted = (!doubters.is_empty()).then(|| {
         let name = view.name();
         let doubters = doubters.join(", ");
@@ -487,7 +547,11 @@ fn topics(view: &View) -> Vec<Finding> {
             ),
         )
     });
-    differ.chain(doubted).chain(aside).chain(distrusted).collect()
+    differ
+        .chain(doubted)
+        .chain(aside)
+        .chain(distrusted)
+        .collect()
 }
 
 /// Reports a watched counter: with its full severity if it grew recently, and otherwise as a note.
@@ -510,13 +574,26 @@ fn counted(view: &View, watched: &Watched) -> Option<Finding> {
         (_, 0) => return None,
         (0, total) => {
             let uptime = span(view.uptime());
-            (Severity::Note, format!("{} since it started {uptime} ago, but none recently", counted(total)))
+            (
+                Severity::Note,
+                format!(
+                    "{} since it started {uptime} ago, but none recently",
+                    counted(total)
+                ),
+            )
         }
-        (recent, _) => (watched.severity, format!("{} in the last {}", counted(recent), span(view.window()))),
+        (recent, _) => (
+            watched.severity,
+            format!("{} in the last {}", counted(recent), span(view.window())),
+        ),
     };
     if matches!(watched.kind, "undecryptable" | "wrong-label" | "unreadable")
         && watched.what.starts_with("packets")
-        && let Some(DroppedPacket { from, seconds_ago, error }) = &view.diagnosis.dropped
+        && let Some(DroppedPacket {
+            from,
+            seconds_ago,
+            error,
+        }) = &view.diagnosis.dropped
     {
         let ago = span(Duration::from_secs(*seconds_ago));
         what = format!("{what}; the last dropped packet arrived {ago} ago from {from}: {error}");
@@ -526,7 +603,13 @@ fn counted(view: &View, watched: &Watched) -> Option<Finding> {
     {
         what = format!("{what}; the last one came from {client}");
     }
-    Some(Finding::new(severity, watched.kind, view.name(), what, watched.remedy))
+    Some(Finding::new(
+        severity,
+        watched.kind,
+        view.name(),
+        what,
+        watched.remedy,
+    ))
 }
 
 fn foreign_seeds(view: &View) -> impl Iterator<Item = Finding> {
@@ -547,17 +630,33 @@ fn health(view: &View) -> Option<Finding> {
     if score == 0 || is_explained {
         return None;
     }
-    let what = format!("its health score is {score} (0 is healthy): it is missing expected probe responses");
+    let what = format!(
+        "its health score is {score} (0 is healthy): it is missing expected probe responses"
+    );
     let remedy = "The agent now waits longer for responses, so it detects failures more slowly. If the score stays \
         high, check this host's load and network: the problem may be here even though no member has declared it \
         failed.";
-    Some(Finding::new(Severity::Warning, "unhealthy", view.name(), what, remedy))
+    Some(Finding::new(
+        Severity::Warning,
+        "unhealthy",
+        view.name(),
+        what,
+        remedy,
+    ))
 }
 
 fn queues(view: &View) -> Vec<Finding> {
-    let Health { membership_queue, intent_queue, event_queue, query_queue, .. } = view.diagnosis.health;
+    let Health {
+        membership_queue,
+        intent_queue,
+        event_queue,
+        query_queue,
+        ..
+    } = view.diagnosis.health;
     let depths = [membership_queue, intent_queue, event_queue, query_queue];
-    let queues = ["membership", "intent", "event", "query"].into_iter().zip(depths);
+    let queues = ["membership", "intent", "event", "query"]
+        .into_iter()
+        .zip(depths);
     queues.filter(|(_, depth)| *depth > QUEUE_MAX)
         .map(|(queue, depth)| {
             let what = format!("{depth} messages are waiting in its {queue} queue");
@@ -573,10 +672,16 @@ fn queues(view: &View) -> Vec<Finding> {
 /// though its port is open.)
 fn streams(view: &View) -> Option<Finding> {
     // Streams that fail for lack of a common key have a separate finding.
-    let count = view.recent.streams_failed.saturating_sub(view.recent.streams_undecryptable);
+    let count = view
+        .recent
+        .streams_failed
+        .saturating_sub(view.recent.streams_undecryptable);
     // The first agent of a cluster tries its seeds before they run. Once it has found members, that proves nothing.
-    let count =
-        if view.is_alone() { count } else { count.saturating_sub(view.recent.streams_seed_unreachable) };
+    let count = if view.is_alone() {
+        count
+    } else {
+        count.saturating_sub(view.recent.streams_seed_unreachable)
+    };
     // An agent that is cut off from its former members has a separate finding too.
     let is_stalled = view.recent.streams_stalled * 2 > count;
     if count < STREAMS_FAILED_MIN && !(is_stalled && view.is_alone())
@@ -584,28 +689,53 @@ fn streams(view: &View) -> Option<Finding> {
     {
         return None;
     }
-    let mut what = format!("{count} TCP connections with members failed in the last {}", span(view.window()));
-    let failed = view.members.iter().filter(|member| member.status == MemberStatus::Failed).count();
+    let mut what = format!(
+        "{count} TCP connections with members failed in the last {}",
+        span(view.window())
+    );
+    let failed = view
+        .members
+        .iter()
+        .filter(|member| member.status == MemberStatus::Failed)
+        .count();
     let gone = failed as u64 + view.recent.member_flaps + view.recent.member_leaves;
     if gone > 0 {
         // Connections break when a member stops, and failed members are retried repeatedly.
         what = format!("{what}; members that failed, left or restarted ({gone}) may be the cause");
         let remedy = "This is expected after a rolling restart. If connections still fail while all members are \
             running, the gossip port is blocked for TCP.";
-        return Some(Finding::new(Severity::Note, "streams-failed", view.name(), what, remedy));
+        return Some(Finding::new(
+            Severity::Note,
+            "streams-failed",
+            view.name(),
+            what,
+            remedy,
+        ));
     }
     if is_stalled {
         let what = format!("{what}; most of them connected, and then stalled");
         let remedy = "The port is open, so the network probably drops large TCP segments. Test the path with 'ping -M do -s 1472 \
             ADDRESS'. If that fails, lower the interface's MTU, clamp the MSS, or let ICMP 'fragmentation needed' through. A \
             paused or overloaded peer has the same effect.";
-        return Some(Finding::new(Severity::Warning, "streams-failed", view.name(), what, remedy));
+        return Some(Finding::new(
+            Severity::Warning,
+            "streams-failed",
+            view.name(),
+            what,
+            remedy,
+        ));
     }
     let remedy = "No member has failed, so UDP works. Unless agents were just restarted, the gossip port (7946 by default) \
         is probably blocked for TCP. Joins and state exchanges need TCP: open the port between all hosts, in both \
         directions. The agent's log shows the address and error for each failure. An address that is not a member's is \
         a health check or a port scan.";
-    Some(Finding::new(Severity::Warning, "streams-failed", view.name(), what, remedy))
+    Some(Finding::new(
+        Severity::Warning,
+        "streams-failed",
+        view.name(),
+        what,
+        remedy,
+    ))
 }
 
 fn packet_size(view: &View) -> Option<Finding> {
@@ -614,9 +744,19 @@ fn packet_size(view: &View) -> Option<Finding> {
         return None;
     }
     let is_failing = view.recent.io_send_errors > 0 || view.recent.probes_answered_by_tcp_only > 0;
-    let severity = if is_failing { Severity::Warning } else { Severity::Note };
+    let severity = if is_failing {
+        Severity::Warning
+    } else {
+        Severity::Note
+    };
     let what = format!("sends packets of up to {size} bytes, which most networks will fragment");
     let remedy = "Fragmented packets are lost more often, and some networks drop them all. Agents send at most 1400 bytes, \
         so if healthy members suspect each other, lower Config::udp_buffer_size in the program that embeds this node.";
-    Some(Finding::new(severity, "packet-size", view.name(), what, remedy))
+    Some(Finding::new(
+        severity,
+        "packet-size",
+        view.name(),
+        what,
+        remedy,
+    ))
 }

@@ -12,18 +12,44 @@ const REMEDY: &str = "Either the network link to this location is down, or the w
     that location sees.";
 
 pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
-    view.diagnosis.silent_place.iter().map(|SilentPlace { place, failed, members, seconds_ago, since_ms }| {
-        let share =
-            if failed == members { format!("all {members}") } else { format!("{failed} of {members}") };
-        let ago = Duration::from_secs(*seconds_ago);
-        let what = format!("{share} members stopped responding together, {} ago", span(ago));
-        let headline = format!("{} members in {place} stopped responding together", capitalised(&share));
-        Finding::new(Severity::Error, "place-silent", format!("location {place}"), what, REMEDY)
+    view.diagnosis.silent_place.iter().map(
+        |SilentPlace {
+             place,
+             failed,
+             members,
+             seconds_ago,
+             since_ms,
+         }| {
+            let share = if failed == members {
+                format!("all {members}")
+            } else {
+                format!("{failed} of {members}")
+            };
+            let ago = Duration::from_secs(*seconds_ago);
+            let what = format!(
+                "{share} members stopped responding together, {} ago",
+                span(ago)
+            );
+            let headline = format!(
+                "{} members in {place} stopped responding together",
+                capitalised(&share)
+            );
+            Finding::new(
+                Severity::Error,
+                "place-silent",
+                format!("location {place}"),
+                what,
+                REMEDY,
+            )
             .in_short(place, headline, REMEDY, *since_ms)
-    })
+        },
+    )
 }
 
 fn capitalised(text: &str) -> String {
     let mut letters = text.chars();
-    letters.next().map(|first| first.to_uppercase().chain(letters).collect()).unwrap_or_default()
+    letters
+        .next()
+        .map(|first| first.to_uppercase().chain(letters).collect())
+        .unwrap_or_default()
 }

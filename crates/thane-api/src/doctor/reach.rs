@@ -24,11 +24,29 @@ pub fn remedy(addr: &str) -> String {
 /// after a join, so it is reported only after a probe has received no ack.
 pub(super) fn check(view: &View) -> Option<Finding> {
     if let Some(ip) = &view.diagnosis.agent.lost_addr {
-        let what = format!("its address {ip} is gone from this machine, so other members cannot reach it");
+        let what =
+            format!("its address {ip} is gone from this machine, so other members cannot reach it");
         let remedy = "Restore the address, or restart the agent with the new address in -bind and -advertise. To follow \
             address changes automatically, name an interface or a network there, or omit both flags.";
-        return Some(Finding::new(Severity::Error, "address-lost", view.name(), what, remedy));
+        return Some(Finding::new(
+            Severity::Error,
+            "address-lost",
+            view.name(),
+            what,
+            remedy,
+        ));
     }
-    let addr = view.diagnosis.agent.unreached_addr.as_ref().filter(|_| view.total.probes > 1)?;
-    Some(Finding::new(Severity::Error, "not-reached", view.name(), problem(addr), remedy(addr)))
+    let addr = view
+        .diagnosis
+        .agent
+        .unreached_addr
+        .as_ref()
+        .filter(|_| view.total.probes > 1)?;
+    Some(Finding::new(
+        Severity::Error,
+        "not-reached",
+        view.name(),
+        problem(addr),
+        remedy(addr),
+    ))
 }

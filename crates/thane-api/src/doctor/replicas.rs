@@ -60,8 +60,16 @@ const REPLICAS: [Replica; 6] = [
         loading: "operator-loading",
         reconnect: RECONNECT_MEMBERS,
         capacities: &[
-            Capacity { unit: Unit::Records, kind: "operator-records-full", remedy: OPERATOR_RECORDS_FULL },
-            Capacity { unit: Unit::Bytes, kind: "operator-records-full", remedy: OPERATOR_RECORDS_FULL },
+            Capacity {
+                unit: Unit::Records,
+                kind: "operator-records-full",
+                remedy: OPERATOR_RECORDS_FULL,
+            },
+            Capacity {
+                unit: Unit::Bytes,
+                kind: "operator-records-full",
+                remedy: OPERATOR_RECORDS_FULL,
+            },
         ],
     },
     Replica {
@@ -129,7 +137,18 @@ const REPLICAS: [Replica; 6] = [
 
 const fn store_capacities(remedy: &'static str) -> [Capacity; 2] {
     let kind = "kv-nearly-full";
-    [Capacity { unit: Unit::Bytes, kind, remedy }, Capacity { unit: Unit::Keys, kind, remedy }]
+    [
+        Capacity {
+            unit: Unit::Bytes,
+            kind,
+            remedy,
+        },
+        Capacity {
+            unit: Unit::Keys,
+            kind,
+            remedy,
+        },
+    ]
 }
 
 /// Reports the replicas of one agent that are stale or loading.
@@ -150,8 +169,11 @@ pub(super) fn freshness(view: &View) -> impl Iterator<Item = Finding> {
                 )
             }
             "loading" => {
-                let severity =
-                    if view.uptime() < LOADING_EXPECTED { Severity::Note } else { Severity::Warning };
+                let severity = if view.uptime() < LOADING_EXPECTED {
+                    Severity::Note
+                } else {
+                    Severity::Warning
+                };
                 let uptime = span(view.uptime().max(Duration::from_secs(1)));
                 (
                     replica.loading,
@@ -170,9 +192,12 @@ pub(super) fn freshness(view: &View) -> impl Iterator<Item = Finding> {
 
 /// Reports the limits that the cluster is close to.
 pub(super) fn capacity(view: &View) -> impl Iterator<Item = Finding> {
-    let limits = REPLICAS
-        .iter()
-        .flat_map(|replica| replica.capacities.iter().map(move |capacity| (replica, capacity)));
+    let limits = REPLICAS.iter().flat_map(|replica| {
+        replica
+            .capacities
+            .iter()
+            .map(move |capacity| (replica, capacity))
+    });
     limits.filter_map(|(replica, &Capacity { unit, kind, remedy })| {
         let section = (replica.section)(&view.diagnosis);
         let (used, max, shift, unit) = match unit {
@@ -181,9 +206,15 @@ pub(super) fn capacity(view: &View) -> impl Iterator<Item = Finding> {
             Unit::Records => (section.records?, section.records_max?, 0, "records"),
             Unit::Sessions => (section.sessions?, section.sessions_max?, 0, "sessions"),
         };
-        let percent = used.saturating_mul(100).checked_div(max).filter(|percent| *percent >= NEARLY_FULL)?;
-        let (severity, state) =
-            if percent >= FULL { (Severity::Error, "full") } else { (Severity::Warning, "nearly full") };
+        let percent = used
+            .saturating_mul(100)
+            .checked_div(max)
+            .filter(|percent| *percent >= NEARLY_FULL)?;
+        let (severity, state) = if percent >= FULL {
+            (Severity::Error, "full")
+        } else {
+            (Severity::Warning, "nearly full")
+        };
         let amount = format!("{} of {} {unit}", used >> shift, max >> shift);
         Some(Finding::new(
             severity,
@@ -208,7 +239,11 @@ pub(super) fn incomplete_restore(view: &View) -> Option<Finding> {
 
 /// The key space that an agent reports as its `-http-kv` setting.
 fn reported_space(setting: &str) -> &str {
-    if setting == "order" { KeySpace::Consistent.name() } else { setting }
+    if setting == "order" {
+        KeySpace::Consistent.name()
+    } else {
+        setting
+    }
 }
 
 impl Diagnosis {
@@ -219,7 +254,10 @@ impl Diagnosis {
 
     /// Lists the agents that are known to serve a key space, and could serve the other.
     pub fn agents_serving(&self, space: KeySpace) -> Vec<String> {
-        let serving = self.http_kv.iter().filter(|(_, setting)| reported_space(setting) == space.name());
+        let serving = self
+            .http_kv
+            .iter()
+            .filter(|(_, setting)| reported_space(setting) == space.name());
         serving
             .map(|(name, _)| name.clone())
             .filter(|name| !self.identity_store_only.contains(name))
@@ -229,21 +267,33 @@ impl Diagnosis {
 
 /// Reports agents that serve different keys at `/v1/kv`.
 pub(super) fn http_kv(own: &View, peers: &[View]) -> Option<Finding> {
-    let settings: BTreeMap<_, _> =
-        peers.iter().chain([own]).flat_map(|view| &view.diagnosis.http_kv).collect();
+    let settings: BTreeMap<_, _> = peers
+        .iter()
+        .chain([own])
+        .flat_map(|view| &view.diagnosis.http_kv)
+        .collect();
     let mut members: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     // These members have no choice, and another finding lists them.
     let store_only = &own.diagnosis.identity_store_only;
-    for (member, setting) in settings.into_iter().filter(|(member, _)| !store_only.contains(*member)) {
-        members.entry(reported_space(setting)).or_default().push(member);
+    for (member, setting) in settings
+        .into_iter()
+        .filter(|(member, _)| !store_only.contains(*member))
+    {
+        members
+            .entry(reported_space(setting))
+            .or_default()
+            .push(member);
     }
     if members.len() < 2 {
         return None;
     }
-    let sides: Vec<_> =
-        members.iter().map(|(setting, names)| format!("'{setting}' on {}", some_of(names))).collect();
+    let sides: Vec<_> = members
+        .iter()
+        .map(|(setting, names)| format!("'{setting}' on {}", some_of(names)))
+        .collect();
     let sides = sides.join(", but ");
-    let what = format!("the agents serve different keys at /v1/kv, because the kv setting is {sides}");
+    let what =
+        format!("the agents serve different keys at /v1/kv, because the kv setting is {sides}");
     let remedy = "Set the same -kv on every agent, and restart the agents that change. Then collect the keys in that key space with \
                   'thane kv move -to=SPACE'.";
     let finding = Finding::new(Severity::Error, "http-kv-differs", "-http-kv", what, remedy);

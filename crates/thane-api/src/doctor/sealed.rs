@@ -28,7 +28,12 @@ pub(super) fn check(own: &View) -> Option<Finding> {
     }
     let age = Duration::from_secs(used.age_seconds).max(window);
     let sealed = used.packets + used.streams;
-    let members = own.members.iter().filter(|member| member.status == MemberStatus::Alive).count().max(1);
+    let members = own
+        .members
+        .iter()
+        .filter(|member| member.status == MemberStatus::Alive)
+        .count()
+        .max(1);
     let each = sealed as f64 / window.as_secs_f64() * age.as_secs_f64();
     let part = each * members as f64 / SEALED_MAX;
     let severity = match part {
@@ -46,5 +51,11 @@ pub(super) fn check(own: &View) -> Option<Finding> {
     );
     let remedy = "Rotate the key: generate one with 'thane keygen', then run 'thane keys -install NEW', 'thane keys \
         -use NEW' and 'thane keys -remove OLD'.";
-    Some(Finding::new(severity, "key-used-up", own.name(), what, remedy))
+    Some(Finding::new(
+        severity,
+        "key-used-up",
+        own.name(),
+        what,
+        remedy,
+    ))
 }

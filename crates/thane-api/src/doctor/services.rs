@@ -11,14 +11,25 @@ pub(super) fn of_cluster(view: &View) -> impl Iterator<Item = Finding> {
         let remedy = format!("Compare them in /v1/query. To keep the newer query, delete /v1/query/{id}; otherwise delete the newer one.");
         Finding::new(Severity::Warning, "query-shadowed", format!("query {name}"), what, remedy)
     });
-    view.diagnosis.service_failing.iter().map(unhealthy).chain(shadowed)
+    view.diagnosis
+        .service_failing
+        .iter()
+        .map(unhealthy)
+        .chain(shadowed)
 }
 
 /// Reports problems with this agent's own checks and services.
 pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
     let failing = view.diagnosis.checks_failing.iter().map(|(check, what)| {
-        let remedy = "Run 'thane checks' to see the check's output, then fix the host or the check.";
-        Finding::new(Severity::Warning, "check-failing", format!("check {check}"), what, remedy)
+        let remedy =
+            "Run 'thane checks' to see the check's output, then fix the host or the check.";
+        Finding::new(
+            Severity::Warning,
+            "check-failing",
+            format!("check {check}"),
+            what,
+            remedy,
+        )
     });
     let is_lost = view.diagnosis.services.lost_at_restart == Some(true);
     let lost = is_lost.then(|| {
@@ -37,11 +48,33 @@ pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
 
 /// Reports a service that has instances with failing checks.
 fn unhealthy(section: &FailingService) -> Finding {
-    let FailingService { service, failing, instances, member, check, output, since_ms } = section;
-    let severity = if failing == instances { Severity::Error } else { Severity::Warning };
-    let where_ =
-        if *failing == 1 { format!("on {member}") } else { format!("on {failing} of {instances} instances") };
-    let says = format!("{check}: {}", if output.is_empty() { "no output" } else { output });
+    let FailingService {
+        service,
+        failing,
+        instances,
+        member,
+        check,
+        output,
+        since_ms,
+    } = section;
+    let severity = if failing == instances {
+        Severity::Error
+    } else {
+        Severity::Warning
+    };
+    let where_ = if *failing == 1 {
+        format!("on {member}")
+    } else {
+        format!("on {failing} of {instances} instances")
+    };
+    let says = format!(
+        "{check}: {}",
+        if output.is_empty() {
+            "no output"
+        } else {
+            output
+        }
+    );
     let remedy = format!(
         "Failing check on {member}: {says}. Run 'thane services show {service}' to list all instances."
     );
@@ -52,5 +85,10 @@ fn unhealthy(section: &FailingService) -> Finding {
         format!("unhealthy {where_}"),
         remedy,
     )
-    .in_short(service, format!("{service} is unhealthy {where_}"), says, *since_ms)
+    .in_short(
+        service,
+        format!("{service} is unhealthy {where_}"),
+        says,
+        *since_ms,
+    )
 }

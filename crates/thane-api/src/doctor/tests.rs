@@ -19,13 +19,26 @@ fn member(name: &str, last_octet: u8, status: &str) -> Member {
 
 fn view(name: &str, members: &[(&str, u8, &str)], values: &[(&str, &str, &str)]) -> View {
     let mut diagnosis: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
-    let fixed =
-        [("agent", "name", name), ("agent", "uptime_seconds", "100000"), ("recent", "window_seconds", "600")];
+    let fixed = [
+        ("agent", "name", name),
+        ("agent", "uptime_seconds", "100000"),
+        ("recent", "window_seconds", "600"),
+    ];
     for (section, key, value) in fixed.iter().chain(values) {
-        diagnosis.entry((*section).to_owned()).or_default().insert((*key).to_owned(), (*value).to_owned());
+        diagnosis
+            .entry((*section).to_owned())
+            .or_default()
+            .insert((*key).to_owned(), (*value).to_owned());
     }
-    let members = members.iter().map(|(name, octet, status)| member(name, *octet, status)).collect();
-    View::new(&format!("{name}:7373"), Diagnosis::from_wire(diagnosis), members)
+    let members = members
+        .iter()
+        .map(|(name, octet, status)| member(name, *octet, status))
+        .collect();
+    View::new(
+        &format!("{name}:7373"),
+        Diagnosis::from_wire(diagnosis),
+        members,
+    )
 }
 
 const ALIVE: &[(&str, u8, &str)] = &[("a", 1, "alive"), ("b", 2, "alive")];
@@ -40,7 +53,10 @@ fn kinds(findings: &[Finding]) -> Vec<(&'static str, Severity)> {
             finding.kind
         );
     }
-    findings.iter().map(|finding| (finding.kind, finding.severity)).collect()
+    findings
+        .iter()
+        .map(|finding| (finding.kind, finding.severity))
+        .collect()
 }
 
 /// Asserts the findings for a view of `a` with these values.
@@ -48,7 +64,9 @@ fn check(values: &[(&str, &str, &str)], wanted: &[(&'static str, Severity)]) {
     let findings = checks::all(&view("a", ALIVE, values), &[], &[]);
     assert_eq!(kinds(&findings), wanted, "{values:?}");
     assert!(
-        findings.iter().all(|finding| !finding.what.is_empty() && finding.remedy.len() > 20),
+        findings
+            .iter()
+            .all(|finding| !finding.what.is_empty() && finding.remedy.len() > 20),
         "{findings:?}"
     );
 }
@@ -56,7 +74,11 @@ fn check(values: &[(&str, &str, &str)], wanted: &[(&'static str, Severity)]) {
 #[test]
 fn a_healthy_agent_has_no_findings() {
     check(
-        &[("recent", "probes", "600"), ("total", "probes", "100000"), ("health", "encrypted", "false")],
+        &[
+            ("recent", "probes", "600"),
+            ("total", "probes", "100000"),
+            ("health", "encrypted", "false"),
+        ],
         &[],
     );
 }
@@ -65,8 +87,13 @@ fn a_healthy_agent_has_no_findings() {
 fn with_identities_the_topic_key_of_a_departed_member_is_no_finding() {
     let members = [("a", 1, "alive"), ("b", 2, "alive"), ("revoked", 3, "left")];
     let doubted = |mode| {
-        let [b, forgotten, revoked] = ["b", "forgotten", "revoked"].map(|name| ("keys_doubted", name, "0"));
-        let view = view("a", &members, &[("identity", "mode", mode), b, forgotten, revoked]);
+        let [b, forgotten, revoked] =
+            ["b", "forgotten", "revoked"].map(|name| ("keys_doubted", name, "0"));
+        let view = view(
+            "a",
+            &members,
+            &[("identity", "mode", mode), b, forgotten, revoked],
+        );
         let findings = checks::all(&view, &[], &[]).into_iter();
         findings
             .filter(|finding| finding.kind == "member-key")
@@ -81,8 +108,14 @@ fn with_identities_the_topic_key_of_a_departed_member_is_no_finding() {
 fn a_new_key_of_the_voters_may_come_from_another_cluster() {
     for (name, is_voters) in [("(order)", true), ("(order 7)", true), ("b", false)] {
         let view = view("a", &[("a", 1, "alive")], &[("keys_doubted", name, "0")]);
-        let finding = checks::all(&view, &[], &[]).into_iter().find(|finding| finding.kind == "member-key");
-        assert_eq!(finding.unwrap().remedy.contains("another cluster"), is_voters, "{name}");
+        let finding = checks::all(&view, &[], &[])
+            .into_iter()
+            .find(|finding| finding.kind == "member-key");
+        assert_eq!(
+            finding.unwrap().remedy.contains("another cluster"),
+            is_voters,
+            "{name}"
+        );
     }
 }
 
@@ -95,11 +128,21 @@ fn recent_counts_keep_their_severity_and_old_counts_are_notes() {
         ("pauses", "paused", Severity::Warning),
         ("lamport_jumps_refused", "clock-jump", Severity::Warning),
         ("io_send_errors", "send-errors", Severity::Warning),
-        ("agent_handler_events_dropped", "handler-drops", Severity::Warning),
+        (
+            "agent_handler_events_dropped",
+            "handler-drops",
+            Severity::Warning,
+        ),
         ("agent_rpc_records_dropped", "rpc-drops", Severity::Warning),
     ] {
-        check(&[("recent", counter, "3"), ("total", counter, "9")], &[(kind, severity)]);
-        check(&[("recent", counter, "0"), ("total", counter, "9")], &[(kind, Severity::Note)]);
+        check(
+            &[("recent", counter, "3"), ("total", counter, "9")],
+            &[(kind, severity)],
+        );
+        check(
+            &[("recent", counter, "0"), ("total", counter, "9")],
+            &[(kind, Severity::Note)],
+        );
     }
 }
 
@@ -116,31 +159,72 @@ fn dropped_packets_are_reported_once_with_their_reason_and_sender() {
     ];
     check(&values, &[("undecryptable", Severity::Error)]);
     let findings = checks::all(&view("a", ALIVE, &values), &[], &[]);
-    assert!(findings[0].what.contains("arrived 3.0s ago from 10.0.0.9:7946: none of our"), "{findings:?}");
+    assert!(
+        findings[0]
+            .what
+            .contains("arrived 3.0s ago from 10.0.0.9:7946: none of our"),
+        "{findings:?}"
+    );
     check(
-        &[("recent", "packets_dropped", "1"), ("total", "packets_dropped", "1")],
+        &[
+            ("recent", "packets_dropped", "1"),
+            ("total", "packets_dropped", "1"),
+        ],
         &[("unreadable", Severity::Warning)],
     );
 }
 
 #[test]
 fn health_queues_ports_and_packet_sizes_are_looked_at() {
-    check(&[("health", "health_score", "2")], &[("unhealthy", Severity::Warning)]);
-    check(&[("health", "event_queue", "128")], &[]);
-    check(&[("health", "event_queue", "129")], &[("queue-depth", Severity::Warning)]);
-    check(&[("tcp_only", "b", "10.0.0.2:7946")], &[("udp-blocked", Severity::Warning)]);
-    check(&[("former_members", "c", "")], &[("alone", Severity::Error)]);
-    check(&[("kv_set_aside", ".thane/set-aside/a", "")], &[("kv-set-aside", Severity::Warning)]);
-    check(&[("kv", "writers", "730000"), ("kv_large_counters", "jobs", "730000")], &[]);
     check(
-        &[("kv", "writers", "800000"), ("kv_large_counters", "jobs", "800000")],
+        &[("health", "health_score", "2")],
+        &[("unhealthy", Severity::Warning)],
+    );
+    check(&[("health", "event_queue", "128")], &[]);
+    check(
+        &[("health", "event_queue", "129")],
+        &[("queue-depth", Severity::Warning)],
+    );
+    check(
+        &[("tcp_only", "b", "10.0.0.2:7946")],
+        &[("udp-blocked", Severity::Warning)],
+    );
+    check(
+        &[("former_members", "c", "")],
+        &[("alone", Severity::Error)],
+    );
+    check(
+        &[("kv_set_aside", ".thane/set-aside/a", "")],
+        &[("kv-set-aside", Severity::Warning)],
+    );
+    check(
+        &[
+            ("kv", "writers", "730000"),
+            ("kv_large_counters", "jobs", "730000"),
+        ],
+        &[],
+    );
+    check(
+        &[
+            ("kv", "writers", "800000"),
+            ("kv_large_counters", "jobs", "800000"),
+        ],
         &[("kv-history", Severity::Note)],
     );
-    check(&[("relayed_only", "b", "10.0.0.2:7946")], &[("link-broken", Severity::Warning)]);
-    check(&[("settings", "udp_buffer_size", "1400")], &[]);
-    check(&[("settings", "udp_buffer_size", "9000")], &[("packet-size", Severity::Note)]);
     check(
-        &[("settings", "udp_buffer_size", "9000"), ("recent", "probes_answered_by_tcp_only", "1")],
+        &[("relayed_only", "b", "10.0.0.2:7946")],
+        &[("link-broken", Severity::Warning)],
+    );
+    check(&[("settings", "udp_buffer_size", "1400")], &[]);
+    check(
+        &[("settings", "udp_buffer_size", "9000")],
+        &[("packet-size", Severity::Note)],
+    );
+    check(
+        &[
+            ("settings", "udp_buffer_size", "9000"),
+            ("recent", "probes_answered_by_tcp_only", "1"),
+        ],
         &[("packet-size", Severity::Warning)],
     );
 }
@@ -176,20 +260,31 @@ fn foreign_seeds_scrapers_and_stalled_joins_are_named() {
 #[test]
 fn a_slow_or_hung_disk_is_reported() {
     check(&[("disk", "write_ms", "300")], &[]);
-    check(&[("disk", "write_ms", "3000")], &[("disk-slow", Severity::Warning)]);
-    check(&[("disk", "write_ms", "40000")], &[("disk-slow", Severity::Error)]);
+    check(
+        &[("disk", "write_ms", "3000")],
+        &[("disk-slow", Severity::Warning)],
+    );
+    check(
+        &[("disk", "write_ms", "40000")],
+        &[("disk-slow", Severity::Error)],
+    );
 }
 
 #[test]
 fn unwritable_files_and_failing_handlers_are_reported_with_the_reason() {
-    for (file, severity) in
-        [("key ring", Severity::Error), ("snapshot", Severity::Error), ("recording", Severity::Warning)]
-    {
+    for (file, severity) in [
+        ("key ring", Severity::Error),
+        ("snapshot", Severity::Error),
+        ("recording", Severity::Warning),
+    ] {
         let log = "the file /x cannot be written: no space left on device; the node goes on";
         let values = [("files_failed", file, log)];
         check(&values, &[("file-unwritable", severity)]);
         let findings = checks::all(&view("a", ALIVE, &values), &[], &[]);
-        assert_eq!(findings[0].what, "the file /x cannot be written: no space left on device");
+        assert_eq!(
+            findings[0].what,
+            "the file /x cannot be written: no space left on device"
+        );
     }
     let handler = |failures, is_over| {
         [
@@ -202,9 +297,15 @@ fn unwritable_files_and_failing_handlers_are_reported_with_the_reason() {
         ]
     };
     check(&handler("1", "true"), &[("handler-failed", Severity::Note)]);
-    check(&handler("3", "false"), &[("handler-failed", Severity::Warning)]);
+    check(
+        &handler("3", "false"),
+        &[("handler-failed", Severity::Warning)],
+    );
     let mut long_ago = handler("1", "false");
-    long_ago.iter_mut().filter(|row| row.1 == "seconds_ago").for_each(|row| row.2 = "700");
+    long_ago
+        .iter_mut()
+        .filter(|row| row.1 == "seconds_ago")
+        .for_each(|row| row.2 = "700");
     check(&long_ago, &[("handler-failed", Severity::Note)]);
     let findings = checks::all(&view("a", ALIVE, &handler("3", "false")), &[], &[]);
     assert_eq!(findings[0].subject, "handler './deploy.sh'");
@@ -216,18 +317,27 @@ fn unwritable_files_and_failing_handlers_are_reported_with_the_reason() {
 
 #[test]
 fn a_restart_is_not_blamed_on_host_load() {
-    let refuted =
-        [("recent", "refutations", "1"), ("total", "refutations", "1"), ("agent", "uptime_seconds", "20")];
+    let refuted = [
+        ("recent", "refutations", "1"),
+        ("total", "refutations", "1"),
+        ("agent", "uptime_seconds", "20"),
+    ];
     check(&refuted, &[("accused", Severity::Warning)]);
     let mut own = view("a", ALIVE, &refuted);
     own.refuted_at_start = 1;
-    assert_eq!(kinds(&checks::all(&own, &[], &[])), [("restarted", Severity::Note)]);
+    assert_eq!(
+        kinds(&checks::all(&own, &[], &[])),
+        [("restarted", Severity::Note)]
+    );
     // A few minutes later, another member accuses it again.
     own.total.refutations = 2;
     own.recent.refutations = 2;
     assert_eq!(
         kinds(&checks::all(&own, &[], &[])),
-        [("accused", Severity::Warning), ("restarted", Severity::Note)]
+        [
+            ("accused", Severity::Warning),
+            ("restarted", Severity::Note)
+        ]
     );
 }
 
@@ -240,13 +350,27 @@ fn a_wrong_key_is_not_blamed_on_the_firewall() {
         ("recent", "streams_dialed", "9"),
     ];
     let findings = checks::all(&view("a", &[("a", 1, "alive")], &values), &[], &[]);
-    assert_eq!(kinds(&findings), [("alone", Severity::Error), ("undecryptable", Severity::Error)]);
+    assert_eq!(
+        kinds(&findings),
+        [
+            ("alone", Severity::Error),
+            ("undecryptable", Severity::Error)
+        ]
+    );
     assert!(
-        findings.iter().all(|finding| finding.remedy.contains("key") && !finding.remedy.contains("firewall"))
+        findings
+            .iter()
+            .all(|finding| finding.remedy.contains("key") && !finding.remedy.contains("firewall"))
     );
     // Here the other agents use the wrong key, and this agent is a single-member cluster.
     let findings = checks::all(&view("a", &[("a", 1, "alive")], &values[..3]), &[], &[]);
-    assert_eq!(kinds(&findings), [("alone", Severity::Note), ("undecryptable", Severity::Error)]);
+    assert_eq!(
+        kinds(&findings),
+        [
+            ("alone", Severity::Note),
+            ("undecryptable", Severity::Error)
+        ]
+    );
 }
 
 #[test]
@@ -254,17 +378,38 @@ fn keys_must_be_on_all_members_and_one_of_them_in_use() {
     let encrypted = ("health", "encrypted", "true");
     let asked = ("health", "keys_asked", "3");
     let answered = ("health", "keys_answered", "3");
-    let good = [encrypted, asked, answered, ("keys", "K1", "3"), ("primary_keys", "K1", "3")];
+    let good = [
+        encrypted,
+        asked,
+        answered,
+        ("keys", "K1", "3"),
+        ("primary_keys", "K1", "3"),
+    ];
     check(&good, &[]);
     check(
-        &[encrypted, asked, answered, ("keys", "K1", "3"), ("keys", "K2", "2")],
+        &[
+            encrypted,
+            asked,
+            answered,
+            ("keys", "K1", "3"),
+            ("keys", "K2", "2"),
+        ],
         &[("key-coverage", Severity::Error)],
     );
     check(
-        &[encrypted, asked, answered, ("primary_keys", "K1", "2"), ("primary_keys", "K2", "1")],
+        &[
+            encrypted,
+            asked,
+            answered,
+            ("primary_keys", "K1", "2"),
+            ("primary_keys", "K2", "1"),
+        ],
         &[("primary-keys-differ", Severity::Warning)],
     );
-    check(&[encrypted, asked, ("health", "keys_answered", "2")], &[("keys-silent", Severity::Warning)]);
+    check(
+        &[encrypted, asked, ("health", "keys_answered", "2")],
+        &[("keys-silent", Severity::Warning)],
+    );
     check(
         &[encrypted, ("health", "keys_failure", "too many queries")],
         &[("keys-unknown", Severity::Warning)],
@@ -288,29 +433,60 @@ fn a_report_identifies_keys_without_revealing_them() {
     let findings = checks::all(&own, &[], &[]);
     assert_eq!(
         kinds(&findings),
-        [("key-coverage", Severity::Error), ("primary-keys-differ", Severity::Warning)]
+        [
+            ("key-coverage", Severity::Error),
+            ("primary-keys-differ", Severity::Warning)
+        ]
     );
     assert_eq!(findings[0].subject, "key T9jn...");
-    assert_eq!(findings[1].what, "members encrypt with different primary keys: T9jn... on 1, mP5l... on 2");
-    let report = Report { own: &own, peers: &[], findings, unchecked: Vec::new() };
+    assert_eq!(
+        findings[1].what,
+        "members encrypt with different primary keys: T9jn... on 1, mP5l... on 2"
+    );
+    let report = Report {
+        own: &own,
+        peers: &[],
+        findings,
+        unchecked: Vec::new(),
+    };
     for text in [report.as_text(10_000), json(&report.document()).unwrap()] {
-        assert!(!text.contains(&first[..5]) && !text.contains(&second[..5]), "{text}");
+        assert!(
+            !text.contains(&first[..5]) && !text.contains(&second[..5]),
+            "{text}"
+        );
     }
 }
 
 #[test]
 fn failing_streams_without_failed_members_indicate_a_closed_port() {
-    check(&[("recent", "streams_failed", "2"), ("total", "streams_failed", "9")], &[]);
-    check(&[("recent", "streams_failed", "3")], &[("streams-failed", Severity::Warning)]);
-    let after_restarts = [("recent", "streams_failed", "3"), ("recent", "member_leaves", "1")];
+    check(
+        &[
+            ("recent", "streams_failed", "2"),
+            ("total", "streams_failed", "9"),
+        ],
+        &[],
+    );
+    check(
+        &[("recent", "streams_failed", "3")],
+        &[("streams-failed", Severity::Warning)],
+    );
+    let after_restarts = [
+        ("recent", "streams_failed", "3"),
+        ("recent", "member_leaves", "1"),
+    ];
     check(&after_restarts, &[("streams-failed", Severity::Note)]);
-    let before_the_seeds_ran =
-        [("recent", "streams_failed", "5"), ("recent", "streams_seed_unreachable", "5")];
+    let before_the_seeds_ran = [
+        ("recent", "streams_failed", "5"),
+        ("recent", "streams_seed_unreachable", "5"),
+    ];
     check(&before_the_seeds_ran, &[]);
     let alone = view("a", &[("a", 1, "alive")], &before_the_seeds_ran);
     assert!(kinds(&checks::all(&alone, &[], &[])).contains(&("streams-failed", Severity::Warning)));
     // A member that missed a key rotation still has an open port.
-    let without_key = [("recent", "streams_undecryptable", "3"), ("total", "streams_undecryptable", "3")];
+    let without_key = [
+        ("recent", "streams_undecryptable", "3"),
+        ("total", "streams_undecryptable", "3"),
+    ];
     check(
         &[&without_key[..], &[("recent", "streams_failed", "4")]].concat(),
         &[("undecryptable", Severity::Error)],
@@ -327,41 +503,78 @@ fn failing_streams_without_failed_members_indicate_a_closed_port() {
 
 #[test]
 fn skipped_checks_are_listed() {
-    let own = view("a", ALIVE, &[("settings", "udp_buffer_size", "1400"), ("health", "encrypted", "true")]);
+    let own = view(
+        "a",
+        ALIVE,
+        &[
+            ("settings", "udp_buffer_size", "1400"),
+            ("health", "encrypted", "true"),
+        ],
+    );
     let unchecked = checks::unchecked(&own, &[view("b", ALIVE, &[])]);
     assert_eq!(unchecked.len(), 1, "{unchecked:?}");
-    assert!(unchecked[0].starts_with("the path MTU") && unchecked[0].contains("-s 1400"), "{unchecked:?}");
+    assert!(
+        unchecked[0].starts_with("the path MTU") && unchecked[0].contains("-s 1400"),
+        "{unchecked:?}"
+    );
 }
 
 #[test]
 fn versions_that_differ_are_a_note() {
-    check(&[("agent", "version", "0.1.1"), ("versions", "b", "0.1.1")], &[]);
+    check(
+        &[("agent", "version", "0.1.1"), ("versions", "b", "0.1.1")],
+        &[],
+    );
     check(
         &[("agent", "version", "0.1.1"), ("versions", "b", "0.1.0")],
         &[("releases-differ", Severity::Note)],
     );
     let mut own = view("a", ALIVE, &[]);
     own.members[1].versions = [1, 5, 2, 2, 4, 4];
-    assert_eq!(kinds(&checks::all(&own, &[], &[])), [], "the supported protocol ranges may differ");
+    assert_eq!(
+        kinds(&checks::all(&own, &[], &[])),
+        [],
+        "the supported protocol ranges may differ"
+    );
     own.members[1].versions[5] = 5;
-    assert_eq!(kinds(&checks::all(&own, &[], &[])), [("versions-differ", Severity::Note)]);
+    assert_eq!(
+        kinds(&checks::all(&own, &[], &[])),
+        [("versions-differ", Severity::Note)]
+    );
 }
 
 #[test]
 fn an_agent_without_peers_is_reported() {
     let own = view("a", &[("a", 1, "alive")], &[]);
-    assert_eq!(kinds(&checks::all(&own, &[], &[])), [("alone", Severity::Note)]);
+    assert_eq!(
+        kinds(&checks::all(&own, &[], &[])),
+        [("alone", Severity::Note)]
+    );
     let own = view("a", &[("a", 1, "alive"), ("b", 2, "left")], &[]);
-    assert_eq!(kinds(&checks::all(&own, &[], &[])), [("alone", Severity::Note)]);
-    let own = view("a", &[("a", 1, "alive"), ("b", 2, "left"), ("c", 3, "failed")], &[]);
+    assert_eq!(
+        kinds(&checks::all(&own, &[], &[])),
+        [("alone", Severity::Note)]
+    );
+    let own = view(
+        "a",
+        &[("a", 1, "alive"), ("b", 2, "left"), ("c", 3, "failed")],
+        &[],
+    );
     assert!(kinds(&checks::all(&own, &[], &[])).contains(&("alone", Severity::Error)));
 }
 
 #[test]
 fn an_agent_that_was_never_reached_is_told_how_to_fix_its_address() {
     let findings = |probes| {
-        let values = [("agent", "unreached_addr", "192.168.1.2:7946"), ("total", "probes", probes)];
-        checks::all(&view("a", &[("a", 1, "alive"), ("b", 2, "alive")], &values), &[], &[])
+        let values = [
+            ("agent", "unreached_addr", "192.168.1.2:7946"),
+            ("total", "probes", probes),
+        ];
+        checks::all(
+            &view("a", &[("a", 1, "alive"), ("b", 2, "alive")], &values),
+            &[],
+            &[],
+        )
     };
     assert_eq!(kinds(&findings("1")), []);
     assert_eq!(kinds(&findings("2")), [("not-reached", Severity::Error)]);
@@ -370,39 +583,86 @@ fn an_agent_that_was_never_reached_is_told_how_to_fix_its_address() {
 
 #[test]
 fn a_lost_address_and_refused_reconnections_are_reported() {
-    check(&[("agent", "lost_addr", "10.0.0.1")], &[("address-lost", Severity::Error)]);
     check(
-        &[("recent", "reconnects_refused", "2"), ("total", "reconnects_refused", "2")],
+        &[("agent", "lost_addr", "10.0.0.1")],
+        &[("address-lost", Severity::Error)],
+    );
+    check(
+        &[
+            ("recent", "reconnects_refused", "2"),
+            ("total", "reconnects_refused", "2"),
+        ],
         &[("other-cluster", Severity::Warning)],
     );
 }
 
 #[test]
 fn views_are_compared_member_by_member() {
-    let own = view("a", &[("a", 1, "alive"), ("b", 2, "alive"), ("c", 3, "failed"), ("d", 4, "left")], &[]);
-    let mut peer =
-        view("b", &[("a", 1, "alive"), ("b", 2, "alive"), ("c", 3, "alive"), ("e", 5, "alive")], &[]);
+    let own = view(
+        "a",
+        &[
+            ("a", 1, "alive"),
+            ("b", 2, "alive"),
+            ("c", 3, "failed"),
+            ("d", 4, "left"),
+        ],
+        &[],
+    );
+    let mut peer = view(
+        "b",
+        &[
+            ("a", 1, "alive"),
+            ("b", 2, "alive"),
+            ("c", 3, "alive"),
+            ("e", 5, "alive"),
+        ],
+        &[],
+    );
     peer.clock_ahead_ms = -5_000;
     let findings = checks::all(&own, &[], &[peer]);
     let seen: Vec<(&str, &str, &str)> = findings
         .iter()
-        .map(|finding| (finding.kind, finding.subject.as_str(), finding.what.as_str()))
+        .map(|finding| {
+            (
+                finding.kind,
+                finding.subject.as_str(),
+                finding.what.as_str(),
+            )
+        })
         .filter(|(kind, ..)| *kind != "member-failed")
         .collect();
     assert_eq!(
         seen,
         [
-            ("views-differ", "c", "a sees it as failed, but b sees it as alive"),
-            ("views-differ", "e", "b sees it as alive, but a does not list it"),
-            ("clocks-differ", "b", "its wall clock is 5.0s behind the clock on a"),
+            (
+                "views-differ",
+                "c",
+                "a sees it as failed, but b sees it as alive"
+            ),
+            (
+                "views-differ",
+                "e",
+                "b sees it as alive, but a does not list it"
+            ),
+            (
+                "clocks-differ",
+                "b",
+                "its wall clock is 5.0s behind the clock on a"
+            ),
         ]
     );
     let moved = view("b", &[("a", 1, "alive"), ("b", 9, "alive")], &[]);
     let findings = checks::all(&view("a", ALIVE, &[]), &[], &[moved]);
-    assert_eq!(findings[0].what, "a sees it at 10.0.0.2:7946, but b sees it at 10.0.0.9:7946");
+    assert_eq!(
+        findings[0].what,
+        "a sees it at 10.0.0.2:7946, but b sees it at 10.0.0.9:7946"
+    );
     let strangers = view("z", &[("z", 9, "alive")], &[]);
     let findings = checks::all(&view("a", ALIVE, &[]), &[], &[strangers]);
-    assert_eq!(findings[0].what, "a and z do not know each other: they are in different clusters");
+    assert_eq!(
+        findings[0].what,
+        "a and z do not know each other: they are in different clusters"
+    );
 }
 
 fn failed_b() -> Explanation {
@@ -443,16 +703,35 @@ fn unhealthy_services_and_locations_are_reported_by_name() {
         ("silent_place.1", "seconds_ago", "3"),
         ("silent_members", "c", "tokyo"),
     ];
-    check(&values, &[("place-silent", Severity::Error), ("service-unhealthy", Severity::Warning)]);
-    let own = view("a", &[("a", 1, "alive"), ("b", 2, "alive"), ("c", 3, "failed")], &values);
-    assert_eq!(own.troubled_members().count(), 0, "the location's finding covers its members");
+    check(
+        &values,
+        &[
+            ("place-silent", Severity::Error),
+            ("service-unhealthy", Severity::Warning),
+        ],
+    );
+    let own = view(
+        "a",
+        &[("a", 1, "alive"), ("b", 2, "alive"), ("c", 3, "failed")],
+        &values,
+    );
+    assert_eq!(
+        own.troubled_members().count(),
+        0,
+        "the location's finding covers its members"
+    );
     let entries = Report::of(&own, &[], &[], &[], &[]).entries();
-    let entries_shown: Vec<_> =
-        entries.iter().map(|entry| (entry.subject.as_str(), entry.what.as_str())).collect();
+    let entries_shown: Vec<_> = entries
+        .iter()
+        .map(|entry| (entry.subject.as_str(), entry.what.as_str()))
+        .collect();
     assert_eq!(
         entries_shown,
         [
-            ("tokyo", "All 7 members in tokyo stopped responding together"),
+            (
+                "tokyo",
+                "All 7 members in tokyo stopped responding together"
+            ),
             ("web", "web is unhealthy on 2 of 9 instances")
         ]
     );
@@ -460,9 +739,14 @@ fn unhealthy_services_and_locations_are_reported_by_name() {
 
 #[test]
 fn many_failed_members_are_one_finding_in_the_web_ui() {
-    let members: Vec<_> =
-        (2..7).map(|octet| (["b", "c", "d", "e", "f"][octet - 2], octet as u8, "failed")).collect();
-    let own = view("a", &[&[("a", 1, "alive"), ("z", 9, "alive")], &members[..]].concat(), &[]);
+    let members: Vec<_> = (2..7)
+        .map(|octet| (["b", "c", "d", "e", "f"][octet - 2], octet as u8, "failed"))
+        .collect();
+    let own = view(
+        "a",
+        &[&[("a", 1, "alive"), ("z", 9, "alive")], &members[..]].concat(),
+        &[],
+    );
     let report = Report::of(&own, &[failed_b()], &[], &[], &[]);
     let entries_shown: Vec<_> = report.entries().into_iter().map(|it| it.what).collect();
     assert_eq!(entries_shown, ["5 members have failed"]);
@@ -470,7 +754,11 @@ fn many_failed_members_are_one_finding_in_the_web_ui() {
 
 #[test]
 fn troubled_members_are_reported_with_the_cause() {
-    let own = view("a", &[("a", 1, "alive"), ("b", 2, "failed"), ("c", 3, "alive")], &[]);
+    let own = view(
+        "a",
+        &[("a", 1, "alive"), ("b", 2, "failed"), ("c", 3, "alive")],
+        &[],
+    );
     let mut why = failed_b();
     let wanted = Finding::new(
         Severity::Error,
@@ -484,16 +772,29 @@ fn troubled_members_are_reported_with_the_cause() {
     why.status = "alive".to_owned();
     why.state = "suspect".to_owned();
     let own = view("a", ALIVE, &[]);
-    assert_eq!(kinds(&checks::all(&own, &[why.clone()], &[])), [("member-suspect", Severity::Warning)]);
+    assert_eq!(
+        kinds(&checks::all(&own, &[why.clone()], &[])),
+        [("member-suspect", Severity::Warning)]
+    );
     why.status = "leaving".to_owned();
-    assert_eq!(kinds(&checks::all(&own, &[why.clone()], &[])), [("member-leaving", Severity::Note)]);
+    assert_eq!(
+        kinds(&checks::all(&own, &[why.clone()], &[])),
+        [("member-leaving", Severity::Note)]
+    );
     why.now_ns = 100_000_000_000;
-    assert_eq!(kinds(&checks::all(&own, &[why], &[])), [("member-stuck-leaving", Severity::Warning)]);
+    assert_eq!(
+        kinds(&checks::all(&own, &[why], &[])),
+        [("member-stuck-leaving", Severity::Warning)]
+    );
 }
 
 #[test]
 fn the_report_reads_well_and_has_the_documented_shape() {
-    let own = view("a", &[("a", 1, "alive"), ("b", 2, "failed"), ("c", 3, "alive")], &[]);
+    let own = view(
+        "a",
+        &[("a", 1, "alive"), ("b", 2, "failed"), ("c", 3, "alive")],
+        &[],
+    );
     let findings = checks::all(&own, &[failed_b()], &[]);
     let report = Report {
         own: &own,
@@ -555,10 +856,17 @@ fn a_heavily_used_key_must_be_rotated() {
         ("100000", "60", "561600000", None),
         ("0", "2160000", "561600000", None),
     ] {
-        let wanted: Vec<_> = wanted.map(|severity| ("key-used-up", severity)).into_iter().collect();
+        let wanted: Vec<_> = wanted
+            .map(|severity| ("key-used-up", severity))
+            .into_iter()
+            .collect();
         check(&sealed(packets, window, age), &wanted);
     }
-    let findings = checks::all(&view("a", ALIVE, &sealed("4320000", "2160000", "561600000")), &[], &[]);
+    let findings = checks::all(
+        &view("a", ALIVE, &sealed("4320000", "2160000", "561600000")),
+        &[],
+        &[],
+    );
     assert_eq!(
         findings[0].what,
         "the primary key has encrypted about 2.2 billion packets, and the safe limit is 4.3 billion (estimate: a encrypts \
@@ -569,21 +877,52 @@ fn a_heavily_used_key_must_be_rotated() {
 #[test]
 fn a_replica_that_is_not_current_is_reported_with_its_age() {
     for (section, state, kind, severity) in [
-        ("replica_consistent", "stale", "consistent-stale", Severity::Error),
-        ("replica_consistent", "loading", "consistent-loading", Severity::Warning),
+        (
+            "replica_consistent",
+            "stale",
+            "consistent-stale",
+            Severity::Error,
+        ),
+        (
+            "replica_consistent",
+            "loading",
+            "consistent-loading",
+            Severity::Warning,
+        ),
         ("replica_store", "stale", "kv-stale", Severity::Warning),
         ("replica_shared", "loading", "kv-loading", Severity::Warning),
-        ("replica_catalog", "loading", "catalog-loading", Severity::Warning),
-        ("replica_catalog", "stale", "catalog-stale", Severity::Warning),
+        (
+            "replica_catalog",
+            "loading",
+            "catalog-loading",
+            Severity::Warning,
+        ),
+        (
+            "replica_catalog",
+            "stale",
+            "catalog-stale",
+            Severity::Warning,
+        ),
     ] {
         check(&[(section, "freshness", state)], &[(kind, severity)]);
         check(&[(section, "freshness", "current")], &[]);
     }
-    let just_started = [("replica_store", "freshness", "loading"), ("agent", "uptime_seconds", "2")];
+    let just_started = [
+        ("replica_store", "freshness", "loading"),
+        ("agent", "uptime_seconds", "2"),
+    ];
     check(&just_started, &[("kv-loading", Severity::Note)]);
-    let stale = [("replica_consistent", "freshness", "stale"), ("replica_consistent", "age_ms", "42000")];
+    let stale = [
+        ("replica_consistent", "freshness", "stale"),
+        ("replica_consistent", "age_ms", "42000"),
+    ];
     let findings = checks::all(&view("a", ALIVE, &[]), &[], &[view("b", ALIVE, &stale)]);
-    assert!(findings[0].what.starts_with("the replica on b has been stale for 42"), "{findings:?}");
+    assert!(
+        findings[0]
+            .what
+            .starts_with("the replica on b has been stale for 42"),
+        "{findings:?}"
+    );
 }
 
 #[test]
@@ -596,14 +935,24 @@ fn a_key_space_is_reported_before_it_is_full() {
     ] {
         let max = format!("{unit}_max");
         check(&[(section, unit, "799"), (section, &max, "1000")], &[]);
-        check(&[(section, unit, "800"), (section, &max, "1000")], &[(kind, Severity::Warning)]);
-        check(&[(section, unit, "990"), (section, &max, "1000")], &[(kind, Severity::Error)]);
+        check(
+            &[(section, unit, "800"), (section, &max, "1000")],
+            &[(kind, Severity::Warning)],
+        );
+        check(
+            &[(section, unit, "990"), (section, &max, "1000")],
+            &[(kind, Severity::Error)],
+        );
     }
 }
 
 #[test]
 fn an_agent_whose_role_rules_out_consistent_keys_may_serve_the_store() {
-    let mixed = [("http_kv", "a", "order"), ("http_kv", "b", "store"), ("identity_store_only", "b", "")];
+    let mixed = [
+        ("http_kv", "a", "order"),
+        ("http_kv", "b", "store"),
+        ("identity_store_only", "b", ""),
+    ];
     check(&mixed, &[("identity-role-store", Severity::Note)]);
 }
 
@@ -611,10 +960,18 @@ fn an_agent_whose_role_rules_out_consistent_keys_may_serve_the_store() {
 fn agents_that_disagree_about_http_kv_are_named() {
     let order = [("http_kv", "a", "order"), ("http_kv", "c", "order")];
     check(&order, &[]);
-    let findings =
-        checks::all(&view("a", ALIVE, &order), &[], &[view("b", ALIVE, &[("http_kv", "b", "store")])]);
+    let findings = checks::all(
+        &view("a", ALIVE, &order),
+        &[],
+        &[view("b", ALIVE, &[("http_kv", "b", "store")])],
+    );
     assert_eq!(kinds(&findings), [("http-kv-differs", Severity::Error)]);
-    assert!(findings[0].what.ends_with("'consistent' on a, c, but 'store' on b"), "{findings:?}");
+    assert!(
+        findings[0]
+            .what
+            .ends_with("'consistent' on a, c, but 'store' on b"),
+        "{findings:?}"
+    );
 }
 
 #[test]
@@ -622,7 +979,15 @@ fn unreachable_members_are_one_warning() {
     let mut own = view("a", ALIVE, &[]);
     own.diagnosis.unreachable = ["b".to_owned(), "c".to_owned()].into();
     let findings = checks::all(&own, &[], &[]);
-    assert_eq!(kinds(&findings), [("member-unreachable", Severity::Warning)]);
-    assert!(findings[0].remedy.ends_with("Run 'thane explain b' for details."), "{findings:?}");
+    assert_eq!(
+        kinds(&findings),
+        [("member-unreachable", Severity::Warning)]
+    );
+    assert!(
+        findings[0]
+            .remedy
+            .ends_with("Run 'thane explain b' for details."),
+        "{findings:?}"
+    );
     assert_eq!(findings[0].entry().what, "2 members are unreachable");
 }

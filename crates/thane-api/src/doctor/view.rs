@@ -36,12 +36,22 @@ impl View {
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let total = Counters::of(&diagnosis.total);
         let recent = Counters::of(&diagnosis.recent);
-        Self { rpc_addr: rpc_addr.to_owned(), members, diagnosis, total, recent, ..Self::default() }
+        Self {
+            rpc_addr: rpc_addr.to_owned(),
+            members,
+            diagnosis,
+            total,
+            recent,
+            ..Self::default()
+        }
     }
 
     /// Adds the agent's explanation of its own state, which must have been fetched just now.
     pub fn add_own(&mut self, own: &Explanation) {
-        let ours = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let ours = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_millis();
         self.clock_ahead_ms =
             (own.now_ns / 1_000_000).saturating_sub(i64::try_from(ours).unwrap_or(i64::MAX));
         self.refuted_at_start = refuted_at_start(own, self.uptime());
@@ -55,7 +65,11 @@ impl View {
                 || self.diagnosis.suspect.contains_key(&member.name);
             is_unwell && !self.failed_with_its_location(&member.name)
         };
-        self.members.iter().filter(is_troubled).take(EXPLAINED_MAX).map(|member| member.name.as_str())
+        self.members
+            .iter()
+            .filter(is_troubled)
+            .take(EXPLAINED_MAX)
+            .map(|member| member.name.as_str())
     }
 
     /// Whether a member failed together with its whole location, which is a separate finding.
@@ -65,7 +79,11 @@ impl View {
 
     /// Whether no other member is alive.
     pub(super) fn is_alone(&self) -> bool {
-        self.members.iter().filter(|member| member.status == MemberStatus::Alive).count() < 2
+        self.members
+            .iter()
+            .filter(|member| member.status == MemberStatus::Alive)
+            .count()
+            < 2
     }
 
     /// Whether the agent has found other members, but the voters have not started their first log.
@@ -89,10 +107,16 @@ impl View {
 
 /// Counts the accusations that an agent refuted soon after it started, using its explanation of its own state.
 fn refuted_at_start(own: &Explanation, uptime: Duration) -> u64 {
-    let started_ns = own.now_ns.saturating_sub(i64::try_from(uptime.as_nanos()).unwrap_or(i64::MAX));
-    let is_early =
-        |at_ns: i64| u128::try_from(at_ns.saturating_sub(started_ns)).unwrap_or(0) <= START.as_nanos();
-    let early = own.evidence.iter().filter(|record| record.kind == "refuted" && is_early(record.at_ns));
+    let started_ns = own
+        .now_ns
+        .saturating_sub(i64::try_from(uptime.as_nanos()).unwrap_or(i64::MAX));
+    let is_early = |at_ns: i64| {
+        u128::try_from(at_ns.saturating_sub(started_ns)).unwrap_or(0) <= START.as_nanos()
+    };
+    let early = own
+        .evidence
+        .iter()
+        .filter(|record| record.kind == "refuted" && is_early(record.at_ns));
     early.count() as u64
 }
 
@@ -111,7 +135,11 @@ mod tests {
             ..EvidenceRecord::default()
         };
         let evidence = vec![refuted(1000), refuted(1030), refuted(1031)];
-        let own = Explanation { now_ns: 1100 * second, evidence, ..Explanation::default() };
+        let own = Explanation {
+            now_ns: 1100 * second,
+            evidence,
+            ..Explanation::default()
+        };
         assert_eq!(refuted_at_start(&own, Duration::from_secs(100)), 2);
         assert_eq!(refuted_at_start(&own, Duration::from_secs(5000)), 0);
     }

@@ -53,7 +53,10 @@ impl Scalar for bool {}
 
 impl<T: Scalar> Field<Section> for T {
     fn take(section: &mut Section, key: &str) -> Self {
-        section.remove(key).and_then(|text| text.parse().ok()).unwrap_or_default()
+        section
+            .remove(key)
+            .and_then(|text| text.parse().ok())
+            .unwrap_or_default()
     }
 
     fn put(self, section: &mut Section, key: &str) {
@@ -73,11 +76,16 @@ impl<T: FromStr + ToString> Field<Section> for Option<T> {
 
 impl<T: FromStr + ToString + Default> WireForm<Section> for BTreeMap<String, T> {
     fn from_wire(section: Section) -> Self {
-        section.into_iter().map(|(key, text)| (key, text.parse().unwrap_or_default())).collect()
+        section
+            .into_iter()
+            .map(|(key, text)| (key, text.parse().unwrap_or_default()))
+            .collect()
     }
 
     fn into_wire(self) -> Section {
-        self.into_iter().map(|(key, value)| (key, value.to_string())).collect()
+        self.into_iter()
+            .map(|(key, value)| (key, value.to_string()))
+            .collect()
     }
 }
 
@@ -115,7 +123,10 @@ impl<T: WireForm<Section>> Field<Stats> for Option<T> {
 impl<T: WireForm<Section>> Field<Stats> for Vec<T> {
     fn take(sections: &mut Stats, name: &str) -> Self {
         let numbers = usize::from(!sections.contains_key(&format!("{name}.0")))..;
-        numbers.map_while(|number| sections.remove(&format!("{name}.{number}"))).map(T::from_wire).collect()
+        numbers
+            .map_while(|number| sections.remove(&format!("{name}.{number}")))
+            .map(T::from_wire)
+            .collect()
     }
 
     fn put(self, sections: &mut Stats, name: &str) {

@@ -30,8 +30,18 @@ pub struct ReloadDocument<'a> {
 }
 
 impl<'a> ReloadDocument<'a> {
-    pub fn of(Reloaded { errors, warnings, restart_required }: &'a Reloaded) -> Self {
-        Self { restart_required, errors, warnings }
+    pub fn of(
+        Reloaded {
+            errors,
+            warnings,
+            restart_required,
+        }: &'a Reloaded,
+    ) -> Self {
+        Self {
+            restart_required,
+            errors,
+            warnings,
+        }
     }
 }
 

@@ -33,7 +33,12 @@ impl<'a> Fleet<'a> {
             rtt_ms: (it.round_trip_ns > 0).then(|| it.round_trip_ns as f64 / 1e6),
             contacts: &it.contacts,
         };
-        let sum = |count: fn(&CellEntry) -> u64| cells.iter().map(count).fold(0, u64::saturating_add);
-        Self { cells: cells.iter().map(cell).collect(), live: sum(|it| it.live), failed: sum(|it| it.failed) }
+        let sum =
+            |count: fn(&CellEntry) -> u64| cells.iter().map(count).fold(0, u64::saturating_add);
+        Self {
+            cells: cells.iter().map(cell).collect(),
+            live: sum(|it| it.live),
+            failed: sum(|it| it.failed),
+        }
     }
 }

@@ -18,9 +18,22 @@ pub struct ConsistentKeyDocument {
 impl ConsistentKeyDocument {
     pub fn of(key: ConsistentKey) -> Self {
         let holder = Holder::of(&key);
-        let ConsistentKey { key, value, version, .. } = key;
-        let entry = KeyEntry { key, value: KeyValue::Value(value), version, ..KeyEntry::default() };
-        Self { key: KeyDocument::of(&entry), holder }
+        let ConsistentKey {
+            key,
+            value,
+            version,
+            ..
+        } = key;
+        let entry = KeyEntry {
+            key,
+            value: KeyValue::Value(value),
+            version,
+            ..KeyEntry::default()
+        };
+        Self {
+            key: KeyDocument::of(&entry),
+            holder,
+        }
     }
 }
 
@@ -35,7 +48,11 @@ pub struct WrittenKey {
 
 impl WrittenKey {
     pub fn of(key: &ConsistentKey) -> Self {
-        Self { key: key.key.clone(), version: key.version.to_string(), holder: Holder::of(key) }
+        Self {
+            key: key.key.clone(),
+            version: key.version.to_string(),
+            holder: Holder::of(key),
+        }
     }
 }
 
@@ -47,7 +64,10 @@ struct Holder {
 
 impl Holder {
     fn of(key: &ConsistentKey) -> Option<Self> {
-        (!key.session.is_empty()).then(|| Self { session: key.session.clone(), fence: key.fence })
+        (!key.session.is_empty()).then(|| Self {
+            session: key.session.clone(),
+            fence: key.fence,
+        })
     }
 }
 
@@ -69,16 +89,33 @@ pub struct ConsistentEditDocument {
 
 impl ConsistentEditDocument {
     pub fn edit(self) -> Result<ConsistentEdit, Error> {
-        let Self { key, action, value, base64, session, cas } = self;
+        let Self {
+            key,
+            action,
+            value,
+            base64,
+            session,
+            cas,
+        } = self;
         // The voters would ignore the extra field, and the client would wrongly assume that the write was conditional.
         let uses_session = matches!(action.as_str(), "acquire" | "release");
         if uses_session && cas.is_some() {
-            return Err(Error::invalid(format!("the action {action:?} does not take \"cas\"")));
+            return Err(Error::invalid(format!(
+                "the action {action:?} does not take \"cas\""
+            )));
         }
         if !uses_session && !session.is_empty() {
-            return Err(Error::invalid(format!("the action {action:?} does not take \"session\"")));
+            return Err(Error::invalid(format!(
+                "the action {action:?} does not take \"session\""
+            )));
         }
         let value = base64.map_or_else(|| Ok(value.into_bytes()), |text| decoded(&text))?;
-        Ok(ConsistentEdit { key, action, value, session, expects: cas.as_deref().map(version).transpose()? })
+        Ok(ConsistentEdit {
+            key,
+            action,
+            value,
+            session,
+            expects: cas.as_deref().map(version).transpose()?,
+        })
     }
 }

@@ -1,7 +1,8 @@
 //! A summary of the data that a restore has deleted. The restore reports it as its last progress message (activity).
 
 const SUMMARY_START: &str = "Deleted what the backup does not contain: ";
-const EXPIRED_START: &str = "Skipped the keys whose TTL has ended since the backup, by the agent's clock: ";
+const EXPIRED_START: &str =
+    "Skipped the keys whose TTL has ended since the backup, by the agent's clock: ";
 const NO_HISTORY: &str = "Warning: this backup's format does not record which writes it had seen. If you have rebuilt the cluster, \
     wipe the data directory of each member that was away, or it will double counters and revive deleted keys.";
 
@@ -19,7 +20,9 @@ pub struct Deletions {
 impl Deletions {
     /// Whether the activity of a finished restore is a summary of deletions.
     pub fn is_summary(activity: &str) -> bool {
-        [SUMMARY_START, EXPIRED_START, NO_HISTORY].iter().any(|start| activity.starts_with(start))
+        [SUMMARY_START, EXPIRED_START, NO_HISTORY]
+            .iter()
+            .any(|start| activity.starts_with(start))
     }
 
     /// Returns `None` if there is nothing to report.

@@ -50,7 +50,10 @@ pub struct Payload {
 impl Payload {
     pub fn of(bytes: Option<&[u8]>) -> Self {
         let bytes = bytes.unwrap_or_default();
-        Self { text: String::from_utf8_lossy(bytes).into_owned(), base64: STANDARD.encode(bytes) }
+        Self {
+            text: String::from_utf8_lossy(bytes).into_owned(),
+            base64: STANDARD.encode(bytes),
+        }
     }
 }
 
@@ -60,8 +63,15 @@ impl<'a> EventDocument<'a> {
             Record::Log(line) => return Self::Log { line },
             Record::Members(MemberEvent { event, members, .. }) => {
                 let is_unreachable = *event == EventName::MemberUnreachable;
-                let members = members.iter().map(|member| MemberEntry::of(member, is_unreachable)).collect();
-                EventEntry { event: event.name(), members: Some(members), ..EventEntry::default() }
+                let members = members
+                    .iter()
+                    .map(|member| MemberEntry::of(member, is_unreachable))
+                    .collect();
+                EventEntry {
+                    event: event.name(),
+                    members: Some(members),
+                    ..EventEntry::default()
+                }
             }
             Record::User(event) => EventEntry {
                 event: "user",
@@ -79,7 +89,10 @@ impl<'a> EventDocument<'a> {
                 payload: Some(Payload::of(event.payload.as_deref())),
                 ..EventEntry::default()
             },
-            _ => EventEntry { event: "unknown", ..EventEntry::default() },
+            _ => EventEntry {
+                event: "unknown",
+                ..EventEntry::default()
+            },
         })
     }
 }

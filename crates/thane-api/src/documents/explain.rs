@@ -81,7 +81,11 @@ impl<'a> ExplanationDocument<'a> {
             member: MemberEntry {
                 name: &why.name,
                 addr: &why.addr,
-                reached_at: if why.reached_at.is_empty() { &why.addr } else { &why.reached_at },
+                reached_at: if why.reached_at.is_empty() {
+                    &why.addr
+                } else {
+                    &why.reached_at
+                },
                 network: (!why.network.is_empty()).then_some(&why.network),
                 status: &why.status,
                 state: &why.state,
@@ -96,7 +100,11 @@ impl<'a> ExplanationDocument<'a> {
                 way: &answered.way,
                 rtt_ms: answered.rtt_ns.map(millis),
             }),
-            evidence: why.evidence.iter().map(|record| RecordEntry::of(record, why.now_ns)).collect(),
+            evidence: why
+                .evidence
+                .iter()
+                .map(|record| RecordEntry::of(record, why.now_ns))
+                .collect(),
             advice: &why.advice,
         }
     }
@@ -104,7 +112,11 @@ impl<'a> ExplanationDocument<'a> {
 
 impl<'a> RecordEntry<'a> {
     fn of(record: &'a EvidenceRecord, now_ns: i64) -> Self {
-        let probe = || ProbeEntry { relays: &record.relays, nacked: &record.nacked, tcp: &record.tcp };
+        let probe = || ProbeEntry {
+            relays: &record.relays,
+            nacked: &record.nacked,
+            tcp: &record.tcp,
+        };
         Self {
             at: utc(record.at_ns),
             seconds_ago: millis(now_ns.saturating_sub(record.at_ns)) / 1e3,

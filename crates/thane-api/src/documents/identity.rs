@@ -44,14 +44,21 @@ struct RevokedEntry<'a> {
 
 impl<'a> IdentityDocument<'a> {
     pub fn of(list: &'a IdentityList) -> Self {
-        let token = |JoinTokenEntry { id, names, role, is_closed }: &'a JoinTokenEntry| TokenEntry {
+        let token = |JoinTokenEntry {
+                         id,
+                         names,
+                         role,
+                         is_closed,
+                     }: &'a JoinTokenEntry| TokenEntry {
             id,
             names: known(names),
             role: known(role),
             closed: *is_closed,
         };
-        let revoked =
-            |RevokedMember { name, key }: &'a RevokedMember| RevokedEntry { name: known(name), key };
+        let revoked = |RevokedMember { name, key }: &'a RevokedMember| RevokedEntry {
+            name: known(name),
+            key,
+        };
         Self {
             mode: &list.mode,
             stale: list.is_stale,
@@ -63,8 +70,24 @@ impl<'a> IdentityDocument<'a> {
 }
 
 impl<'a> MemberEntry<'a> {
-    pub fn of(MemberIdentity { name, status, identity, role, key, token }: &'a MemberIdentity) -> Self {
-        Self { name, status, identity, role: known(role), key: known(key), token: known(token) }
+    pub fn of(
+        MemberIdentity {
+            name,
+            status,
+            identity,
+            role,
+            key,
+            token,
+        }: &'a MemberIdentity,
+    ) -> Self {
+        Self {
+            name,
+            status,
+            identity,
+            role: known(role),
+            key: known(key),
+            token: known(token),
+        }
     }
 }
 

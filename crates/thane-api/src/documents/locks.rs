@@ -38,9 +38,21 @@ struct HeldKey<'a> {
 }
 
 impl<'a> SessionDocument<'a> {
-    pub fn of(SessionEntry { id, name, member, lease_ms, time, locks }: &'a SessionEntry) -> Self {
-        let lock =
-            |lock: &'a LockEntry| HeldKey { key: &lock.key, fence: lock.fence, since: timestamp(lock.time) };
+    pub fn of(
+        SessionEntry {
+            id,
+            name,
+            member,
+            lease_ms,
+            time,
+            locks,
+        }: &'a SessionEntry,
+    ) -> Self {
+        let lock = |lock: &'a LockEntry| HeldKey {
+            key: &lock.key,
+            fence: lock.fence,
+            since: timestamp(lock.time),
+        };
         Self {
             id,
             name,
@@ -83,7 +95,10 @@ impl LockDocument {
             fence: holder.fence,
             since: timestamp(holder.since),
             value: Payload::of(Some(value)),
-            waiters: waiters.iter().map(|waiter| waiter.session.to_string()).collect(),
+            waiters: waiters
+                .iter()
+                .map(|waiter| waiter.session.to_string())
+                .collect(),
         }
     }
 }

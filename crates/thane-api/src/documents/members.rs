@@ -72,15 +72,23 @@ impl<'a> MemberEntry<'a> {
 impl<'a> Members<'a> {
     pub fn of_cells(cells: &'a BTreeMap<String, Vec<Member>>) -> Self {
         let members = cells.iter().flat_map(|(cell, all)| {
-            all.iter().map(|member| MemberEntry { cell: Some(cell), ..MemberEntry::of(member, false) })
+            all.iter().map(|member| MemberEntry {
+                cell: Some(cell),
+                ..MemberEntry::of(member, false)
+            })
         });
-        Self { members: Some(members.collect()) }
+        Self {
+            members: Some(members.collect()),
+        }
     }
 
     pub fn of(list: &'a MemberList) -> Self {
-        let entry = |member: &'a Member| MemberEntry::of(member, list.unreachable.contains(&member.name));
+        let entry =
+            |member: &'a Member| MemberEntry::of(member, list.unreachable.contains(&member.name));
         let entries: Vec<_> = list.members.iter().map(entry).collect();
-        Self { members: Some(entries).filter(|entries| !entries.is_empty()) }
+        Self {
+            members: Some(entries).filter(|entries| !entries.is_empty()),
+        }
     }
 }
 
@@ -104,8 +112,22 @@ pub struct CoordinateDocument<'a> {
 }
 
 impl<'a> CoordinateDocument<'a> {
-    pub fn of(member: &'a str, Coordinate { vec, error, adjustment, height }: &'a Coordinate) -> Self {
-        Self { member, vec, error: *error, adjustment: *adjustment, height: *height }
+    pub fn of(
+        member: &'a str,
+        Coordinate {
+            vec,
+            error,
+            adjustment,
+            height,
+        }: &'a Coordinate,
+    ) -> Self {
+        Self {
+            member,
+            vec,
+            error: *error,
+            adjustment: *adjustment,
+            height: *height,
+        }
     }
 }
 
@@ -120,7 +142,11 @@ pub struct RoundTrip<'a> {
 impl<'a> RoundTrip<'a> {
     /// Estimates the round trip from two members' coordinates. Returns `None` if the coordinates are incompatible.
     pub fn between(from: (&'a str, &Coordinate), to: (&'a str, &Coordinate)) -> Option<Self> {
-        Some(Self { from: from.0, to: to.0, rtt_ms: round_trip_ms(from.1, to.1)? })
+        Some(Self {
+            from: from.0,
+            to: to.0,
+            rtt_ms: round_trip_ms(from.1, to.1)?,
+        })
     }
 }
 
@@ -130,7 +156,9 @@ pub fn ip_of(member: &Member) -> Option<IpAddr> {
     if let Ok(bytes) = <[u8; 4]>::try_from(bytes) {
         return Some(Ipv4Addr::from(bytes).into());
     }
-    <[u8; 16]>::try_from(bytes).ok().map(|bytes| IpAddr::from(Ipv6Addr::from(bytes)).to_canonical())
+    <[u8; 16]>::try_from(bytes)
+        .ok()
+        .map(|bytes| IpAddr::from(Ipv6Addr::from(bytes)).to_canonical())
 }
 
 #[cfg(test)]
@@ -139,7 +167,10 @@ mod tests {
 
     #[test]
     fn addresses_of_any_length_are_taken_or_left() {
-        let member = |addr: Option<Vec<u8>>| Member { addr, ..Member::default() };
+        let member = |addr: Option<Vec<u8>>| Member {
+            addr,
+            ..Member::default()
+        };
         let mut mapped = vec![0; 10];
         mapped.extend([255, 255, 127, 0, 0, 1]);
         for (addr, ip) in [

@@ -11,10 +11,16 @@ use thane_wire::rpc::OperatorSubmission;
 
 /// Returns the SHA-256 of these records in hexadecimal. Their order does not matter.
 pub fn digest_of(records: &[&Record]) -> String {
-    let mut encoded: Vec<_> = records.iter().map(|record| &record.as_bytes()[..]).collect();
+    let mut encoded: Vec<_> = records
+        .iter()
+        .map(|record| &record.as_bytes()[..])
+        .collect();
     encoded.sort_unstable();
     let sum = digest(&SHA256, &encoded.concat());
-    sum.as_ref().try_into().map(|sum| thane::identity::format_key(&sum)).unwrap_or_default()
+    sum.as_ref()
+        .try_into()
+        .map(|sum| thane::identity::format_key(&sum))
+        .unwrap_or_default()
 }
 
 /// All policies and tokens, each sorted by name.
@@ -58,13 +64,19 @@ impl<'a> AclDocument<'a> {
             policies: &[],
             expires: None,
         });
-        let mut tokens: Vec<_> =
-            snapshot.tokens().map(|token| TokenEntry::of(token, now)).chain(revoked).collect();
+        let mut tokens: Vec<_> = snapshot
+            .tokens()
+            .map(|token| TokenEntry::of(token, now))
+            .chain(revoked)
+            .collect();
         tokens.sort_unstable_by(|left, right| {
             (left.name, &left.accessor_id).cmp(&(right.name, &right.accessor_id))
         });
         Self {
-            policies: snapshot.policies().map(|(name, rules)| PolicyEntry::of(name, rules)).collect(),
+            policies: snapshot
+                .policies()
+                .map(|(name, rules)| PolicyEntry::of(name, rules))
+                .collect(),
             tokens,
         }
     }
@@ -78,17 +90,27 @@ impl<'a> PolicyEntry<'a> {
             prefix: rule.scope == Scope::Prefix,
             policy: rule.grant.word(),
         };
-        Self { name, built_in: BUILT_IN_POLICIES.contains(&name), rules: rules.iter().map(entry).collect() }
+        Self {
+            name,
+            built_in: BUILT_IN_POLICIES.contains(&name),
+            rules: rules.iter().map(entry).collect(),
+        }
     }
 }
 
 impl<'a> TokenEntry<'a> {
     fn of(token: &'a Token, now: SystemTime) -> Self {
-        let expires = token.expires.map(|time| Timestamp::try_from(time).unwrap_or(Timestamp::MAX));
+        let expires = token
+            .expires
+            .map(|time| Timestamp::try_from(time).unwrap_or(Timestamp::MAX));
         Self {
             name: &token.name,
             accessor_id: token.id.accessor_id(),
-            status: if token.is_expired(now) { "expired" } else { "valid" },
+            status: if token.is_expired(now) {
+                "expired"
+            } else {
+                "valid"
+            },
             policies: &token.policies,
             expires: expires.map(|time| format!("{time:.0}")),
         }
@@ -106,7 +128,19 @@ pub struct SubmissionDocument {
 
 impl SubmissionDocument {
     pub fn of(submission: OperatorSubmission) -> Self {
-        let OperatorSubmission { new, outdated, is_durable, failed_members, missed_cells } = submission;
-        Self { new, outdated, durable: is_durable, failed_members, missed_cells }
+        let OperatorSubmission {
+            new,
+            outdated,
+            is_durable,
+            failed_members,
+            missed_cells,
+        } = submission;
+        Self {
+            new,
+            outdated,
+            durable: is_durable,
+            failed_members,
+            missed_cells,
+        }
     }
 }

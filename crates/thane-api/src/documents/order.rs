@@ -35,11 +35,24 @@ impl<'a> OrderDocument<'a> {
         missing: &'a [MissingVoter],
         sessions: &'a Result<Vec<SessionEntry>, thane::Error>,
     ) -> Self {
-        let Outlook { works, may_fail, needed, .. } = *outlook;
+        let Outlook {
+            works,
+            may_fail,
+            needed,
+            ..
+        } = *outlook;
         let voters = voters.iter().map(VoterEntry::of).collect();
         let sessions_error = sessions.as_ref().err().map(thane::Error::message);
         let sessions = sessions.iter().flatten().map(SessionDocument::of).collect();
-        Self { works, may_fail, needed, missing, voters, sessions, sessions_error }
+        Self {
+            works,
+            may_fail,
+            needed,
+            missing,
+            voters,
+            sessions,
+            sessions_error,
+        }
     }
 }
 
@@ -90,22 +103,34 @@ pub struct MissingVoter {
 impl MissingVoter {
     /// `why` is the agent's explanation of the member's state, or `None` if the agent has forgotten the member.
     pub fn of(voter: &OrderVoter, why: Option<&Explanation>) -> Self {
-        let why =
-            why.filter(|explanation| voter.state == VoterState::Unreachable && explanation.state != "alive");
+        let why = why.filter(|explanation| {
+            voter.state == VoterState::Unreachable && explanation.state != "alive"
+        });
         let nanos = why.map(|explanation| {
             u64::try_from(explanation.now_ns.saturating_sub(explanation.since_ns)).unwrap_or(0)
         });
         let seconds = nanos.map(|nanos| Duration::from_nanos(nanos).as_secs());
-        Self { member: voter.member.clone(), seconds, problem: voter.problem.clone() }
+        Self {
+            member: voter.member.clone(),
+            seconds,
+            problem: voter.problem.clone(),
+        }
     }
 
     pub fn sentence(&self) -> String {
-        let Self { member, seconds, problem } = self;
+        let Self {
+            member,
+            seconds,
+            problem,
+        } = self;
         match seconds {
             _ if !problem.is_empty() => format!("{member} is not participating: {problem}"),
             Some(0) => format!("{member} just became unreachable."),
             Some(seconds) => {
-                format!("{member} has been unreachable for {}.", span(Duration::from_secs(*seconds)))
+                format!(
+                    "{member} has been unreachable for {}.",
+                    span(Duration::from_secs(*seconds))
+                )
             }
             None => format!("{member} is unreachable."),
         }
@@ -155,8 +180,11 @@ impl Outlook {
                  'thane voters recover -h'."
                 .to_owned();
         }
-        let gone: Vec<_> =
-            missing.iter().filter(|it| it.problem.is_empty()).map(|it| it.member.as_str()).collect();
+        let gone: Vec<_> = missing
+            .iter()
+            .filter(|it| it.problem.is_empty())
+            .map(|it| it.member.as_str())
+            .collect();
         format!(
             "Restart {} with the same -data-dir. If the data is permanently lost, one voter can continue alone: see \
              'thane voters recover -h'.",
@@ -176,8 +204,11 @@ mod tests {
             state: state.into(),
             ..OrderVoter::default()
         };
-        let outlook =
-            Outlook::of(&[voter("a", "follows"), voter("b", "unreachable"), voter("c", "unreachable")]);
+        let outlook = Outlook::of(&[
+            voter("a", "follows"),
+            voter("b", "unreachable"),
+            voter("c", "unreachable"),
+        ]);
         assert_eq!(
             outlook.sentence(),
             "Nothing can be ordered: 1 of 3 voters are available, and a quorum requires 2."
@@ -187,9 +218,19 @@ mod tests {
             seconds,
             problem: problem.to_owned(),
         };
-        assert_eq!(missing(Some(90), "").sentence(), "b has been unreachable for 90s.");
+        assert_eq!(
+            missing(Some(90), "").sentence(),
+            "b has been unreachable for 90s."
+        );
         assert_eq!(missing(None, "").sentence(), "b is unreachable.");
-        assert_eq!(missing(None, "disk full").sentence(), "b is not participating: disk full");
-        assert!(outlook.remedy(&[missing(None, "")]).starts_with("Restart b with the same -data-dir"));
+        assert_eq!(
+            missing(None, "disk full").sentence(),
+            "b is not participating: disk full"
+        );
+        assert!(
+            outlook
+                .remedy(&[missing(None, "")])
+                .starts_with("Restart b with the same -data-dir")
+        );
     }
 }

@@ -18,7 +18,10 @@ impl<'a> QueryAnswers<'a> {
         let text = |payload: &[u8]| String::from_utf8_lossy(payload).into_owned();
         Self {
             acks: Some(acks).filter(|acks| !acks.is_empty()),
-            responses: responses.iter().map(|(from, payload)| (from.as_str(), text(payload))).collect(),
+            responses: responses
+                .iter()
+                .map(|(from, payload)| (from.as_str(), text(payload)))
+                .collect(),
         }
     }
 }

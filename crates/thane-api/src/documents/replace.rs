@@ -29,8 +29,15 @@ struct ReplacedDocument {
 
 impl ReplaceDocument {
     pub fn request(self) -> Result<ReplaceKeys, Error> {
-        let keys = self.keys.into_iter().map(ReplacedDocument::key).collect::<Result<_, _>>()?;
-        Ok(ReplaceKeys { space: self.space, keys })
+        let keys = self
+            .keys
+            .into_iter()
+            .map(ReplacedDocument::key)
+            .collect::<Result<_, _>>()?;
+        Ok(ReplaceKeys {
+            space: self.space,
+            keys,
+        })
     }
 }
 
@@ -40,10 +47,20 @@ impl ReplacedDocument {
             (Some(text), None, false) => Some(text.into_bytes()),
             (None, Some(base64), false) => Some(decoded(&base64)?),
             (None, None, true) => None,
-            _ => return Err(Error::invalid(r#"each key must have one of "value", "base64" and "delete""#)),
+            _ => {
+                return Err(Error::invalid(
+                    r#"each key must have one of "value", "base64" and "delete""#,
+                ));
+            }
         };
         let flags = self.flags.as_deref().map_or(Ok(0), str::parse);
-        let flags = flags.map_err(|error| Error::invalid(format!(r#""flags" must be a number: {error}"#)))?;
-        Ok(ReplacedKey { key: self.key, value, flags, expects: version(&self.cas)? })
+        let flags = flags
+            .map_err(|error| Error::invalid(format!(r#""flags" must be a number: {error}"#)))?;
+        Ok(ReplacedKey {
+            key: self.key,
+            value,
+            flags,
+            expects: version(&self.cas)?,
+        })
     }
 }

@@ -63,7 +63,9 @@ enum Flags {
 
 /// Formats a Unix time in milliseconds. Returns `None` for 0.
 pub fn timestamp(milliseconds: u64) -> Option<String> {
-    let time = i64::try_from(milliseconds).ok().filter(|time: &i64| *time > 0);
+    let time = i64::try_from(milliseconds)
+        .ok()
+        .filter(|time: &i64| *time > 0);
     Some(Timestamp::from_millisecond(time?).ok()?.to_string())
 }
 
@@ -71,18 +73,25 @@ const NO_VALUE: &str = r#"it must have one of "value", "base64", "counter", "set
 
 impl FieldValue {
     fn of(value: &[u8]) -> Self {
-        String::from_utf8(value.to_vec())
-            .map_or_else(|_| Self::Bytes { base64: STANDARD.encode(value) }, Self::Text)
+        String::from_utf8(value.to_vec()).map_or_else(
+            |_| Self::Bytes {
+                base64: STANDARD.encode(value),
+            },
+            Self::Text,
+        )
     }
 }
 
 pub fn decoded(text: &str) -> Result<Vec<u8>, Error> {
-    STANDARD.decode(text).map_err(|error| Error::invalid(format!("invalid base64: {error}")))
+    STANDARD
+        .decode(text)
+        .map_err(|error| Error::invalid(format!("invalid base64: {error}")))
 }
 
 /// Parses a key's version. It is a string in JSON, because it exceeds JavaScript's integer range.
 pub fn version(text: &str) -> Result<u64, Error> {
-    text.parse().map_err(|_error| Error::invalid(format!("'{text}' is not a valid key version")))
+    text.parse()
+        .map_err(|_error| Error::invalid(format!("'{text}' is not a valid key version")))
 }
 
 impl KeyDocument {
@@ -103,25 +112,43 @@ impl KeyDocument {
 
     /// Creates the document for a counter with this sum.
     pub fn counter(key: &str, sum: i64) -> Self {
-        Self { key: key.to_owned(), counter: Some(sum), ..Self::default() }
+        Self {
+            key: key.to_owned(),
+            counter: Some(sum),
+            ..Self::default()
+        }
     }
 
     pub fn gone(key: &str) -> Self {
-        Self { key: key.to_owned(), gone: Some(true), ..Self::default() }
+        Self {
+            key: key.to_owned(),
+            gone: Some(true),
+            ..Self::default()
+        }
     }
 
     /// Creates a document without the fields that differ between members or change over time.
     pub fn exported(entry: &KeyEntry) -> Self {
-        Self { key: entry.key.clone(), ends: timestamp(entry.ends), ..Self::of_value(&entry.value) }
+        Self {
+            key: entry.key.clone(),
+            ends: timestamp(entry.ends),
+            ..Self::of_value(&entry.value)
+        }
     }
 
     /// Creates the document for a key with an untyped value.
     pub fn bytes(key: String, value: &[u8]) -> Self {
-        Self { key, ..Self::of_value(&KeyValue::Value(value.to_vec())) }
+        Self {
+            key,
+            ..Self::of_value(&KeyValue::Value(value.to_vec()))
+        }
     }
 
     pub fn with_flags(self, flags: u64) -> Self {
-        Self { flags: (flags > 0).then(|| Flags::Text(flags.to_string())), ..self }
+        Self {
+            flags: (flags > 0).then(|| Flags::Text(flags.to_string())),
+            ..self
+        }
     }
 
     /// Removes the flags and returns them. The other conversions reject a document that still has flags, rather than drop them.
@@ -132,15 +159,17 @@ impl KeyDocument {
                 Err(Error::invalid(r#""flags" requires "value" or "base64""#))
             }
             Some(Flags::Number(flags)) => Ok(flags),
-            Some(Flags::Text(text)) => text
-                .parse()
-                .map_err(|_invalid| Error::invalid(format!(r#""flags" is {text:?}, but must be a number"#))),
+            Some(Flags::Text(text)) => text.parse().map_err(|_invalid| {
+                Error::invalid(format!(r#""flags" is {text:?}, but must be a number"#))
+            }),
         }
     }
 
     fn reject_flags(&self) -> Result<(), Error> {
         match self.flags {
-            Some(_) => Err(Error::invalid(r#""flags" cannot be set here; use /v1/kv or 'thane kv import'"#)),
+            Some(_) => Err(Error::invalid(
+                r#""flags" cannot be set here; use /v1/kv or 'thane kv import'"#,
+            )),
             None => Ok(()),
         }
     }
@@ -155,7 +184,8 @@ impl KeyDocument {
             KeyValue::Counter(sum) => document.counter = Some(*sum),
             KeyValue::Set(elements) => document.set = Some(elements.clone()),
             KeyValue::Map(fields) => {
-                let field = |(name, value): (&String, &Vec<u8>)| (name.clone(), FieldValue::of(value));
+                let field =
+                    |(name, value): (&String, &Vec<u8>)| (name.clone(), FieldValue::of(value));
                 document.map = Some(fields.iter().map(field).collect());
             }
         }
@@ -165,8 +195,9 @@ impl KeyDocument {
     /// Converts to a key and value for the consistent keys. Those are untyped, so typed values are encoded as JSON.
     pub fn plain(self) -> Result<(String, Vec<u8>), Error> {
         self.reject_flags()?;
-        let json =
-            |value: serde_json::Result<Vec<u8>>| value.map_err(|error| Error::internal(error.to_string()));
+        let json = |value: serde_json::Result<Vec<u8>>| {
+            value.map_err(|error| Error::internal(error.to_string()))
+        };
         let value = match (self.value, self.base64, self.counter, self.set, self.map) {
             (Some(value), None, None, None, None) => value.into_bytes(),
             (None, Some(base64), None, None, None) => decoded(&base64)?,
@@ -184,9 +215,9 @@ impl KeyDocument {
         let lasts_ms = match &self.ends {
             None => 0,
             Some(ends) => {
-                let ends: Timestamp = ends
-                    .parse()
-                    .map_err(|error| Error::invalid(format!("\"ends\" is not a valid time: {error}")))?;
+                let ends: Timestamp = ends.parse().map_err(|error| {
+                    Error::invalid(format!("\"ends\" is not a valid time: {error}"))
+                })?;
                 let left: i64 = ends.as_millisecond() - Timestamp::now().as_millisecond();
                 match u64::try_from(left) {
                     Ok(left @ 1..) => left,
@@ -194,18 +225,34 @@ impl KeyDocument {
                 }
             }
         };
-        let edit = |action| KeyEdit { lasts_ms, ..KeyEdit::new(&self.key, action) };
+        let edit = |action| KeyEdit {
+            lasts_ms,
+            ..KeyEdit::new(&self.key, action)
+        };
         let mut edits = match (self.value, self.base64, self.counter, self.set, self.map) {
             (Some(value), None, None, None, None) => {
-                return Ok(vec![KeyEdit { value: value.into_bytes(), ..edit(EditAction::Put) }]);
+                return Ok(vec![KeyEdit {
+                    value: value.into_bytes(),
+                    ..edit(EditAction::Put)
+                }]);
             }
             (None, Some(base64), None, None, None) => {
-                return Ok(vec![KeyEdit { value: decoded(&base64)?, ..edit(EditAction::Put) }]);
+                return Ok(vec![KeyEdit {
+                    value: decoded(&base64)?,
+                    ..edit(EditAction::Put)
+                }]);
             }
-            (None, None, Some(by), None, None) => vec![KeyEdit { by, ..edit(EditAction::Count) }],
-            (None, None, None, Some(set), None) => {
-                set.into_iter().map(|name| KeyEdit { name, ..edit(EditAction::Insert) }).collect()
-            }
+            (None, None, Some(by), None, None) => vec![KeyEdit {
+                by,
+                ..edit(EditAction::Count)
+            }],
+            (None, None, None, Some(set), None) => set
+                .into_iter()
+                .map(|name| KeyEdit {
+                    name,
+                    ..edit(EditAction::Insert)
+                })
+                .collect(),
             (None, None, None, None, Some(map)) => map
                 .into_iter()
                 .map(|(name, value)| {
@@ -213,7 +260,11 @@ impl KeyDocument {
                         FieldValue::Text(text) => text.into_bytes(),
                         FieldValue::Bytes { base64 } => decoded(&base64)?,
                     };
-                    Ok(KeyEdit { name, value, ..edit(EditAction::PutField) })
+                    Ok(KeyEdit {
+                        name,
+                        value,
+                        ..edit(EditAction::PutField)
+                    })
                 })
                 .collect::<Result<_, Error>>()?,
             _ => return Err(Error::invalid(NO_VALUE)),
@@ -245,14 +296,27 @@ pub struct EditDocument {
 impl EditDocument {
     /// Converts to the agent's form of the edit.
     pub fn edit(self) -> Result<KeyEdit, Error> {
-        let Self { key, action, name, value, base64, by, cas, ttl } = self;
+        let Self {
+            key,
+            action,
+            name,
+            value,
+            base64,
+            by,
+            cas,
+            ttl,
+        } = self;
         let value = base64.map_or_else(|| Ok(value.into_bytes()), |text| decoded(&text))?;
         let expects = cas.as_deref().map(version);
         let lasts = ttl.map(|text| {
             let lasts = parse_duration(&text).ok().and_then(GoDuration::to_std);
-            let lasts = lasts.map(|lasts| lasts.as_millis()).filter(|millis| *millis > 0);
+            let lasts = lasts
+                .map(|lasts| lasts.as_millis())
+                .filter(|millis| *millis > 0);
             lasts.ok_or_else(|| {
-                Error::invalid(format!("invalid \"ttl\" '{text}': expected a duration such as \"30s\""))
+                Error::invalid(format!(
+                    "invalid \"ttl\" '{text}': expected a duration such as \"30s\""
+                ))
             })
         });
         Ok(KeyEdit {
@@ -292,9 +356,12 @@ pub fn value(value: &kv::Value) -> KeyValue {
     match value {
         kv::Value::Counter(sum) => KeyValue::Counter(*sum),
         kv::Value::Set(elements) => KeyValue::Set(elements.iter().cloned().collect()),
-        kv::Value::Map(fields) => {
-            KeyValue::Map(fields.iter().map(|(name, value)| (name.clone(), value.to_vec())).collect())
-        }
+        kv::Value::Map(fields) => KeyValue::Map(
+            fields
+                .iter()
+                .map(|(name, value)| (name.clone(), value.to_vec()))
+                .collect(),
+        ),
         other => KeyValue::Value(other.bytes().map(|it| it.to_vec()).unwrap_or_default()),
     }
 }
@@ -307,7 +374,11 @@ pub fn shown(value: &KeyValue) -> Vec<u8> {
         KeyValue::Set(elements) => elements.join("\n").into_bytes(),
         KeyValue::Map(fields) => {
             let line = |(name, value): (&String, &Vec<u8>)| [name.as_bytes(), b"=", value].concat();
-            fields.iter().map(line).collect::<Vec<Vec<u8>>>().join(&b'\n')
+            fields
+                .iter()
+                .map(line)
+                .collect::<Vec<Vec<u8>>>()
+                .join(&b'\n')
         }
     }
 }
@@ -318,7 +389,8 @@ mod tests {
 
     /// Describes the edits that an exported line produces.
     fn shape(line: &str) -> Result<Vec<String>, String> {
-        let document: KeyDocument = serde_json::from_str(line).map_err(|error| error.to_string())?;
+        let document: KeyDocument =
+            serde_json::from_str(line).map_err(|error| error.to_string())?;
         let edits: Vec<KeyEdit> = document.edits().map_err(|error| error.to_string())?;
         Ok(edits
             .into_iter()
@@ -336,11 +408,27 @@ mod tests {
 
     #[test]
     fn a_key_is_written_as_it_was_exported() {
-        let map = [("a".to_owned(), b"1".to_vec()), ("b".to_owned(), vec![0xff])].into();
+        let map = [
+            ("a".to_owned(), b"1".to_vec()),
+            ("b".to_owned(), vec![0xff]),
+        ]
+        .into();
         for (value, line, edits) in [
-            (KeyValue::Value(b"blue".to_vec()), r#"{"key":"k","value":"blue"}"#, vec!["put  0 \"blue\""]),
-            (KeyValue::Value(vec![0xff]), r#"{"key":"k","base64":"/w=="}"#, vec!["put  0 \"\u{fffd}\""]),
-            (KeyValue::Counter(-2), r#"{"key":"k","counter":-2}"#, vec!["delete  0 \"\"", "count  -2 \"\""]),
+            (
+                KeyValue::Value(b"blue".to_vec()),
+                r#"{"key":"k","value":"blue"}"#,
+                vec!["put  0 \"blue\""],
+            ),
+            (
+                KeyValue::Value(vec![0xff]),
+                r#"{"key":"k","base64":"/w=="}"#,
+                vec!["put  0 \"\u{fffd}\""],
+            ),
+            (
+                KeyValue::Counter(-2),
+                r#"{"key":"k","counter":-2}"#,
+                vec!["delete  0 \"\"", "count  -2 \"\""],
+            ),
             (
                 KeyValue::Set(vec!["a".to_owned()]),
                 r#"{"key":"k","set":["a"]}"#,
@@ -349,11 +437,24 @@ mod tests {
             (
                 KeyValue::Map(map),
                 r#"{"key":"k","map":{"a":"1","b":{"base64":"/w=="}}}"#,
-                vec!["delete  0 \"\"", "put-field a 0 \"1\"", "put-field b 0 \"\u{fffd}\""],
+                vec![
+                    "delete  0 \"\"",
+                    "put-field a 0 \"1\"",
+                    "put-field b 0 \"\u{fffd}\"",
+                ],
             ),
         ] {
-            let entry = KeyEntry { key: "k".to_owned(), value, version: 7, time: 9, ..KeyEntry::default() };
-            assert_eq!(serde_json::to_string(&KeyDocument::exported(&entry)).unwrap(), line);
+            let entry = KeyEntry {
+                key: "k".to_owned(),
+                value,
+                version: 7,
+                time: 9,
+                ..KeyEntry::default()
+            };
+            assert_eq!(
+                serde_json::to_string(&KeyDocument::exported(&entry)).unwrap(),
+                line
+            );
             assert_eq!(shape(line).unwrap(), edits);
         }
     }
@@ -365,20 +466,29 @@ mod tests {
             (r#"{"key":"k","value":"a","counter":1}"#, "one of"),
             (r#"{"key":"k","valve":"a"}"#, "valve"),
             (r#"{"key":"k","base64":"?"}"#, "base64"),
-            (r#"{"key":"k","value":"a","ends":"soon"}"#, "not a valid time"),
+            (
+                r#"{"key":"k","value":"a","ends":"soon"}"#,
+                "not a valid time",
+            ),
             ("blue", "expected"),
         ] {
             let found = shape(line).unwrap_err();
             assert!(found.contains(reason), "{line}: {found}");
         }
         // The lease has expired by now.
-        assert_eq!(shape(r#"{"key":"k","value":"a","ends":"2001-01-01T00:00:00Z"}"#), Ok(vec![]));
+        assert_eq!(
+            shape(r#"{"key":"k","value":"a","ends":"2001-01-01T00:00:00Z"}"#),
+            Ok(vec![])
+        );
     }
 
     #[test]
     fn values_are_shown_as_lines() {
-        let map: BTreeMap<String, Vec<u8>> =
-            [("a".to_owned(), b"1".to_vec()), ("b".to_owned(), b"2".to_vec())].into();
+        let map: BTreeMap<String, Vec<u8>> = [
+            ("a".to_owned(), b"1".to_vec()),
+            ("b".to_owned(), b"2".to_vec()),
+        ]
+        .into();
         for (value, expected) in [
             (KeyValue::Value(b"blue".to_vec()), "blue"),
             (KeyValue::Counter(-3), "-3"),

@@ -23,12 +23,28 @@ pub struct TopicEntry<'a> {
 
 impl<'a> TopicEntry<'a> {
     pub fn of(topic: &'a Topic) -> Self {
-        let Topic { name, by, settings, messages, bytes, waiting, differs } = topic;
+        let Topic {
+            name,
+            by,
+            settings,
+            messages,
+            bytes,
+            waiting,
+            differs,
+        } = topic;
         let messages = *messages;
         let bytes = *bytes;
         let waiting = *waiting;
         let differs = *differs;
-        Self { name, by, settings, messages, bytes, waiting, differs }
+        Self {
+            name,
+            by,
+            settings,
+            messages,
+            bytes,
+            waiting,
+            differs,
+        }
     }
 }
 
@@ -49,9 +65,28 @@ pub struct PublishedDocument<'a> {
 }
 
 impl<'a> PublishedDocument<'a> {
-    pub fn of(topic: &'a str, first: &'a Published, count: usize, doubted_by: &'a [String]) -> Self {
-        let Published { member, life, first: number, ordered_by, .. } = first;
-        Self { topic, member, life: *life, number: *number, ordered_by, count, doubted_by }
+    pub fn of(
+        topic: &'a str,
+        first: &'a Published,
+        count: usize,
+        doubted_by: &'a [String],
+    ) -> Self {
+        let Published {
+            member,
+            life,
+            first: number,
+            ordered_by,
+            ..
+        } = first;
+        Self {
+            topic,
+            member,
+            life: *life,
+            number: *number,
+            ordered_by,
+            count,
+            doubted_by,
+        }
     }
 }
 
@@ -82,9 +117,18 @@ pub struct MessageDocument<'a> {
 
 impl<'a> MessageDocument<'a> {
     pub fn of(topic: &'a str, message: &'a Message) -> Self {
-        let common = Self { topic, member: &message.member, cursor: &message.cursor, ..Self::default() };
+        let common = Self {
+            topic,
+            member: &message.member,
+            cursor: &message.cursor,
+            ..Self::default()
+        };
         let Some(payload) = &message.payload else {
-            return Self { missing: Some(message.missing), why: Some(&message.why), ..common };
+            return Self {
+                missing: Some(message.missing),
+                why: Some(&message.why),
+                ..common
+            };
         };
         Self {
             id: Some(match message.ordered_by.as_str() {
@@ -113,7 +157,12 @@ pub struct MemberKeyEntry<'a> {
 
 impl<'a> MemberKeyEntry<'a> {
     pub fn of(key: &'a MemberKey) -> Self {
-        Self { member: &key.member, key: &key.key, made: key_made_at(key), trust: &key.trust }
+        Self {
+            member: &key.member,
+            key: &key.key,
+            made: key_made_at(key),
+            trust: &key.trust,
+        }
     }
 }
 
@@ -123,5 +172,9 @@ pub fn key_made_at(key: &MemberKey) -> Option<String> {
 }
 
 fn moment(milliseconds: u64) -> Option<String> {
-    Some(Timestamp::from_millisecond(i64::try_from(milliseconds).ok()?).ok()?.to_string())
+    Some(
+        Timestamp::from_millisecond(i64::try_from(milliseconds).ok()?)
+            .ok()?
+            .to_string(),
+    )
 }

@@ -52,7 +52,10 @@ pub(super) fn groups(
             _ => by_distance(coordinates, centres),
         })
     };
-    let mut groups: Vec<_> = groups.into_iter().map(|(name, members)| Group { name, members }).collect();
+    let mut groups: Vec<_> = groups
+        .into_iter()
+        .map(|(name, members)| Group { name, members })
+        .collect();
     groups.sort_by_key(|group| std::cmp::Reverse(group.members.len()));
     groups
 }
@@ -65,7 +68,10 @@ fn by_tag(members: &[Member]) -> Option<BTreeMap<String, Vec<Arc<str>>>> {
         for (member, tags) in members.iter().zip(&tags) {
             let value = tags.get(*key).filter(|value| !value.is_empty());
             let value = value.map_or(ELSEWHERE, String::as_str);
-            groups.entry(value.to_owned()).or_default().push(Arc::clone(&member.name));
+            groups
+                .entry(value.to_owned())
+                .or_default()
+                .push(Arc::clone(&member.name));
         }
         let strangers = groups.get(ELSEWHERE).map_or(0, Vec::len);
         let is_useful = (2..=PLACES_MAX).contains(&groups.len());
@@ -82,7 +88,10 @@ fn trip(coordinates: &Coordinates, a: &str, b: &str) -> f64 {
 }
 
 /// Assigns each measured member to the nearest center.
-fn by_distance(coordinates: &Coordinates, centres: &mut Vec<Arc<str>>) -> BTreeMap<String, Vec<Arc<str>>> {
+fn by_distance(
+    coordinates: &Coordinates,
+    centres: &mut Vec<Arc<str>>,
+) -> BTreeMap<String, Vec<Arc<str>>> {
     *centres = choose_centres(coordinates, centres);
     let mut around: BTreeMap<&Arc<str>, Vec<Arc<str>>> = BTreeMap::new();
     for name in coordinates.keys() {
@@ -98,17 +107,26 @@ fn by_distance(coordinates: &Coordinates, centres: &mut Vec<Arc<str>>) -> BTreeM
         1 => centre.to_owned(),
         _ => format!("near {centre}"),
     };
-    around.into_iter().map(|(centre, members)| (name(centre, members.len()), members)).collect()
+    around
+        .into_iter()
+        .map(|(centre, members)| (name(centre, members.len()), members))
+        .collect()
 }
 
 /// Starts with the previous centers, and adds the member farthest from all centers until every member is near one.
 fn choose_centres(coordinates: &Coordinates, former: &[Arc<str>]) -> Vec<Arc<str>> {
-    let Some(first) = former.iter().chain(coordinates.keys()).find(|name| coordinates.contains_key(*name))
+    let Some(first) = former
+        .iter()
+        .chain(coordinates.keys())
+        .find(|name| coordinates.contains_key(*name))
     else {
         return Vec::new();
     };
     let mut centres = vec![Arc::clone(first)];
-    let mut nearest: Vec<_> = coordinates.keys().map(|name| (name, trip(coordinates, name, first))).collect();
+    let mut nearest: Vec<_> = coordinates
+        .keys()
+        .map(|name| (name, trip(coordinates, name, first)))
+        .collect();
     let longest = nearest.iter().map(|(_, ms)| *ms).fold(0.0, f64::max);
     let apart = TOGETHER_MS.max(TOGETHER_SHARE * longest);
     let mut add = |nearest: &mut Vec<(&Arc<str>, f64)>, centre: &Arc<str>| {
@@ -119,14 +137,19 @@ fn choose_centres(coordinates: &Coordinates, former: &[Arc<str>]) -> Vec<Arc<str
         centres.len()
     };
     for centre in former.iter().skip(1) {
-        let far = nearest.iter().find(|(name, _)| *name == centre).map(|(_, ms)| *ms);
+        let far = nearest
+            .iter()
+            .find(|(name, _)| *name == centre)
+            .map(|(_, ms)| *ms);
         if far.is_some_and(|ms| ms > RETAIN_SHARE * apart) {
             add(&mut nearest, centre);
         }
     }
     loop {
         let farthest = nearest.iter().max_by(|a, b| a.1.total_cmp(&b.1)).copied();
-        let Some((name, _)) = farthest.filter(|(_, ms)| *ms > apart) else { break };
+        let Some((name, _)) = farthest.filter(|(_, ms)| *ms > apart) else {
+            break;
+        };
         if add(&mut nearest, name) >= PLACES_MAX {
             break;
         }
@@ -137,10 +160,23 @@ fn choose_centres(coordinates: &Coordinates, former: &[Arc<str>]) -> Vec<Arc<str
 impl Group {
     /// Returns the coordinate of a member near the middle of the group.
     pub(super) fn middle<'a>(&self, coordinates: &'a Coordinates) -> Option<&'a Coordinate> {
-        let measured: Vec<_> = self.members.iter().filter_map(|name| coordinates.get(name)).collect();
-        let some: Vec<_> = measured.iter().step_by(measured.len().div_ceil(SAMPLE).max(1)).collect();
-        let far = |from: &Coordinate| some.iter().filter_map(|to| round_trip_ms(from, to)).sum::<f64>();
-        some.iter().min_by(|a, b| far(a).total_cmp(&far(b))).map(|it| **it)
+        let measured: Vec<_> = self
+            .members
+            .iter()
+            .filter_map(|name| coordinates.get(name))
+            .collect();
+        let some: Vec<_> = measured
+            .iter()
+            .step_by(measured.len().div_ceil(SAMPLE).max(1))
+            .collect();
+        let far = |from: &Coordinate| {
+            some.iter()
+                .filter_map(|to| round_trip_ms(from, to))
+                .sum::<f64>()
+        };
+        some.iter()
+            .min_by(|a, b| far(a).total_cmp(&far(b)))
+            .map(|it| **it)
     }
 
     /// Returns the median round-trip time from the middle of the group.
@@ -148,7 +184,9 @@ impl Group {
         let middle = self.middle(coordinates)?;
         let others = self.members.iter().filter_map(|name| coordinates.get(name));
         let others = others.filter(|other| !std::ptr::eq(*other, middle));
-        let mut trips: Vec<_> = others.filter_map(|other| round_trip_ms(middle, other)).collect();
+        let mut trips: Vec<_> = others
+            .filter_map(|other| round_trip_ms(middle, other))
+            .collect();
         trips.sort_unstable_by(f64::total_cmp);
         trips.get(trips.len() / 2).copied()
     }

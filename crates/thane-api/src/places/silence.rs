@@ -29,22 +29,33 @@ impl Places {
     /// Returns the locations whose members failed together.
     pub fn silent(&self, members: &[Member]) -> Vec<Silence> {
         let mut by_place: BTreeMap<usize, Vec<&Member>> = BTreeMap::new();
-        for member in members.iter().filter(|member| member.status != Status::Left) {
+        for member in members
+            .iter()
+            .filter(|member| member.status != Status::Left)
+        {
             if let Some(place) = self.spot(&member.name).place {
                 by_place.entry(place).or_default().push(member);
             }
         }
         let silent = |(place, members): (usize, Vec<&Member>)| {
-            let mut failed: Vec<_> =
-                members.iter().filter(|member| member.status == Status::Failed).collect();
+            let mut failed: Vec<_> = members
+                .iter()
+                .filter(|member| member.status == Status::Failed)
+                .collect();
             failed.sort_by_key(|member| member.state_since);
             let latest = failed.last()?.state_since;
-            let first = failed.iter().position(|member| latest.since(member.state_since) <= TOGETHER)?;
+            let first = failed
+                .iter()
+                .position(|member| latest.since(member.state_since) <= TOGETHER)?;
             let together = &failed[first..];
-            let is_site = members.len() >= MEMBERS_MIN && together.len() >= FAILED_MIN.min(members.len());
+            let is_site =
+                members.len() >= MEMBERS_MIN && together.len() >= FAILED_MIN.min(members.len());
             is_site.then(|| Silence {
                 place: self.all()[place].name.clone(),
-                failed: together.iter().map(|member| Arc::clone(&member.name)).collect(),
+                failed: together
+                    .iter()
+                    .map(|member| Arc::clone(&member.name))
+                    .collect(),
                 members: members.len(),
                 since: together[0].state_since,
             })

@@ -6,7 +6,10 @@ use thane::{State, Status, Time, Versions};
 use super::*;
 
 fn member(name: &str, dc: &str) -> Member {
-    let tags = [("dc".to_owned(), dc.to_owned())].into_iter().filter(|_| !dc.is_empty()).collect();
+    let tags = [("dc".to_owned(), dc.to_owned())]
+        .into_iter()
+        .filter(|_| !dc.is_empty())
+        .collect();
     Member {
         name: name.into(),
         addr: "10.0.0.1:7946".parse().unwrap(),
@@ -30,7 +33,12 @@ fn member(name: &str, dc: &str) -> Member {
 
 /// Returns a coordinate `x` milliseconds from the origin.
 fn at(x: f64) -> Coordinate {
-    Coordinate { vec: vec![x / 1e3, 0.0], error: 0.1, adjustment: 0.0, height: 0.0001 }
+    Coordinate {
+        vec: vec![x / 1e3, 0.0],
+        error: 0.1,
+        adjustment: 0.0,
+        height: 0.0001,
+    }
 }
 
 /// Builds members in several sites, each at the given distance in milliseconds from the first.
@@ -44,11 +52,21 @@ fn cluster(sites: &[(&str, f64, usize)]) -> (Vec<Member>, Measured) {
             members.push(member);
         }
     }
-    (members, Measured { coordinates, ..Measured::default() })
+    (
+        members,
+        Measured {
+            coordinates,
+            ..Measured::default()
+        },
+    )
 }
 
 fn names(places: &Places) -> Vec<&str> {
-    places.all().iter().map(|place| place.name.as_str()).collect()
+    places
+        .all()
+        .iter()
+        .map(|place| place.name.as_str())
+        .collect()
 }
 
 #[test]
@@ -57,10 +75,22 @@ fn tags_name_the_places() {
     let mut places = Places::default();
     places.update("m0-00", &members, &coordinates);
     let moved = places.take_moved().members.len();
-    assert_eq!((names(&places), moved), (vec!["paris", "ohio", "elsewhere"], 14));
+    assert_eq!(
+        (names(&places), moved),
+        (vec!["paris", "ohio", "elsewhere"], 14)
+    );
     let Spot { place, ms } = places.spot("m1-00");
-    assert!(place == Some(1) && (ms.unwrap() - 90.2).abs() < 0.1, "{ms:?}");
-    assert_eq!(places.spot("m0-00"), Spot { place: Some(0), ms: Some(0.0) });
+    assert!(
+        place == Some(1) && (ms.unwrap() - 90.2).abs() < 0.1,
+        "{ms:?}"
+    );
+    assert_eq!(
+        places.spot("m0-00"),
+        Spot {
+            place: Some(0),
+            ms: Some(0.0)
+        }
+    );
 }
 
 #[test]
@@ -70,7 +100,11 @@ fn without_tags_places_are_found_by_round_trips() {
     coordinates.coordinates.remove("m1-03");
     places.update("m0-00", &members, &coordinates);
     assert_eq!(names(&places), ["near m0-00", "near m1-02"]);
-    assert_eq!(places.spot("m1-03"), Spot::default(), "the member has not been measured yet");
+    assert_eq!(
+        places.spot("m1-03"),
+        Spot::default(),
+        "the member has not been measured yet"
+    );
     let (members, coordinates) = cluster(&[("", 0.0, 9)]);
     let mut places = Places::default();
     places.update("m0-00", &members, &coordinates);
@@ -104,16 +138,30 @@ fn in_a_small_cluster_each_member_is_a_place() {
 #[test]
 fn a_new_member_is_measured_by_probes_before_its_coordinate_converges() {
     let (members, mut measured) = cluster(&[("", 0.0, 1), ("", 90.0, 1)]);
-    measured.coordinates.values_mut().for_each(|coordinate| coordinate.error = 1.5);
+    measured
+        .coordinates
+        .values_mut()
+        .for_each(|coordinate| coordinate.error = 1.5);
     let mut places = Places::default();
     places.update("m0-00", &members, &measured);
-    assert_eq!((places.spot("m1-00").ms, places.all()[0].trips[1]), (None, None));
+    assert_eq!(
+        (places.spot("m1-00").ms, places.all()[0].trips[1]),
+        (None, None)
+    );
     let rtt = Some(Duration::from_micros(812));
-    measured
-        .answers
-        .insert("m1-00".into(), LastAnswer { at: Time::ZERO, rtt, way: thane::AnswerWay::Direct });
+    measured.answers.insert(
+        "m1-00".into(),
+        LastAnswer {
+            at: Time::ZERO,
+            rtt,
+            way: thane::AnswerWay::Direct,
+        },
+    );
     places.update("m0-00", &members, &measured);
-    assert_eq!((places.spot("m1-00").ms, places.all()[0].trips[1]), (Some(0.81), Some(0.81)));
+    assert_eq!(
+        (places.spot("m1-00").ms, places.all()[0].trips[1]),
+        (Some(0.81), Some(0.81))
+    );
 }
 
 #[test]
@@ -130,12 +178,27 @@ fn a_place_is_silent_when_its_members_fail_together() {
         let silent = places.silent(&members);
         silent
             .into_iter()
-            .map(|silence| (silence.place, silence.failed.len(), silence.members, silence.since))
+            .map(|silence| {
+                (
+                    silence.place,
+                    silence.failed.len(),
+                    silence.members,
+                    silence.since,
+                )
+            })
             .collect::<Vec<_>>()
     };
-    assert_eq!(fail(9, 4, &[100, 100, 101, 102]), [], "two of the location's members remain");
+    assert_eq!(
+        fail(9, 4, &[100, 100, 101, 102]),
+        [],
+        "two of the location's members remain"
+    );
     assert_eq!(fail(13, 1, &[103]), [("ohio".to_owned(), 5, 6, at(100))]);
-    assert_eq!(fail(9, 5, &[100, 900, 1700, 2500, 3300]), [], "the failures are spread over an hour");
+    assert_eq!(
+        fail(9, 5, &[100, 900, 1700, 2500, 3300]),
+        [],
+        "the failures are spread over an hour"
+    );
 }
 
 proptest! {

@@ -26,7 +26,9 @@ fn hcl_and_both_json_forms_mean_the_same() {
 
 #[test]
 fn consuls_query_rule_covers_only_prepared_queries() {
-    let rules = parse("p.hcl", r#"query_prefix "" { policy = "write" }"#).unwrap().rules;
+    let rules = parse("p.hcl", r#"query_prefix "" { policy = "write" }"#)
+        .unwrap()
+        .rules;
     assert!(rules.allows(Kind::Query, "geo", Level::Write));
     assert!(!rules.allows_any(Kind::MemberQuery, Level::Read));
 }
@@ -34,33 +36,62 @@ fn consuls_query_rule_covers_only_prepared_queries() {
 #[test]
 fn rules_for_the_service_mesh_are_ignored_with_a_warning() {
     let text = "mesh = \"write\"\npeering = \"read\"\nservice \"web\" {\n  policy = \"read\"\n  intentions = \"write\"\n}";
-    let PolicyFile { rules, warnings, .. } = parse("p.hcl", text).unwrap();
+    let PolicyFile {
+        rules, warnings, ..
+    } = parse("p.hcl", text).unwrap();
     assert_eq!(render(&rules), "service \"web\" { policy = \"read\" }\n");
-    let places: Vec<_> = warnings.iter().filter_map(|warning| warning.split(": ").next()).collect();
+    let places: Vec<_> = warnings
+        .iter()
+        .filter_map(|warning| warning.split(": ").next())
+        .collect();
     assert_eq!(places, ["p.hcl:1:1", "p.hcl:2:1", "p.hcl:5:3"]);
 }
 
 #[test]
 fn only_the_rules_for_the_default_namespace_and_partition_count() {
-    let key = |prefix: &str, policy: &str| format!("key_prefix \"{prefix}\" {{ policy = \"{policy}\" }}\n");
+    let key = |prefix: &str, policy: &str| {
+        format!("key_prefix \"{prefix}\" {{ policy = \"{policy}\" }}\n")
+    };
     let read = key("", "read");
     let write = key("", "write");
     let secret = key("secret/", "deny");
     for (text, expected) in [
-        (format!("identity_prefix \"\" {{ policy = \"write\" }}\n{read}"), read.clone()),
         (
-            format!("partition_prefix \"\" {{\nmesh = \"read\"\nnamespace_prefix \"def\" {{\n{read}}}\n}}"),
+            format!("identity_prefix \"\" {{ policy = \"write\" }}\n{read}"),
             read.clone(),
         ),
-        (format!("{read}namespace \"default\" {{\npolicy = \"write\"\n{write}}}"), write.clone()),
         (
-            format!("{read}namespace \"team\" {{\n{write}{secret}}}\nnamespace \"def\" {{\n{write}}}"),
+            format!(
+                "partition_prefix \"\" {{\nmesh = \"read\"\nnamespace_prefix \"def\" {{\n{read}}}\n}}"
+            ),
             read.clone(),
         ),
-        (format!("partition \"other\" {{\nnamespace \"default\" {{\n{write}}}\n}}"), String::new()),
+        (
+            format!("{read}namespace \"default\" {{\npolicy = \"write\"\n{write}}}"),
+            write.clone(),
+        ),
+        (
+            format!(
+                "{read}namespace \"team\" {{\n{write}{secret}}}\nnamespace \"def\" {{\n{write}}}"
+            ),
+            read.clone(),
+        ),
+        (
+            format!("partition \"other\" {{\nnamespace \"default\" {{\n{write}}}\n}}"),
+            String::new(),
+        ),
         // A looser block cannot widen a closer one, but it can narrow it.
-        (format!("{read}namespace_prefix \"\" {{\n{write}{secret}}}"), format!("{read}{secret}")),
-        (format!("namespace_prefix \"\" {{\n{}}}\n{secret}", key("secret/a", "read")), secret.clone()),
+        (
+            format!("{read}namespace_prefix \"\" {{\n{write}{secret}}}"),
+            format!("{read}{secret}"),
+        ),
+        (
+            format!(
+                "namespace_prefix \"\" {{\n{}}}\n{secret}",
+                key("secret/a", "read")
+            ),
+            secret.clone(),
+        ),
     ] {
         assert_eq!(rendered(&text), expected, "{text}");
     }
@@ -73,24 +104,48 @@ fn every_error_names_its_file_and_line() {
             "\nkey_prefx \"a\" { policy = \"read\" }",
             "p.hcl:2:1: unknown rule \"key_prefx\"; did you mean \"key_prefix\"?",
         ),
-        ("namespace \"default\" { kee = \"read\" }", "p.hcl:1:23: unknown rule \"kee\""),
-        ("namespace_prefix \"\" { policy = \"deny\" }", "p.hcl:1:23: Thane cannot deny a whole namespace"),
-        ("operator_prefix \"\" { policy = \"read\" }", "p.hcl:1:1: unknown rule \"operator_prefix\""),
-        ("key \"a\" {\n policy = \"all\"\n}", "p.hcl:2:11: invalid policy \"all\"; use"),
-        ("key \"a\" { polcy = \"read\" }", "p.hcl:1:11: unknown field \"polcy\"; did you mean \"policy\"?"),
+        (
+            "namespace \"default\" { kee = \"read\" }",
+            "p.hcl:1:23: unknown rule \"kee\"",
+        ),
+        (
+            "namespace_prefix \"\" { policy = \"deny\" }",
+            "p.hcl:1:23: Thane cannot deny a whole namespace",
+        ),
+        (
+            "operator_prefix \"\" { policy = \"read\" }",
+            "p.hcl:1:1: unknown rule \"operator_prefix\"",
+        ),
+        (
+            "key \"a\" {\n policy = \"all\"\n}",
+            "p.hcl:2:11: invalid policy \"all\"; use",
+        ),
+        (
+            "key \"a\" { polcy = \"read\" }",
+            "p.hcl:1:11: unknown field \"polcy\"; did you mean \"policy\"?",
+        ),
         (
             "key \"a\" { policy = \"write\"\nsentinel { code = \"\" } }",
             "p.hcl:2:1: unknown field \"sentinel\"",
         ),
         ("key \"a\" {}", "p.hcl:1:5: the rule has no policy"),
-        ("key = \"read\"", "p.hcl:1:7: write this rule as: key \"NAME\""),
-        ("key { policy = \"read\" }", "p.hcl:1:16: write this rule as"),
+        (
+            "key = \"read\"",
+            "p.hcl:1:7: write this rule as: key \"NAME\"",
+        ),
+        (
+            "key { policy = \"read\" }",
+            "p.hcl:1:16: write this rule as",
+        ),
         ("acl = true", "p.hcl:1:7: invalid policy \"true\""),
         ("key \"a\" {\n", "p.hcl:1:9: this { is never closed"),
         ("{\n\"key\": }", "p.hcl:2:"),
     ] {
         let errors = parse("p.hcl", text).unwrap_err();
-        assert!(matches!(&errors[..], [error] if error.starts_with(expected)), "{text}: {errors:?}");
+        assert!(
+            matches!(&errors[..], [error] if error.starts_with(expected)),
+            "{text}: {errors:?}"
+        );
     }
     assert_eq!(parse("p.hcl", "a = 1\nb = 2").unwrap_err().len(), 2);
 }
@@ -118,9 +173,12 @@ fn a_rule_that_looks_like_a_prefix_gets_a_warning() {
         (r#"query """#, None),
         (r#"service "web""#, None),
     ] {
-        let PolicyFile { rules, warnings, .. } =
-            parse("p.hcl", &format!("{rule} {{ policy = \"deny\" }}")).unwrap();
-        let suggested = warnings.first().and_then(|it| it.split_once("did you mean ")?.1.strip_suffix('?'));
+        let PolicyFile {
+            rules, warnings, ..
+        } = parse("p.hcl", &format!("{rule} {{ policy = \"deny\" }}")).unwrap();
+        let suggested = warnings
+            .first()
+            .and_then(|it| it.split_once("did you mean ")?.1.strip_suffix('?'));
         assert_eq!((suggested, rules.iter().len()), (meant, 1), "{rule}");
     }
 }

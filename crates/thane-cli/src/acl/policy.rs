@@ -9,7 +9,9 @@ use thane_term::output::{Failure, Output};
 
 use crate::connection::connect;
 use crate::operator::checkpoint::sign_if_due;
-use crate::signed_change::{SignedChange, fetch, read_text, refuse_on_terminal, warn, with_operator_key};
+use crate::signed_change::{
+    SignedChange, fetch, read_text, refuse_on_terminal, warn, with_operator_key,
+};
 
 pub(super) fn flags() -> FlagSet {
     with_operator_key(FlagSet::new(
@@ -30,22 +32,34 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         ["set", name, file] => set(parsed, name, file, output),
         ["show", name] => show(parsed, name, output),
         ["delete", name] => delete(parsed, name, output),
-        _ => Err(Failure::Usage("Specify 'set NAME FILE', 'show NAME' or 'delete NAME'.")),
+        _ => Err(Failure::Usage(
+            "Specify 'set NAME FILE', 'show NAME' or 'delete NAME'.",
+        )),
     }
 }
 
 fn set(parsed: &Parsed, name: &str, file: &str, output: &mut Output) -> Result<(), Failure> {
-    let PolicyFile { rules, warnings, .. } =
-        policy_file::parse(file, &read_text(file)?).map_err(|errors| Failure::new(errors.join("\n")))?;
+    let PolicyFile {
+        rules, warnings, ..
+    } = policy_file::parse(file, &read_text(file)?)
+        .map_err(|errors| Failure::new(errors.join("\n")))?;
     for warning in &warnings {
         warn(warning);
     }
     if rules.iter().len() == 0 {
-        warn(&format!("'{file}' has no rules, so the policy grants nothing"));
+        warn(&format!(
+            "'{file}' has no rules, so the policy grants nothing"
+        ));
     }
     let mut change = SignedChange::begin_edit(parsed, "setting the policy")?;
-    let done = if change.known.policy(name).is_some() { "Updated" } else { "Created" };
-    let signed = change.key.set_policy(&change.known, name, &rules, SystemTime::now());
+    let done = if change.known.policy(name).is_some() {
+        "Updated"
+    } else {
+        "Created"
+    };
+    let signed = change
+        .key
+        .set_policy(&change.known, name, &rules, SystemTime::now());
     if signed.is_ok() {
         sign_if_due(parsed, &mut change)?;
     }
@@ -56,7 +70,10 @@ fn set(parsed: &Parsed, name: &str, file: &str, output: &mut Output) -> Result<(
 fn show(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
     let known = fetch(&mut connect(parsed)?, "reading the policy")?;
     let rules = known.policy(name).ok_or_else(|| {
-        Failure::with_hint(format!("There is no policy named '{name}'."), "'thane acl list' lists the names.")
+        Failure::with_hint(
+            format!("There is no policy named '{name}'."),
+            "'thane acl list' lists the names.",
+        )
     })?;
     Ok(output.line(policy_file::render(rules).trim_end())?)
 }
@@ -65,14 +82,22 @@ fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
     let change = SignedChange::begin_edit(parsed, "deleting the policy")?;
     let now = SystemTime::now();
     let valid = change.known.tokens().filter(|token| !token.is_expired(now));
-    let users: Vec<_> = valid.filter(|token| token.policies.iter().any(|policy| policy == name)).collect();
-    let mut gains: Vec<_> = users.iter().filter_map(|token| gain(&change.known, token, name)).collect();
+    let users: Vec<_> = valid
+        .filter(|token| token.policies.iter().any(|policy| policy == name))
+        .collect();
+    let mut gains: Vec<_> = users
+        .iter()
+        .filter_map(|token| gain(&change.known, token, name))
+        .collect();
     let users = users.len();
     let signed = change.key.delete_policy(&change.known, name, now);
     if signed.is_ok() && !gains.is_empty() && !parsed.bool("force") {
         gains.sort_unstable();
         refuse_on_terminal(
-            &format!("deleting '{name}' gives tokens more access: {}", gains.join("; ")),
+            &format!(
+                "deleting '{name}' gives tokens more access: {}",
+                gains.join("; ")
+            ),
             "Revoke these tokens or narrow their other policies first. If they should have that access, add -force.",
         )?;
     }
@@ -88,10 +113,22 @@ fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
 /// Describes the restrictions that would end for a token if one of its policies were deleted.
 fn gain(known: &Snapshot, token: &Token, deleted: &str) -> Option<String> {
     let merged = |skipped: Option<&str>| -> Rules {
-        let names = token.policies.iter().filter(|name| Some(name.as_str()) != skipped);
-        names.filter_map(|name| known.policy(name)).flat_map(|rules| rules.iter().cloned()).collect()
+        let names = token
+            .policies
+            .iter()
+            .filter(|name| Some(name.as_str()) != skipped);
+        names
+            .filter_map(|name| known.policy(name))
+            .flat_map(|rules| rules.iter().cloned())
+            .collect()
     };
-    let lifted: Rules = merged(None).lifted_by(&merged(Some(deleted))).cloned().collect();
-    let rules = policy_file::render(&lifted).lines().collect::<Vec<_>>().join(", ");
+    let lifted: Rules = merged(None)
+        .lifted_by(&merged(Some(deleted)))
+        .cloned()
+        .collect();
+    let rules = policy_file::render(&lifted)
+        .lines()
+        .collect::<Vec<_>>()
+        .join(", ");
     (!rules.is_empty()).then(|| format!("'{}' would no longer be limited by {rules}", token.name))
 }

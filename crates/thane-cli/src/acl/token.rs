@@ -45,30 +45,47 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             Err(Failure::Usage("-secret-file applies only to 'create'."))
         }
         ["rotate", name] => rotate(parsed, name, output),
-        ["revoke", _] if ["policy", "ttl", "secret-file"].iter().any(|flag| parsed.is_set(flag)) => {
-            Err(Failure::Usage("-policy, -ttl and -secret-file apply only to 'create'."))
+        ["revoke", _]
+            if ["policy", "ttl", "secret-file"]
+                .iter()
+                .any(|flag| parsed.is_set(flag)) =>
+        {
+            Err(Failure::Usage(
+                "-policy, -ttl and -secret-file apply only to 'create'.",
+            ))
         }
         ["revoke", name] => revoke(parsed, name, output),
-        _ => Err(Failure::Usage("Specify 'create NAME', 'rotate NAME' or 'revoke NAME'.")),
+        _ => Err(Failure::Usage(
+            "Specify 'create NAME', 'rotate NAME' or 'revoke NAME'.",
+        )),
     }
 }
 
 fn new_token(parsed: &Parsed, name: &str) -> Result<NewToken, Failure> {
-    let policies = parsed.list("policy").iter().flat_map(|names| names.split(','));
+    let policies = parsed
+        .list("policy")
+        .iter()
+        .flat_map(|names| names.split(','));
     let mut token = NewToken::generate(name, policies)
         .map_err(|error| Failure::new(format!("Error creating the token: {error}")))?;
     if parsed.is_set("secret-file") {
-        read_text(parsed.string("secret-file"))?.trim().clone_into(&mut token.secret);
+        read_text(parsed.string("secret-file"))?
+            .trim()
+            .clone_into(&mut token.secret);
     }
     // A negative TTL becomes zero, which is rejected.
-    token.ttl = parsed.is_set("ttl").then(|| parsed.duration("ttl").to_std().unwrap_or_default());
+    token.ttl = parsed
+        .is_set("ttl")
+        .then(|| parsed.duration("ttl").to_std().unwrap_or_default());
     Ok(token)
 }
 
 fn create(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
     let token = new_token(parsed, name)?;
     let mut change = SignedChange::begin_with_any_token(parsed, "creating the token")?;
-    let signed = change.key.create_token(&change.known, &token, SystemTime::now());
+    let signed = change
+        .key
+        .create_token(&change.known, &token, SystemTime::now());
     if signed.is_ok() {
         sign_if_due(parsed, &mut change)?;
     }
@@ -83,12 +100,23 @@ fn rotate(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
     let mut change = SignedChange::begin_with_any_token(parsed, "rotating the token")?;
     let known = &change.known;
     let now = SystemTime::now();
-    let (policies, ttl) = match known.tokens().filter(|it| it.name == name).max_by_key(|it| it.signed) {
-        Some(old) => (old.policies.clone(), old.expires.and_then(|end| end.duration_since(old.signed).ok())),
+    let (policies, ttl) = match known
+        .tokens()
+        .filter(|it| it.name == name)
+        .max_by_key(|it| it.signed)
+    {
+        Some(old) => (
+            old.policies.clone(),
+            old.expires
+                .and_then(|end| end.duration_since(old.signed).ok()),
+        ),
         None if name == ADMIN => (vec![ADMIN.to_owned()], None),
         None => {
             let problem = format!("There is no token named '{name}'.");
-            return Err(Failure::with_hint(problem, "'thane acl list' shows the tokens."));
+            return Err(Failure::with_hint(
+                problem,
+                "'thane acl list' shows the tokens.",
+            ));
         }
     };
     token.ttl = token.ttl.or(ttl);
@@ -96,7 +124,9 @@ fn rotate(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
         token.policies = policies;
     }
     let with_env = directory.as_ref().filter(|directory| {
-        let current = directory.admin_token().and_then(|id| known.tokens().find(|it| it.id == id));
+        let current = directory
+            .admin_token()
+            .and_then(|id| known.tokens().find(|it| it.id == id));
         current.is_some_and(|it| it.name == name)
             || name == ADMIN && current.is_none_or(|it| it.is_expired(now))
     });
@@ -133,8 +163,14 @@ fn report(
             "Check -ttl and the clocks of both hosts. Then revoke the token, and create it again.",
         ));
     }
-    for policy in token.policies.iter().filter(|policy| change.known.policy(policy).is_none()) {
-        warn(&format!("there is no policy named '{policy}', so it grants nothing until it is set"));
+    for policy in token
+        .policies
+        .iter()
+        .filter(|policy| change.known.policy(policy).is_none())
+    {
+        warn(&format!(
+            "there is no policy named '{policy}', so it grants nothing until it is set"
+        ));
     }
     if token.policies.is_empty() {
         warn("the token has no -policy, so it grants nothing");
@@ -152,7 +188,10 @@ fn is_refused(parsed: &Parsed, secret: &str) -> bool {
 fn revoke(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
     let mut change = SignedChange::begin_edit(parsed, "revoking the token")?;
     let now = SystemTime::now();
-    let is_own = change.known.token(&token(parsed), now).is_some_and(|own| own.name == name);
+    let is_own = change
+        .known
+        .token(&token(parsed), now)
+        .is_some_and(|own| own.name == name);
     let signed = change.key.revoke_token(&change.known, name, now);
     submit(parsed, &mut change, signed)?;
     if is_own {

@@ -8,54 +8,111 @@ use crate::encoding::{Format, as_json};
 
 const ABSENT: &str = "not included";
 
-pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn summary(
+    summary: &Summary,
+    format: Format,
+    output: &mut Output,
+) -> Result<(), Failure> {
     if format == Format::Json {
         return Ok(output.line(&as_json(summary)?)?);
     }
-    let Summary { manifest, revision, consistent, store, topics, catalog, queries, operator, .. } = summary;
-    let cell = manifest.cell.as_ref().map(|cell| format!(" in cell {cell}")).unwrap_or_default();
-    let stale = if manifest.stale { ", without contacting the voters" } else { "" };
-    let consistent = consistent.as_ref().zip(*revision).map(|(section, revision)| {
-        format!("{}, {}, at revision {revision}", count(section.keys, "key"), size(section.bytes))
-    });
+    let Summary {
+        manifest,
+        revision,
+        consistent,
+        store,
+        topics,
+        catalog,
+        queries,
+        operator,
+        ..
+    } = summary;
+    let cell = manifest
+        .cell
+        .as_ref()
+        .map(|cell| format!(" in cell {cell}"))
+        .unwrap_or_default();
+    let stale = if manifest.stale {
+        ", without contacting the voters"
+    } else {
+        ""
+    };
+    let consistent = consistent
+        .as_ref()
+        .zip(*revision)
+        .map(|(section, revision)| {
+            format!(
+                "{}, {}, at revision {revision}",
+                count(section.keys, "key"),
+                size(section.bytes)
+            )
+        });
     let topics = topics.as_ref().map(|topics| {
         let messages = count(topics.iter().map(|topic| topic.messages).sum(), "message");
         let bytes = size(topics.iter().map(|topic| topic.bytes).sum());
-        format!("{}, {messages}, {bytes}", count(topics.len() as u64, "topic"))
+        format!(
+            "{}, {messages}, {bytes}",
+            count(topics.len() as u64, "topic")
+        )
     });
     let describe = |section: Option<&Keys>, counted: fn(u64) -> String| {
         section.map(|section| format!("{}, {}", counted(section.keys), size(section.bytes)))
     };
     let rows = [
-        ("created", Some(format!("{} by {}{cell}{stale}", manifest.created, manifest.member))),
-        ("format", Some(format!("{} (Thane {})", manifest.format, manifest.release))),
+        (
+            "created",
+            Some(format!(
+                "{} by {}{cell}{stale}",
+                manifest.created, manifest.member
+            )),
+        ),
+        (
+            "format",
+            Some(format!("{} (Thane {})", manifest.format, manifest.release)),
+        ),
         ("consistent", consistent),
         ("store", describe(store.as_ref(), |keys| count(keys, "key"))),
         ("topics", topics),
-        ("catalog", describe(catalog.as_ref(), |keys| count(keys, "external record"))),
+        (
+            "catalog",
+            describe(catalog.as_ref(), |keys| count(keys, "external record")),
+        ),
         ("queries", describe(queries.as_ref(), prepared_queries)),
-        ("operator", describe(operator.as_ref(), |keys| count(keys, "operator record"))),
+        (
+            "operator",
+            describe(operator.as_ref(), |keys| count(keys, "operator record")),
+        ),
     ];
-    let rows = rows.map(|(name, text)| [name.to_owned(), text.unwrap_or_else(|| ABSENT.to_owned())]);
+    let rows =
+        rows.map(|(name, text)| [name.to_owned(), text.unwrap_or_else(|| ABSENT.to_owned())]);
     Ok(output.table(&rows, 1, |_column, _cell| None)?)
 }
 
 pub(super) fn restored(report: &RestoreReport, output: &mut Output) -> Result<(), Failure> {
     let mut lines = Vec::new();
     if let Some((keys, revision)) = report.consistent_keys.zip(report.revision) {
-        lines.push(format!("Restored {} at revision {revision}.", count(keys, "consistent key")));
+        lines.push(format!(
+            "Restored {} at revision {revision}.",
+            count(keys, "consistent key")
+        ));
     }
     if let Some(keys) = report.store_keys {
         lines.push(format!("Restored {} to the store.", count(keys, "key")));
     }
     if let Some(entries) = report.catalog_entries {
-        lines.push(format!("Restored {} to the catalog.", count(entries, "external record")));
+        lines.push(format!(
+            "Restored {} to the catalog.",
+            count(entries, "external record")
+        ));
     }
     if let Some(queries) = report.prepared_queries.filter(|queries| *queries > 0) {
         lines.push(format!("Restored {}.", prepared_queries(queries)));
     }
     if let Some(records) = report.operator_records {
-        lines.push(format!("Restored {}.", count(records, "missing operator record")));
+        lines.push(format!(
+            "Restored {}.",
+            count(records, "missing operator record")
+        ));
     }
     if let Some((topics, messages)) = report.topics.zip(report.messages) {
         lines.push(format!(
@@ -80,7 +137,10 @@ fn count(number: u64, noun: &str) -> String {
 }
 
 fn prepared_queries(number: u64) -> String {
-    format!("{number} prepared {}", if number == 1 { "query" } else { "queries" })
+    format!(
+        "{number} prepared {}",
+        if number == 1 { "query" } else { "queries" }
+    )
 }
 
 fn size(bytes: u64) -> String {

@@ -16,7 +16,9 @@ impl Target {
     pub(super) fn create(path: &Path) -> io::Result<Self> {
         // A rename would replace a device or a pipe instead of writing to it.
         if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
-            return Err(io::Error::other("it is not a regular file; use - to write to standard output"));
+            return Err(io::Error::other(
+                "it is not a regular file; use - to write to standard output",
+            ));
         }
         // If the path is a symbolic link, write to its target so that the link is preserved.
         let path = fs::canonicalize(path).unwrap_or_else(|_new| path.to_owned());
@@ -29,7 +31,11 @@ impl Target {
         options.read(true).write(true).create_new(true);
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        Ok(Self { file: options.open(&temporary)?, temporary: temporary.into(), path })
+        Ok(Self {
+            file: options.open(&temporary)?,
+            temporary: temporary.into(),
+            path,
+        })
     }
 
     pub(super) fn append(&mut self, data: &[u8]) -> io::Result<()> {
@@ -45,9 +51,13 @@ impl Target {
 
     pub(super) fn commit(self) -> io::Result<()> {
         fs::rename(&self.temporary, &self.path)?;
-        let directory = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let directory = self
+            .path
+            .parent()
+            .filter(|parent| !parent.as_os_str().is_empty());
         // Ignore errors: not every file system can sync a directory, and the file itself is complete.
-        _ = File::open(directory.unwrap_or(Path::new("."))).and_then(|directory| directory.sync_all());
+        _ = File::open(directory.unwrap_or(Path::new(".")))
+            .and_then(|directory| directory.sync_all());
         Ok(())
     }
 }

@@ -18,7 +18,12 @@ fn record(ago_s: i64, state: &str, kind: &str, text: &str) -> EvidenceRecord {
 }
 
 fn failed() -> Explanation {
-    let mut probe = record(17, "suspect", "probe-failed", "no answer to web-1's own probe");
+    let mut probe = record(
+        17,
+        "suspect",
+        "probe-failed",
+        "no answer to web-1's own probe",
+    );
     probe.by = vec!["web-1".to_owned()];
     probe.path = "local".to_owned();
     probe.health = 1;
@@ -26,8 +31,12 @@ fn failed() -> Explanation {
     probe.relays = ["db-1", "db-2", "web-2"].map(str::to_owned).into();
     probe.nacked = ["db-1", "web-2"].map(str::to_owned).into();
     probe.tcp = "refused".to_owned();
-    let mut expired =
-        record(12, "dead", "suspicion-expired", "it did not refute within 4.8s, so web-1 declared it failed");
+    let mut expired = record(
+        12,
+        "dead",
+        "suspicion-expired",
+        "it did not refute within 4.8s, so web-1 declared it failed",
+    );
     expired.by = vec!["web-1".to_owned(), "db-2".to_owned()];
     expired.path = "local".to_owned();
     expired.timeout_ns = Some(4_800_000_000);
@@ -60,7 +69,8 @@ fn failed() -> Explanation {
         }),
         evidence: vec![joined, probe, expired],
         advice: vec![
-            "TCP to 10.0.0.3:7946 was refused: the host is up, but nothing is listening.".to_owned(),
+            "TCP to 10.0.0.3:7946 was refused: the host is up, but nothing is listening."
+                .to_owned(),
         ],
     }
 }
@@ -103,7 +113,10 @@ web-1 has recorded no state changes for db-1.";
     why.reached_at = "192.168.7.3:7946".to_owned();
     why.network = "site".to_owned();
     let text = as_text(&why, &TimeZone::UTC, 100);
-    assert_eq!(text.lines().nth(1), Some("web-1 reaches it at 192.168.7.3:7946, on network site."));
+    assert_eq!(
+        text.lines().nth(1),
+        Some("web-1 reaches it at 192.168.7.3:7946, on network site.")
+    );
 }
 
 #[test]

@@ -7,7 +7,9 @@ use thane::identity::{Grant, PublicKey, Role, format_key, parse_key};
 use thane_api::documents::identity::{PUBLISHER, VALID};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
-use thane_wire::rpc::{ListIdentities, MemberIdentity, MemberStatus, OrderStatus, OrderVoter, VoterState};
+use thane_wire::rpc::{
+    ListIdentities, MemberIdentity, MemberStatus, OrderStatus, OrderVoter, VoterState,
+};
 
 use super::census::{Census, has_left, list};
 use super::close::close_token;
@@ -29,12 +31,18 @@ pub(super) fn flags() -> FlagSet {
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let [wanted] = parsed.args() else { return Err(Failure::Usage("Specify exactly one member.")) };
+    let [wanted] = parsed.args() else {
+        return Err(Failure::Usage("Specify exactly one member."));
+    };
     if wanted.is_empty() {
         return Err(Failure::Usage("The member's name is empty."));
     }
     let mut change = SignedChange::begin_identities(parsed, "revoking the member")?;
-    let Found { key, member, other_cell } = find(&mut change, wanted)?;
+    let Found {
+        key,
+        member,
+        other_cell,
+    } = find(&mut change, wanted)?;
     if member.role == Role::Voter.as_str() && !parsed.bool("force") {
         ensure_quorum_survives(parsed, &member.name, other_cell.clone())?;
     }
@@ -48,10 +56,20 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         warn_of_tokens(&mut change, &member)?;
     }
     // Revoke the member first, so that an unresponsive cell cannot delay the revocation.
-    let signed = change.key.revoke_member(&change.known, &key, &member.name, SystemTime::now());
+    let signed = change
+        .key
+        .revoke_member(&change.known, &key, &member.name, SystemTime::now());
     change.submit_part(signed.map(|record| vec![record]))?;
-    let revoked = if change.is_dry_run { "Would revoke" } else { "Revoked" };
-    let name = if member.name.is_empty() { String::new() } else { format!(" of member '{}'", member.name) };
+    let revoked = if change.is_dry_run {
+        "Would revoke"
+    } else {
+        "Revoked"
+    };
+    let name = if member.name.is_empty() {
+        String::new()
+    } else {
+        format!(" of member '{}'", member.name)
+    };
     output.line(&format!("{revoked} the key {}{name}.", format_key(&key)))?;
     if member.role == Role::Voter.as_str() {
         output.line(&format!(
@@ -81,24 +99,42 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             "Find the token with 'thane identity list', and close it with 'thane identity close-token'.",
         ));
     };
-    Ok(close_token(&mut change, &token, Some(&member.name))?.iter().try_for_each(|line| output.line(line))?)
+    Ok(close_token(&mut change, &token, Some(&member.name))?
+        .iter()
+        .try_for_each(|line| output.line(line))?)
 }
 
 /// Without a quorum, the voters could not even remove the revoked voter.
-fn ensure_quorum_survives(parsed: &Parsed, name: &str, cell: Option<String>) -> Result<(), Failure> {
+fn ensure_quorum_survives(
+    parsed: &Parsed,
+    name: &str,
+    cell: Option<String>,
+) -> Result<(), Failure> {
     let mut client = connect(parsed)?.in_cell(cell);
     // A cell that has no voters, or does not respond, must not prevent a revocation.
-    let (Ok(list), Ok(voters)) = (client.call(&ListIdentities::default()), client.call(&OrderStatus)) else {
+    let (Ok(list), Ok(voters)) = (
+        client.call(&ListIdentities::default()),
+        client.call(&OrderStatus),
+    ) else {
         return Ok(());
     };
-    let is_alive =
-        |name: &str| list.members.iter().any(|it| it.name == name && it.status == MemberStatus::Alive);
-    let Some(working) = short_of_quorum(&voters, name, is_alive) else { return Ok(()) };
+    let is_alive = |name: &str| {
+        list.members
+            .iter()
+            .any(|it| it.name == name && it.status == MemberStatus::Alive)
+    };
+    let Some(working) = short_of_quorum(&voters, name, is_alive) else {
+        return Ok(());
+    };
     Err(Failure::with_hint(
         format!(
             "Nothing was changed, because the voters would lose their quorum without '{name}', and all members would \
              lose locks and consistent keys. The other voters that are working: {}.",
-            if working.is_empty() { "none".to_owned() } else { working.join(", ") }
+            if working.is_empty() {
+                "none".to_owned()
+            } else {
+                working.join(", ")
+            }
         ),
         format!(
             "First repair or add a voter (see 'thane voters status'), or run 'thane voters remove {name}'. To revoke \
@@ -119,15 +155,29 @@ fn short_of_quorum<'a>(
             && it.problem.is_empty()
             && it.decided > 0
     };
-    voters.chunk_by(|a, b| a.group == b.group).find_map(|group| {
-        let group: Vec<_> = group.iter().filter(|it| it.state != VoterState::Learns).collect();
-        let alive: Vec<_> = group.iter().copied().filter(|it| is_alive(&it.member)).collect();
-        let others = alive.iter().copied().filter(|it| it.member != name && works(it));
-        let others: Vec<_> = others.map(|it| it.member.as_str()).collect();
-        let needed = group.len() / 2 + 1;
-        (alive.len() >= needed && alive.iter().any(|it| it.member == name) && others.len() < needed)
-            .then_some(others)
-    })
+    voters
+        .chunk_by(|a, b| a.group == b.group)
+        .find_map(|group| {
+            let group: Vec<_> = group
+                .iter()
+                .filter(|it| it.state != VoterState::Learns)
+                .collect();
+            let alive: Vec<_> = group
+                .iter()
+                .copied()
+                .filter(|it| is_alive(&it.member))
+                .collect();
+            let others = alive
+                .iter()
+                .copied()
+                .filter(|it| it.member != name && works(it));
+            let others: Vec<_> = others.map(|it| it.member.as_str()).collect();
+            let needed = group.len() / 2 + 1;
+            (alive.len() >= needed
+                && alive.iter().any(|it| it.member == name)
+                && others.len() < needed)
+                .then_some(others)
+        })
 }
 
 /// Warns of the machines that closing the member's token would refuse, and of other tokens for the member's name. A
@@ -136,7 +186,10 @@ fn warn_of_tokens(change: &mut SignedChange, member: &MemberIdentity) -> Result<
     if member.name.is_empty() {
         return Ok(());
     }
-    let request = ListIdentities { member: member.key.clone(), ..ListIdentities::default() };
+    let request = ListIdentities {
+        member: member.key.clone(),
+        ..ListIdentities::default()
+    };
     let is_reserved_against = |id: &str| {
         let of_token = change
             .known
@@ -144,9 +197,15 @@ fn warn_of_tokens(change: &mut SignedChange, member: &MemberIdentity) -> Result<
             .iter()
             .filter(|record| parse_key(id).is_some_and(|id| record.id()[..] == id));
         member.role == Role::Voter.as_str()
-            && of_token.filter_map(Grant::of).any(|grant| grant.excludes_voters())
+            && of_token
+                .filter_map(Grant::of)
+                .any(|grant| grant.excludes_voters())
     };
-    for token in list(&mut change.client, &request)?.tokens.iter().filter(|token| !token.is_closed) {
+    for token in list(&mut change.client, &request)?
+        .tokens
+        .iter()
+        .filter(|token| !token.is_closed)
+    {
         let id = &token.id;
         let names = &token.names;
         if *id == member.token && names.ends_with('*') {
@@ -181,9 +240,16 @@ struct Found {
 /// Finds the member with this name or key. Other cells are searched only if the agent's own cell has no match. A key
 /// need not belong to a listed member.
 fn find(change: &mut SignedChange, wanted: &str) -> Result<Found, Failure> {
-    let request = ListIdentities { member: wanted.to_owned(), ..ListIdentities::default() };
+    let request = ListIdentities {
+        member: wanted.to_owned(),
+        ..ListIdentities::default()
+    };
     let own = list(&mut change.client, &request)?;
-    if own.members.iter().any(|member| member.name == own.agent && member.identity != PUBLISHER) {
+    if own
+        .members
+        .iter()
+        .any(|member| member.name == own.agent && member.identity != PUBLISHER)
+    {
         return Err(Failure::with_hint(
             format!(
                 "The agent '{}' cannot revoke itself, because it would be cut off before it has finished.",
@@ -197,12 +263,18 @@ fn find(change: &mut SignedChange, wanted: &str) -> Result<Found, Failure> {
     let mut cells = BTreeMap::new();
     let (members, silent) = if own.members.iter().all(has_left) {
         let census = Census::take(&mut change.client, own, request);
-        cells.extend(census.members_elsewhere().map(|(member, cell)| (member.key.clone(), cell.to_owned())));
+        cells.extend(
+            census
+                .members_elsewhere()
+                .map(|(member, cell)| (member.key.clone(), cell.to_owned())),
+        );
         (census.members().cloned().collect(), census.silent)
     } else {
         (own.members, Vec::new())
     };
-    let with_keys = members.iter().filter_map(|member| Some((parse_key(&member.key)?, member.clone())));
+    let with_keys = members
+        .iter()
+        .filter_map(|member| Some((parse_key(&member.key)?, member.clone())));
     let mut found: BTreeMap<_, _> = with_keys.collect();
     if found.values().any(|member| member.identity != PUBLISHER) {
         found.retain(|_, member| member.identity != PUBLISHER);
@@ -213,13 +285,19 @@ fn find(change: &mut SignedChange, wanted: &str) -> Result<Found, Failure> {
     if found.len() > 1 {
         let keys: Vec<_> = found.keys().map(format_key).collect();
         return Err(Failure::with_hint(
-            format!("Several members are or were named '{wanted}', with these keys: {}.", keys.join(", ")),
+            format!(
+                "Several members are or were named '{wanted}', with these keys: {}.",
+                keys.join(", ")
+            ),
             "Specify the key instead of the name. 'thane identity list -all-cells' shows each member's cell.",
         ));
     }
     let unlisted = || Some((parse_key(wanted)?, MemberIdentity::default()));
-    let locate =
-        |(key, member): (_, MemberIdentity)| Found { key, other_cell: cells.remove(&member.key), member };
+    let locate = |(key, member): (_, MemberIdentity)| Found {
+        key,
+        other_cell: cells.remove(&member.key),
+        member,
+    };
     found.pop_first().or_else(unlisted).map(locate).ok_or_else(|| {
         let (problem, remedy) = if !members.is_empty() {
             ("has no verified identity", "Only a member that runs with -identity can be revoked.")
@@ -253,10 +331,21 @@ mod tests {
             (voter("c", "follows", 9, ""), None),
             (voter("c", "unreachable", 9, ""), Some(vec!["a"])),
             (voter("c", "follows", 0, ""), Some(vec!["a"])),
-            (voter("c", "follows", 9, "it has no working connection to a"), Some(vec!["a"])),
+            (
+                voter("c", "follows", 9, "it has no working connection to a"),
+                Some(vec!["a"]),
+            ),
         ] {
-            let voters = [voter("a", "leads", 9, ""), voter("b", "follows", 9, ""), third];
-            assert_eq!(short_of_quorum(&voters, "b", |_| true), expected, "{voters:?}");
+            let voters = [
+                voter("a", "leads", 9, ""),
+                voter("b", "follows", 9, ""),
+                third,
+            ];
+            assert_eq!(
+                short_of_quorum(&voters, "b", |_| true),
+                expected,
+                "{voters:?}"
+            );
             assert_eq!(short_of_quorum(&voters, "c", |_| true), None, "{voters:?}");
         }
     }

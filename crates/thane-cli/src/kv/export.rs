@@ -29,7 +29,11 @@ pub(super) fn flags() -> FlagSet {
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let prefix = the_prefix(parsed)?;
     let mut keys = Keys::connect(parsed, "reading keys")?;
-    let space = if parsed.bool("shared") { "shared" } else { keys.space.name() };
+    let space = if parsed.bool("shared") {
+        "shared"
+    } else {
+        keys.space.name()
+    };
     let mut request = ExportKeys {
         space: space.to_owned(),
         prefix: prefix.to_owned(),
@@ -38,21 +42,36 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     };
     let client = &mut keys.client;
     let mut page = match client.call(&request) {
-        Err(error) if is_unsupported(parsed, &error) => return export_from_earlier_release(parsed, output),
+        Err(error) if is_unsupported(parsed, &error) => {
+            return export_from_earlier_release(parsed, output);
+        }
         first => first.map_err(|error| failed("reading keys", &error))?,
     };
     // Another cell keeps no state between requests, so its pages may come from different moments.
     let first_revision = page.revision;
     let mut is_atomic = true;
     loop {
-        write(parsed, page.keys.iter().map(|ExportedKey { entry, flags }| (entry, *flags)), output)?;
-        let Some(last) = page.keys.last().filter(|_| !page.is_last) else { break };
+        write(
+            parsed,
+            page.keys
+                .iter()
+                .map(|ExportedKey { entry, flags }| (entry, *flags)),
+            output,
+        )?;
+        let Some(last) = page.keys.last().filter(|_| !page.is_last) else {
+            break;
+        };
         request.after.clone_from(&last.entry.key);
-        page = client.call(&request).map_err(|error| failed("reading keys", &error))?;
-        is_atomic &= cell(parsed).is_none() || space == "consistent" && page.revision == first_revision;
+        page = client
+            .call(&request)
+            .map_err(|error| failed("reading keys", &error))?;
+        is_atomic &=
+            cell(parsed).is_none() || space == "consistent" && page.revision == first_revision;
     }
     if !is_atomic {
-        complain(&format!("{NOT_ATOMIC} For an atomic export, connect to an agent of that cell.\n"));
+        complain(&format!(
+            "{NOT_ATOMIC} For an atomic export, connect to an agent of that cell.\n"
+        ));
     }
     if page.is_stale {
         complain(
@@ -84,9 +103,11 @@ fn omission(space: &str, page: &ExportPage) -> Option<&'static str> {
 
 fn export_from_earlier_release(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     // An agent closes the connection after a command that it does not know.
-    for_each_page(&mut Keys::connect(parsed, "reading keys")?, the_prefix(parsed)?, |entries| {
-        write(parsed, entries.iter().map(|entry| (entry, 0)), output)
-    })?;
+    for_each_page(
+        &mut Keys::connect(parsed, "reading keys")?,
+        the_prefix(parsed)?,
+        |entries| write(parsed, entries.iter().map(|entry| (entry, 0)), output),
+    )?;
     complain(&format!(
         "{NOT_ATOMIC} It may also omit flags and the keys behind /v1/kv. Upgrade the agent for complete exports.\n"
     ));
@@ -99,8 +120,14 @@ fn write<'a>(
     output: &mut Output,
 ) -> Result<(), Failure> {
     // Skip the directory entries that each cell writes about itself, because an import would reject them.
-    let keys = keys.filter(|(entry, _)| !(parsed.bool("shared") && entry.key.starts_with(DIRECTORY_PREFIX)));
-    let lines = keys.map(|(entry, flags)| as_json_line(&KeyDocument::exported(entry).with_flags(flags)));
+    let keys = keys
+        .filter(|(entry, _)| !(parsed.bool("shared") && entry.key.starts_with(DIRECTORY_PREFIX)));
+    let lines =
+        keys.map(|(entry, flags)| as_json_line(&KeyDocument::exported(entry).with_flags(flags)));
     let lines: Vec<String> = lines.collect::<Result<_, Failure>>()?;
-    if lines.is_empty() { Ok(()) } else { Ok(output.line(&lines.join("\n"))?) }
+    if lines.is_empty() {
+        Ok(())
+    } else {
+        Ok(output.line(&lines.join("\n"))?)
+    }
 }

@@ -51,16 +51,22 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         [file] if file == "-" => (STDIN, Box::new(io::stdin().lock())),
         [file] => (
             file.as_str(),
-            Box::new(BufReader::new(
-                File::open(file).map_err(|error| Failure::new(format!("Cannot read '{file}': {error}")))?,
-            )),
+            Box::new(BufReader::new(File::open(file).map_err(|error| {
+                Failure::new(format!("Cannot read '{file}': {error}"))
+            })?)),
         ),
         _ => return Err(Failure::Usage("Specify at most one file.")),
     };
     let keys = Keys::connect(parsed, "importing keys")?;
     let default_space = keys.space;
-    let mut import =
-        Import { parsed: parsed.clone(), keys, unit: LINE, waiting: Vec::new(), bytes: 0, count: 0 };
+    let mut import = Import {
+        parsed: parsed.clone(),
+        keys,
+        unit: LINE,
+        waiting: Vec::new(),
+        bytes: 0,
+        count: 0,
+    };
     let mut lines = (1..).zip(as_utf8(name, input)?.lines());
     let mut is_empty = true;
     let mut has_consul_lines = false;
@@ -75,8 +81,14 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             has_consul_lines = has_consul_lines || consul_export::resembles_entry(line);
             let document = serde_json::from_str::<KeyDocument>(line);
             // Earlier releases export the resets of counters, which only apply to the cluster that they come from.
-            if !document.as_ref().is_ok_and(|document| document.key().starts_with(RESETS_PREFIX)) {
-                import.add(number, document.map_err(|error| Error::invalid(error.to_string())))?;
+            if !document
+                .as_ref()
+                .is_ok_and(|document| document.key().starts_with(RESETS_PREFIX))
+            {
+                import.add(
+                    number,
+                    document.map_err(|error| Error::invalid(error.to_string())),
+                )?;
             }
         }
     }
@@ -102,21 +114,32 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 /// Converts UTF-16, which is what `>` writes in `powershell.exe`. UTF-8 is passed through, so that it is read line by line.
 fn as_utf8(name: &str, mut input: Box<dyn BufRead>) -> Result<Box<dyn BufRead>, Failure> {
-    let failed =
-        |reason: &dyn Display| Failure::new(format!("Cannot read '{name}': {reason}. {NOTHING_IMPORTED}"));
+    let failed = |reason: &dyn Display| {
+        Failure::new(format!(
+            "Cannot read '{name}': {reason}. {NOTHING_IMPORTED}"
+        ))
+    };
     let mut bytes = Vec::new();
-    input.by_ref().take(2).read_to_end(&mut bytes).map_err(|error| failed(&error))?;
+    input
+        .by_ref()
+        .take(2)
+        .read_to_end(&mut bytes)
+        .map_err(|error| failed(&error))?;
     if !matches!(bytes[..], [0xff, 0xfe] | [0xfe, 0xff] | [0, _] | [_, 0]) {
         return Ok(Box::new(Cursor::new(bytes).chain(input)));
     }
-    input.read_to_end(&mut bytes).map_err(|error| failed(&error))?;
+    input
+        .read_to_end(&mut bytes)
+        .map_err(|error| failed(&error))?;
     let text = thane_wire::text::decode(&bytes).map_err(|error| failed(&error))?;
     Ok(Box::new(Cursor::new(text.into_owned())))
 }
 
 fn unreadable(line: u64, error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::InvalidData => format!("Line {line} is not valid UTF-8; save the file as UTF-8"),
+        io::ErrorKind::InvalidData => {
+            format!("Line {line} is not valid UTF-8; save the file as UTF-8")
+        }
         _ => format!("Cannot read line {line}: {error}"),
     }
 }
@@ -128,8 +151,14 @@ struct Unit {
     many: &'static str,
 }
 
-const LINE: Unit = Unit { one: "Line", many: "Lines" };
-const ENTRY: Unit = Unit { one: "Entry", many: "Entries" };
+const LINE: Unit = Unit {
+    one: "Line",
+    many: "Lines",
+};
+const ENTRY: Unit = Unit {
+    one: "Entry",
+    many: "Entries",
+};
 
 impl Unit {
     /// Describes the entries that were written before the failed line.
@@ -151,7 +180,10 @@ impl Unit {
             self.before(number)
         };
         remedy::failure(
-            format!("Error writing {} {number}: {error}. {state}", self.one.to_lowercase()),
+            format!(
+                "Error writing {} {number}: {error}. {state}",
+                self.one.to_lowercase()
+            ),
             error,
         )
     }
@@ -180,7 +212,9 @@ struct Waiting {
 
 impl Import {
     fn add_consul_keys(&mut self, name: &str, keys: Vec<ConsulKey>) -> Result<(), Failure> {
-        let Some(first) = keys.first() else { return Ok(()) };
+        let Some(first) = keys.first() else {
+            return Ok(());
+        };
         if chosen(&self.parsed)?.is_none()
             && !self.keys.is_consistent()
             && self.is_consistent_served(&first.key)?
@@ -196,7 +230,10 @@ impl Import {
         }
         self.unit = ENTRY;
         for (number, ConsulKey { key, flags, value }) in (1..).zip(keys) {
-            self.add(number, Ok(KeyDocument::bytes(key, &value).with_flags(flags)))?;
+            self.add(
+                number,
+                Ok(KeyDocument::bytes(key, &value).with_flags(flags)),
+            )?;
         }
         Ok(())
     }
@@ -208,19 +245,31 @@ impl Import {
             Ok(space) => Ok(space == Some(KeySpace::Consistent)),
             Err(error) if is_unsupported(&self.parsed, &error) => Ok(false),
             Err(error) => Err(Failure::with_hint(
-                format!("Cannot find out which keys the agent serves at /v1/kv: {error}. {NOTHING_IMPORTED}"),
+                format!(
+                    "Cannot find out which keys the agent serves at /v1/kv: {error}. {NOTHING_IMPORTED}"
+                ),
                 "Choose the key space yourself, with -consistent or -store.",
             )),
         }
     }
 
     fn add(&mut self, line: u64, document: Result<KeyDocument, Error>) -> Result<(), Failure> {
-        let (edits, flags) = document.and_then(|document| self.edits(document)).map_err(|reason| {
-            self.stop(line, &format!("{} {line} is not a valid key: {reason}", self.unit.one))
-        })?;
+        let (edits, flags) =
+            document
+                .and_then(|document| self.edits(document))
+                .map_err(|reason| {
+                    self.stop(
+                        line,
+                        &format!("{} {line} is not a valid key: {reason}", self.unit.one),
+                    )
+                })?;
         for edit in edits {
             let size = edit.key.len() + edit.name.len() + edit.value.len();
-            let (edits, bytes) = if self.keys.is_consistent() { consistent::BATCH_MAX } else { BATCH_MAX };
+            let (edits, bytes) = if self.keys.is_consistent() {
+                consistent::BATCH_MAX
+            } else {
+                BATCH_MAX
+            };
             if self.waiting.len() == edits || self.bytes + size > bytes {
                 self.write()?;
             }
@@ -242,30 +291,39 @@ impl Import {
             && flags > 0
         {
             let (key, value) = flags_entry(&put.key, &put.value, flags);
-            edits.push(KeyEdit { value, lasts_ms: put.lasts_ms, ..KeyEdit::new(key, EditAction::Put) });
+            edits.push(KeyEdit {
+                value,
+                lasts_ms: put.lasts_ms,
+                ..KeyEdit::new(key, EditAction::Put)
+            });
         }
         Ok((edits, flags))
     }
 
     /// Writes everything before an invalid line, and returns the failure to report.
     fn stop(&mut self, line: u64, problem: &str) -> Failure {
-        self.write().err().unwrap_or_else(|| Failure::new(format!("{problem}. {}", self.unit.before(line))))
+        self.write()
+            .err()
+            .unwrap_or_else(|| Failure::new(format!("{problem}. {}", self.unit.before(line))))
     }
 
     /// Sends the batch.
     fn write(&mut self) -> Result<(), Failure> {
         self.bytes = 0;
         let waiting = std::mem::take(&mut self.waiting);
-        let Some(first) = waiting.first() else { return Ok(()) };
+        let Some(first) = waiting.first() else {
+            return Ok(());
+        };
         match self.send(&waiting) {
             Ok(()) => return Ok(()),
             // Requests are atomic. Sending the lines one by one shows which of them the agent rejects.
-            Err(error @ RpcError::Agent(_)) if error.code() != Some(thane::ErrorCode::UnsupportedCommand) => {
-            }
+            Err(error @ RpcError::Agent(_))
+                if error.code() != Some(thane::ErrorCode::UnsupportedCommand) => {}
             Err(error) => return Err(self.unit.refused(first.line, &error)),
         }
         for edits in waiting.chunk_by(|one, other| one.line == other.line) {
-            self.send(edits).map_err(|error| self.unit.refused(edits[0].line, &error))?;
+            self.send(edits)
+                .map_err(|error| self.unit.refused(edits[0].line, &error))?;
         }
         Ok(())
     }
@@ -278,7 +336,9 @@ impl Import {
                 value: edit.value.clone(),
                 flags: *flags,
             };
-            return self.keys.client.call(&ImportConsistentKeys { keys: batch.iter().map(key).collect() });
+            return self.keys.client.call(&ImportConsistentKeys {
+                keys: batch.iter().map(key).collect(),
+            });
         }
         let edits = batch.iter().map(|waiting| waiting.edit.clone()).collect();
         self.keys.write(edits).map(drop)

@@ -8,8 +8,8 @@ use thane_api::key_space::KeySpace;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, complain};
 use thane_wire::rpc::{
-    FindKeys, KeyEdit, KeyEntry, KeySpaces, KeyUpdates, ReadKeySpaces, ReadKeys, RpcCommand, Shared,
-    WatchConsistentKeys, WatchKeys, WriteKeys,
+    FindKeys, KeyEdit, KeyEntry, KeySpaces, KeyUpdates, ReadKeySpaces, ReadKeys, RpcCommand,
+    Shared, WatchConsistentKeys, WatchKeys, WriteKeys,
 };
 
 use super::consistent;
@@ -20,22 +20,40 @@ const WAIT: Duration = Duration::from_secs(20);
 
 /// Adds `-store` and `-consistent`.
 pub(crate) fn with_spaces(flags: FlagSet) -> FlagSet {
-    flags.bool("store", false, "Use the eventually consistent store, whatever the agent's kv setting.").bool(
-        "consistent",
-        false,
-        "Use the strongly consistent keys, whatever the agent's kv setting.",
-    )
+    flags
+        .bool(
+            "store",
+            false,
+            "Use the eventually consistent store, whatever the agent's kv setting.",
+        )
+        .bool(
+            "consistent",
+            false,
+            "Use the strongly consistent keys, whatever the agent's kv setting.",
+        )
 }
 
 /// Returns the key space that the flags select, if any. The store that all cells share counts as a store.
 pub(super) fn chosen(parsed: &Parsed) -> Result<Option<KeySpace>, Failure> {
     let is_negated = |flag| parsed.is_set(flag) && !parsed.bool(flag);
-    match (parsed.bool("store"), parsed.bool("consistent"), parsed.is_on("shared")) {
-        (true, true, _) => Err(Failure::Usage("-store and -consistent cannot be used together.")),
-        (_, true, true) => Err(Failure::Usage("-shared and -consistent cannot be used together.")),
-        (true, _, true) => Err(Failure::Usage("-shared and -store cannot be used together.")),
+    match (
+        parsed.bool("store"),
+        parsed.bool("consistent"),
+        parsed.is_on("shared"),
+    ) {
+        (true, true, _) => Err(Failure::Usage(
+            "-store and -consistent cannot be used together.",
+        )),
+        (_, true, true) => Err(Failure::Usage(
+            "-shared and -consistent cannot be used together.",
+        )),
+        (true, _, true) => Err(Failure::Usage(
+            "-shared and -store cannot be used together.",
+        )),
         (_, true, _) => Ok(Some(KeySpace::Consistent)),
-        (store, _, shared) if store || shared || is_negated("consistent") => Ok(Some(KeySpace::Store)),
+        (store, _, shared) if store || shared || is_negated("consistent") => {
+            Ok(Some(KeySpace::Store))
+        }
         _ => Ok(is_negated("store").then_some(KeySpace::Consistent)),
     }
 }
@@ -73,7 +91,13 @@ impl Keys {
     pub(super) fn in_space(parsed: &Parsed, space: KeySpace) -> Result<Self, Failure> {
         let client = connection::connect(parsed)?;
         let is_stale = parsed.is_on("stale");
-        Ok(Self { client, space, is_stale, parsed: parsed.clone(), is_old: false })
+        Ok(Self {
+            client,
+            space,
+            is_stale,
+            parsed: parsed.clone(),
+            is_old: false,
+        })
     }
 
     pub(super) fn is_consistent(&self) -> bool {
@@ -87,17 +111,25 @@ impl Keys {
 
     /// Sends a command that earlier releases do not know, and returns the default response for them.
     fn call_if_known<C: RpcCommand>(&mut self, command: &C) -> Result<C::Answer, RpcError> {
-        let response = if self.is_old { None } else { self.try_call(command)? };
+        let response = if self.is_old {
+            None
+        } else {
+            self.try_call(command)?
+        };
         self.is_old = response.is_none();
         Ok(response.unwrap_or_default())
     }
 
     /// Sends a command, and returns `None` if the agent does not know it.
-    pub(crate) fn try_call<C: RpcCommand>(&mut self, command: &C) -> Result<Option<C::Answer>, RpcError> {
+    pub(crate) fn try_call<C: RpcCommand>(
+        &mut self,
+        command: &C,
+    ) -> Result<Option<C::Answer>, RpcError> {
         match self.client.call(command) {
             Err(error) if is_unsupported(&self.parsed, &error) => {
                 // An agent closes the connection after a command that it does not know.
-                self.client = connection::try_connect(&self.parsed).map_err(|_refused| RpcError::Closed)?;
+                self.client =
+                    connection::try_connect(&self.parsed).map_err(|_refused| RpcError::Closed)?;
                 Ok(None)
             }
             response => response.map(Some),
@@ -117,12 +149,22 @@ impl Keys {
     }
 
     pub(crate) fn get(&mut self, key: &str) -> Result<Option<KeyEntry>, RpcError> {
-        Ok(self.read(ReadKeys { prefix: key.to_owned(), is_whole: true, ..ReadKeys::default() })?.pop())
+        Ok(self
+            .read(ReadKeys {
+                prefix: key.to_owned(),
+                is_whole: true,
+                ..ReadKeys::default()
+            })?
+            .pop())
     }
 
     /// Reads the next keys with this prefix. An empty page ends the listing.
     pub(crate) fn page(&mut self, prefix: &str, after: &str) -> Result<Vec<KeyEntry>, RpcError> {
-        self.read(ReadKeys { prefix: prefix.to_owned(), after: after.to_owned(), ..ReadKeys::default() })
+        self.read(ReadKeys {
+            prefix: prefix.to_owned(),
+            after: after.to_owned(),
+            ..ReadKeys::default()
+        })
     }
 
     fn read(&mut self, read: ReadKeys) -> Result<Vec<KeyEntry>, RpcError> {
@@ -147,9 +189,18 @@ impl Keys {
         let wait_ns = WAIT.as_nanos() as u64;
         let is_stale = self.is_stale;
         if self.is_consistent() {
-            self.client.call(&WatchConsistentKeys { prefix, watch, wait_ns, is_stale })
+            self.client.call(&WatchConsistentKeys {
+                prefix,
+                watch,
+                wait_ns,
+                is_stale,
+            })
         } else {
-            self.ask_store(WatchKeys { prefix, watch, wait_ns })
+            self.ask_store(WatchKeys {
+                prefix,
+                watch,
+                wait_ns,
+            })
         }
     }
 
@@ -157,9 +208,17 @@ impl Keys {
     ///
     /// # Errors
     /// If the other space cannot be read now. One that is turned off or closed to the caller has no keys to report.
-    pub(crate) fn elsewhere(&mut self, prefix: &str, is_whole: bool) -> Result<Option<String>, RpcError> {
+    pub(crate) fn elsewhere(
+        &mut self,
+        prefix: &str,
+        is_whole: bool,
+    ) -> Result<Option<String>, RpcError> {
         let other = self.space.other();
-        let find = FindKeys { space: other.name().to_owned(), prefix: prefix.to_owned(), is_whole };
+        let find = FindKeys {
+            space: other.name().to_owned(),
+            prefix: prefix.to_owned(),
+            is_whole,
+        };
         let is_found = !self.parsed.is_on("shared")
             && match self.call_if_known(&find) {
                 Err(RpcError::Agent(error))
@@ -175,7 +234,9 @@ impl Keys {
             (true, key) => format!("'{key}' exists in {there}; add -{flag} to use it."),
             (false, "") => format!("There are keys in {there}; add -{flag} to use them."),
             (false, _) => {
-                format!("There are keys with the prefix '{prefix}' in {there}; add -{flag} to use them.")
+                format!(
+                    "There are keys with the prefix '{prefix}' in {there}; add -{flag} to use them."
+                )
             }
         }))
     }
@@ -190,7 +251,9 @@ impl Keys {
     /// Prints the [`Keys::hint`] on standard error, for a command that succeeds anyway.
     pub(super) fn print_hint(&mut self, prefix: &str, is_whole: bool) {
         if let Some(hint) = self.hint(prefix, is_whole) {
-            let cell = cell(&self.parsed).map(|cell| format!("{cell}: ")).unwrap_or_default();
+            let cell = cell(&self.parsed)
+                .map(|cell| format!("{cell}: "))
+                .unwrap_or_default();
             complain(&format!("{cell}{hint}\n"));
         }
     }

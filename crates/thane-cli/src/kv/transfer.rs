@@ -36,35 +36,44 @@ pub(super) fn flags() -> FlagSet {
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let to =
-        KeySpace::named(parsed.string("to")).ok_or(Failure::Usage("Specify -to=consistent or -to=store."))?;
+    let to = KeySpace::named(parsed.string("to"))
+        .ok_or(Failure::Usage("Specify -to=consistent or -to=store."))?;
     let from = to.other();
     let prefix = the_prefix(parsed)?;
     let mut keys = Keys::in_space(parsed, from)?;
     let unread = |error| failed("reading keys", &error);
     let spaces = keys.spaces().map_err(unread)?;
     let client = &mut keys.client;
-    let is_served_here =
-        [&spaces.default, &spaces.consul].contains(&&from.name().to_owned()) || spaces.default.is_empty();
+    let is_served_here = [&spaces.default, &spaces.consul].contains(&&from.name().to_owned())
+        || spaces.default.is_empty();
     if is_served_here && !parsed.bool("copy") {
         return Err(Failure::with_hint(
             format!(
                 "Nothing was moved, because this agent still serves {}. Copies would miss later writes and deletions.",
                 from.noun()
             ),
-            format!("Set kv = \"{}\" on every agent first. Or stop all writes, and add -copy.", to.name()),
+            format!(
+                "Set kv = \"{}\" on every agent first. Or stop all writes, and add -copy.",
+                to.name()
+            ),
         ));
     }
     let source = export(client, from, prefix)?;
     let destination = export(client, to, prefix)?;
-    let locks =
-        if from == KeySpace::Consistent { held(client, prefix).map_err(unread)? } else { BTreeSet::new() };
+    let locks = if from == KeySpace::Consistent {
+        held(client, prefix).map_err(unread)?
+    } else {
+        BTreeSet::new()
+    };
 
     let mut writes = Vec::new();
     let mut deletions = Vec::new();
     let mut rejected = 0;
-    for (key, ExportedKey { entry, flags }) in source.into_iter().filter(|(key, _)| !is_internal(key)) {
-        let stays = |reason: &str| complain(&format!("{key:?} stays in {}: {reason}.\n", from.noun()));
+    for (key, ExportedKey { entry, flags }) in
+        source.into_iter().filter(|(key, _)| !is_internal(key))
+    {
+        let stays =
+            |reason: &str| complain(&format!("{key:?} stays in {}: {reason}.\n", from.noun()));
         match (&entry.value, destination.get(&key)) {
             _ if locks.contains(&key) => stays("it is held as a lock"),
             _ if entry.ends > 0 => stays("it expires"),
@@ -77,16 +86,29 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
                     rejected += 1;
                     continue;
                 }
-                let write =
-                    || ReplacedKey { key: key.clone(), value: Some(value.clone()), flags, expects: 0 };
+                let write = || ReplacedKey {
+                    key: key.clone(),
+                    value: Some(value.clone()),
+                    flags,
+                    expects: 0,
+                };
                 writes.extend(there.is_none().then(write));
-                deletions.push(ReplacedKey { key, value: None, flags: 0, expects: entry.version });
+                deletions.push(ReplacedKey {
+                    key,
+                    value: None,
+                    flags: 0,
+                    expects: entry.version,
+                });
             }
             _ => stays("it is a counter, a set or a map"),
         }
     }
 
-    let count = if deletions.len() == 1 { "1 key".to_owned() } else { format!("{} keys", deletions.len()) };
+    let count = if deletions.len() == 1 {
+        "1 key".to_owned()
+    } else {
+        format!("{} keys", deletions.len())
+    };
     replace(client, to, writes)?;
     // Deleting keys that are still served would take them from templates and clients, and run their handlers.
     let objection = match (parsed.bool("copy"), parsed.bool("force")) {
@@ -108,7 +130,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if rejected == 0 {
         Ok(())
     } else {
-        Err(Failure::Aside(format!("The destination cannot hold {rejected} of the keys.")))
+        Err(Failure::Aside(format!(
+            "The destination cannot hold {rejected} of the keys."
+        )))
     }
 }
 
@@ -116,16 +140,25 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 fn still_served(client: &mut Client, space: KeySpace) -> Option<String> {
     let diagnosis = match client.call(&Diagnose) {
         Ok(diagnosis) => Diagnosis::from_wire(diagnosis),
-        Err(error) => return Some(format!("the other agents' settings cannot be read ({error})")),
+        Err(error) => {
+            return Some(format!(
+                "the other agents' settings cannot be read ({error})"
+            ));
+        }
     };
-    match (diagnosis.agents_serving(space).join(", "), diagnosis.unchecked_agents()) {
-        (agents, _) if !agents.is_empty() => {
-            Some(format!("these agents still serve {}: {}", space.noun(), for_terminal(&agents)))
-        }
+    match (
+        diagnosis.agents_serving(space).join(", "),
+        diagnosis.unchecked_agents(),
+    ) {
+        (agents, _) if !agents.is_empty() => Some(format!(
+            "these agents still serve {}: {}",
+            space.noun(),
+            for_terminal(&agents)
+        )),
         (_, 0) => None,
-        (_, count) => {
-            Some(format!("{count} of the agents did not report a kv setting (-force ignores them)"))
-        }
+        (_, count) => Some(format!(
+            "{count} of the agents did not report a kv setting (-force ignores them)"
+        )),
     }
 }
 
@@ -138,16 +171,26 @@ fn export(
     let mut all = BTreeMap::new();
     loop {
         let after = all.keys().next_back().cloned().unwrap_or_default();
-        let request =
-            ExportKeys { space: space.name().to_owned(), prefix: prefix.to_owned(), after, is_stale: false };
-        let page = client.call(&request).map_err(|error| failed("reading keys", &error))?;
+        let request = ExportKeys {
+            space: space.name().to_owned(),
+            prefix: prefix.to_owned(),
+            after,
+            is_stale: false,
+        };
+        let page = client
+            .call(&request)
+            .map_err(|error| failed("reading keys", &error))?;
         if page.is_stale {
             return Err(Failure::with_hint(
                 "The agent is cut off from other members, so it may be missing keys. Nothing was moved.",
                 "Run 'thane doctor' to see why.",
             ));
         }
-        all.extend(page.keys.into_iter().map(|key| (key.entry.key.clone(), key)));
+        all.extend(
+            page.keys
+                .into_iter()
+                .map(|key| (key.entry.key.clone(), key)),
+        );
         if page.is_last {
             return Ok(all);
         }
@@ -156,14 +199,23 @@ fn export(
 
 /// Lists the consistent keys that a session holds, which an export does not show.
 fn held(client: &mut Client, prefix: &str) -> Result<BTreeSet<String>, RpcError> {
-    let mut read =
-        ReadConsistentKeys { prefix: prefix.to_owned(), is_stale: true, ..ReadConsistentKeys::default() };
+    let mut read = ReadConsistentKeys {
+        prefix: prefix.to_owned(),
+        is_stale: true,
+        ..ReadConsistentKeys::default()
+    };
     let mut held = BTreeSet::new();
     loop {
         let page = client.call(&read)?;
-        let Some(last) = page.last() else { return Ok(held) };
+        let Some(last) = page.last() else {
+            return Ok(held);
+        };
         read.after.clone_from(&last.key);
-        held.extend(page.into_iter().filter(|key| !key.session.is_empty()).map(|key| key.key));
+        held.extend(
+            page.into_iter()
+                .filter(|key| !key.session.is_empty())
+                .map(|key| key.key),
+        );
     }
 }
 
@@ -180,12 +232,17 @@ fn replace(client: &mut Client, space: KeySpace, changes: Vec<ReplacedKey>) -> R
             bytes += size(&next);
             keys.push(next);
         }
-        client.call(&ReplaceKeys { space: space.name().to_owned(), keys }).map_err(|error| {
-            Failure::with_hint(
-                format!("Error moving keys: {error}"),
-                "No key was lost. Run the command again to move the rest.",
-            )
-        })?;
+        client
+            .call(&ReplaceKeys {
+                space: space.name().to_owned(),
+                keys,
+            })
+            .map_err(|error| {
+                Failure::with_hint(
+                    format!("Error moving keys: {error}"),
+                    "No key was lost. Run the command again to move the rest.",
+                )
+            })?;
     }
     Ok(())
 }

@@ -127,7 +127,9 @@ impl Claim {
     /// The time at which the lock is considered lost unless a renewal succeeds. This leaves the last third of the lease
     /// for stopping the job.
     pub(super) fn lost_at(&self) -> Option<Instant> {
-        self.session.as_ref().map(|session| session.renewed + self.lease / RENEWALS * (RENEWALS - 1))
+        self.session
+            .as_ref()
+            .map(|session| session.renewed + self.lease / RENEWALS * (RENEWALS - 1))
     }
 
     pub(super) fn is_lost(&self, now: Instant) -> bool {
@@ -141,7 +143,8 @@ impl Claim {
 
     /// When the job must be dead: after [`Claim::kill_at`], and shortly before the lease expires.
     pub(super) fn last_safe_moment(&self) -> Option<Instant> {
-        self.lost_at().map(|at| at + self.kill_grace() + self.lease / 24)
+        self.lost_at()
+            .map(|at| at + self.kill_grace() + self.lease / 24)
     }
 
     /// When to kill a job whose lock was found to be lost at `now`.
@@ -151,7 +154,10 @@ impl Claim {
 
     /// When the next request is due.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        earliest([self.step_at, self.session.as_ref().and_then(|session| session.renew_at)])
+        earliest([
+            self.step_at,
+            self.session.as_ref().and_then(|session| session.renew_at),
+        ])
     }
 
     pub(super) fn poll_request(&mut self, now: Instant) -> Option<Request> {
@@ -163,28 +169,53 @@ impl Claim {
         self.step_at.take_if(|at| *at <= now)?;
         Some(match &self.session {
             None => Request::Open { lease: self.lease },
-            Some(Session { id, fence: Some(_), .. }) => Request::Verify(id.clone()),
+            Some(Session {
+                id, fence: Some(_), ..
+            }) => Request::Verify(id.clone()),
             Some(Session { id, .. }) => {
-                let wait = self.deadline.map_or(Duration::MAX, |at| at.saturating_duration_since(now));
-                Request::Take { session: id.clone(), wait }
+                let wait = self
+                    .deadline
+                    .map_or(Duration::MAX, |at| at.saturating_duration_since(now));
+                Request::Take {
+                    session: id.clone(),
+                    wait,
+                }
             }
         })
     }
 
     /// Returns the outcome once the wait is over.
     pub(super) fn poll_outcome(&mut self, now: Instant) -> Option<Outcome> {
-        if let Some(Session { fence: Some(fence), renewed, .. }) = self.session
+        if let Some(Session {
+            fence: Some(fence),
+            renewed,
+            ..
+        }) = self.session
             && now < renewed + self.lease / RENEWALS
         {
             self.is_holding = true;
             return Some(Outcome::Acquired(fence));
         }
         let is_out_of_time = self.give_up_at.is_some_and(|at| now >= at);
-        let out_of_time = || self.problem.take().map_or(Outcome::Undecided, Outcome::Failed);
-        self.outcome.take().or_else(|| is_out_of_time.then(out_of_time))
+        let out_of_time = || {
+            self.problem
+                .take()
+                .map_or(Outcome::Undecided, Outcome::Failed)
+        };
+        self.outcome
+            .take()
+            .or_else(|| is_out_of_time.then(out_of_time))
     }
 
-    pub(super) fn handle(&mut self, Response { request, sent, result }: Response, now: Instant) {
+    pub(super) fn handle(
+        &mut self,
+        Response {
+            request,
+            sent,
+            result,
+        }: Response,
+        now: Instant,
+    ) {
         let id = match &request {
             Request::Open { .. } => None,
             Request::Renew(id)
@@ -198,7 +229,9 @@ impl Claim {
         }
         match result {
             Ok(reply) => self.succeeded(&request, reply, sent, now),
-            Err(error) if error.code() == Some(ErrorCode::UnknownSession) => self.session_ended(now),
+            Err(error) if error.code() == Some(ErrorCode::UnknownSession) => {
+                self.session_ended(now)
+            }
             Err(error) => self.failed(&request, error, now),
         }
     }
@@ -208,7 +241,12 @@ impl Claim {
         let renew_at = Some(sent + self.renewal_interval());
         match (reply, &mut self.session) {
             (Reply::Session(id), _) => {
-                self.session = Some(Session { id, renewed: sent, renew_at, fence: None });
+                self.session = Some(Session {
+                    id,
+                    renewed: sent,
+                    renew_at,
+                    fence: None,
+                });
                 self.step_at = Some(now);
                 self.has_begun = true;
                 self.doubtful_since = None;
@@ -227,7 +265,9 @@ impl Claim {
             (Reply::Lock(LockTaken { fence, .. }), Some(session)) => {
                 session.fence = Some(fence);
                 self.step_at = Some(now + VERIFY);
-                session.renew_at = session.renew_at.and(Some(session.renewed + self.lease / RENEWALS));
+                session.renew_at = session
+                    .renew_at
+                    .and(Some(session.renewed + self.lease / RENEWALS));
             }
             (Reply::NotHeld, _) if self.is_holding => self.is_revoked = true,
             (Reply::NotHeld, Some(session)) => (session.fence, self.step_at) = (None, Some(now)),
@@ -238,8 +278,17 @@ impl Claim {
     /// A waiter has no job to stop, so it renews less often than a holder. In a long queue, renewals are most of the voters' work.
     fn renewal_interval(&self) -> Duration {
         let part = self.lease / RENEWALS;
-        let is_waiting = self.session.as_ref().is_none_or(|session| session.fence.is_none());
-        if is_waiting { self.lease.saturating_sub(part.max(RENEWAL_MARGIN)).max(part) } else { part }
+        let is_waiting = self
+            .session
+            .as_ref()
+            .is_none_or(|session| session.fence.is_none());
+        if is_waiting {
+            self.lease
+                .saturating_sub(part.max(RENEWAL_MARGIN))
+                .max(part)
+        } else {
+            part
+        }
     }
 
     /// Handles the end of the session. A waiter starts over with a new session, and a holder has lost its lock.
@@ -271,7 +320,9 @@ impl Claim {
             return false;
         }
         let doubtful_since = self.doubtful_since.take();
-        let RpcError::Agent(error) = error else { return true };
+        let RpcError::Agent(error) = error else {
+            return true;
+        };
         match error.kind() {
             ErrorKind::Unavailable | ErrorKind::Unreachable | ErrorKind::InDoubt => true,
             ErrorKind::Overloaded | ErrorKind::Internal => {

@@ -118,13 +118,23 @@ impl Job {
 
     /// Forwards a signal. A request to stop goes to every process, as it would from a terminal or systemd. Other
     /// signals go only to the command.
-    pub(super) fn forward(&mut self, Received { signal, is_from_terminal }: Received) {
+    pub(super) fn forward(
+        &mut self,
+        Received {
+            signal,
+            is_from_terminal,
+        }: Received,
+    ) {
         let is_stop = matches!(signal, Signal::TERM | Signal::INT | Signal::QUIT);
         self.is_interrupted |= is_stop || signal == Signal::HUP;
         if is_from_terminal && self.group.is_none() {
             return;
         }
-        let processes = if is_stop || self.status.is_some() { self.processes() } else { vec![self.command] };
+        let processes = if is_stop || self.status.is_some() {
+            self.processes()
+        } else {
+            vec![self.command]
+        };
         if signal == Signal::TERM {
             self.terminated.extend(&processes);
         }
@@ -134,14 +144,22 @@ impl Job {
     /// Makes the watchdog kill the job at this time, in case this process is suspended and cannot kill the job itself.
     pub(super) fn limit(&mut self, until: Instant) {
         if let Some(watchdog) = &mut self.watchdog {
-            watchdog.allow(until, self.group.or(self.status.is_none().then_some(self.command)));
+            watchdog.allow(
+                until,
+                self.group.or(self.status.is_none().then_some(self.command)),
+            );
         }
     }
 
     /// Sends SIGTERM to every process, and schedules SIGKILL.
     pub(super) fn terminate(&mut self, kill_at: Instant) {
         let processes = self.processes();
-        send(Signal::TERM, processes.into_iter().filter(|pid| self.terminated.insert(*pid)));
+        send(
+            Signal::TERM,
+            processes
+                .into_iter()
+                .filter(|pid| self.terminated.insert(*pid)),
+        );
         self.is_interrupted = true;
         self.kill_at = earliest([self.kill_at, Some(kill_at)]);
     }
@@ -157,7 +175,11 @@ impl Job {
                     watchdog.dismiss();
                 }
                 // An orphan that has left the process group cannot be signaled, but the lock can be held until it exits.
-                if is_abandoned || self.group.is_none() || self.has_inherited_children || !has_children() {
+                if is_abandoned
+                    || self.group.is_none()
+                    || self.has_inherited_children
+                    || !has_children()
+                {
                     return Some(status);
                 }
             }
@@ -205,10 +227,16 @@ impl Job {
     fn processes(&self) -> Vec<RawPid> {
         if let Some(group) = self.group {
             let command = self.status.is_none().then_some(self.command);
-            return is_live_group(group).then_some(group).or(command).into_iter().collect();
+            return is_live_group(group)
+                .then_some(group)
+                .or(command)
+                .into_iter()
+                .collect();
         }
         let tree = ProcessTree::read();
-        let children = tree.children(getpid().as_raw_pid()).filter(|pid| !self.unrelated.contains(pid));
+        let children = tree
+            .children(getpid().as_raw_pid())
+            .filter(|pid| !self.unrelated.contains(pid));
         tree.with_descendants(children.chain(self.status.is_none().then_some(self.command)))
     }
 

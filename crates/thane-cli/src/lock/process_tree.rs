@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::{fs, process};
 
 use rustix::io::Errno;
-use rustix::process::{Pid, RawPid, Signal, kill_process, kill_process_group, test_kill_process_group};
+use rustix::process::{
+    Pid, RawPid, Signal, kill_process, kill_process_group, test_kill_process_group,
+};
 
 /// The processes of this machine at one moment.
 pub(super) struct ProcessTree(BTreeMap<RawPid, Process>);
@@ -27,18 +29,31 @@ impl ProcessTree {
 
     /// Returns an empty tree if `/proc` is not available.
     pub(super) fn read() -> Self {
-        let entries = fs::read_dir("/proc").into_iter().filter(|_| Self::is_available()).flatten().flatten();
+        let entries = fs::read_dir("/proc")
+            .into_iter()
+            .filter(|_| Self::is_available())
+            .flatten()
+            .flatten();
         let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        Self(pids.filter_map(|pid| Some((pid, Process::read(pid)?))).collect())
+        Self(
+            pids.filter_map(|pid| Some((pid, Process::read(pid)?)))
+                .collect(),
+        )
     }
 
     pub(super) fn running(&self) -> impl Iterator<Item = RawPid> {
-        self.0.iter().filter(|(_, process)| !process.is_zombie).map(|(pid, _)| *pid)
+        self.0
+            .iter()
+            .filter(|(_, process)| !process.is_zombie)
+            .map(|(pid, _)| *pid)
     }
 
     /// The children of a process, including those that it has not reaped yet.
     pub(super) fn children(&self, parent: RawPid) -> impl Iterator<Item = RawPid> {
-        self.0.iter().filter(move |(_, process)| process.parent == parent).map(|(pid, _)| *pid)
+        self.0
+            .iter()
+            .filter(move |(_, process)| process.parent == parent)
+            .map(|(pid, _)| *pid)
     }
 
     /// These processes and all their descendants, parents first.
@@ -61,18 +76,25 @@ impl Process {
         let stat = String::from_utf8_lossy(&stat);
         let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
         let is_zombie = fields.next()? == "Z";
-        Some(Self { parent: fields.next()?.parse().ok()?, is_zombie })
+        Some(Self {
+            parent: fields.next()?.parse().ok()?,
+            is_zombie,
+        })
     }
 }
 
 /// Whether this ID stands for a process group that still has processes.
 pub(super) fn is_live_group(id: RawPid) -> bool {
-    id < 0 && Pid::from_raw(-id).is_some_and(|group| test_kill_process_group(group) != Err(Errno::SRCH))
+    id < 0
+        && Pid::from_raw(-id)
+            .is_some_and(|group| test_kill_process_group(group) != Err(Errno::SRCH))
 }
 
 pub(super) fn send(signal: Signal, processes: impl IntoIterator<Item = RawPid>) {
     for id in processes {
-        let Some(pid) = Pid::from_raw(id.abs()) else { continue };
+        let Some(pid) = Pid::from_raw(id.abs()) else {
+            continue;
+        };
         // The process may have exited by now.
         _ = if id > 0 {
             kill_process(pid, signal)

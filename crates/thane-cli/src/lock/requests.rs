@@ -31,9 +31,17 @@ struct Shared {
 
 impl Requests {
     pub(super) fn new(parsed: &Parsed, name: &str, holder: String, events: Sender<Event>) -> Self {
-        let shared =
-            Shared { parsed: parsed.clone(), name: name.to_owned(), holder, idle: Mutex::default(), events };
-        Self { shared: Arc::new(shared), is_first: true }
+        let shared = Shared {
+            parsed: parsed.clone(),
+            name: name.to_owned(),
+            holder,
+            idle: Mutex::default(),
+            events,
+        };
+        Self {
+            shared: Arc::new(shared),
+            is_first: true,
+        }
     }
 
     /// Starts a request. Its response arrives as an event.
@@ -54,11 +62,19 @@ impl Requests {
                 Err(ConnectError::Refused(error)) => Err(RpcError::Agent(error)),
                 Err(_) => Err(RpcError::Io("cannot connect to the agent".to_owned())),
             };
-            shared.report(Event::Response(Response { request, sent, result }));
+            shared.report(Event::Response(Response {
+                request,
+                sent,
+                result,
+            }));
         });
         if let Err(error) = started {
             let result = Err(RpcError::Io(format!("cannot start a thread: {error}")));
-            self.shared.report(Event::Response(Response { request: unsent, sent, result }));
+            self.shared.report(Event::Response(Response {
+                request: unsent,
+                sent,
+                result,
+            }));
         }
     }
 }
@@ -76,21 +92,32 @@ impl Shared {
                 let name = format!("thane lock {:.120}", self.name);
                 let lease_ms = lease.as_millis() as u64;
                 client
-                    .call(&ChangeSession { name, lease_ms, ..ChangeSession::new(SessionChange::Open, "") })
+                    .call(&ChangeSession {
+                        name,
+                        lease_ms,
+                        ..ChangeSession::new(SessionChange::Open, "")
+                    })
                     .map(Reply::Session)
             }
-            Request::Renew(id) => {
-                client.call(&ChangeSession::new(SessionChange::Renew, id)).map(|_id| Reply::Done)
-            }
-            Request::End(id) => {
-                client.call(&ChangeSession::new(SessionChange::End, id)).map(|_id| Reply::Done)
-            }
+            Request::Renew(id) => client
+                .call(&ChangeSession::new(SessionChange::Renew, id))
+                .map(|_id| Reply::Done),
+            Request::End(id) => client
+                .call(&ChangeSession::new(SessionChange::End, id))
+                .map(|_id| Reply::Done),
             Request::Take { session, wait } => {
                 let name = self.name.clone();
                 let session = session.clone();
                 let value = self.holder.clone().into();
                 let wait_ns = WAIT_MAX.min(*wait).as_nanos() as u64;
-                client.call(&TakeLock { name, session, value, wait_ns }).map(Reply::Lock)
+                client
+                    .call(&TakeLock {
+                        name,
+                        session,
+                        value,
+                        wait_ns,
+                    })
+                    .map(Reply::Lock)
             }
             Request::Verify(id) => self.verify(&mut client, id),
         };
@@ -105,7 +132,12 @@ impl Shared {
     fn verify(&self, client: &mut Client, session: &str) -> Result<Reply, RpcError> {
         for is_stale in [true, false] {
             let prefix = lock_key(&self.name).to_string();
-            let read = ReadConsistentKeys { prefix, is_whole: true, after: String::new(), is_stale };
+            let read = ReadConsistentKeys {
+                prefix,
+                is_whole: true,
+                after: String::new(),
+                is_stale,
+            };
             if client.call(&read)?.iter().any(|key| key.session == session) {
                 return Ok(Reply::Done);
             }

@@ -12,8 +12,15 @@ use signal_hook::low_level::siginfo::Cause;
 use super::Event;
 
 /// The signals that people and supervisors send to a job.
-const FORWARDED: [Signal; 7] =
-    [Signal::TERM, Signal::INT, Signal::QUIT, Signal::HUP, Signal::USR1, Signal::USR2, Signal::ALARM];
+const FORWARDED: [Signal; 7] = [
+    Signal::TERM,
+    Signal::INT,
+    Signal::QUIT,
+    Signal::HUP,
+    Signal::USR1,
+    Signal::USR2,
+    Signal::ALARM,
+];
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Received {
@@ -26,12 +33,17 @@ pub(super) fn listen(events: Sender<Event>) -> io::Result<()> {
     // A signal that is ignored, as under `nohup`, must stay ignored for the job. If we installed a handler, the job
     // would start with the signal's default action.
     let ignored = ignored_signals();
-    let forwarded =
-        FORWARDED.map(Signal::as_raw).into_iter().filter(|number| ignored >> (number - 1) & 1 == 0);
+    let forwarded = FORWARDED
+        .map(Signal::as_raw)
+        .into_iter()
+        .filter(|number| ignored >> (number - 1) & 1 == 0);
     let mut signals = SignalsInfo::<WithOrigin>::new(forwarded.chain([Signal::CHILD.as_raw()]))?;
     thread::Builder::new().spawn(move || {
         for origin in &mut signals {
-            let event = match FORWARDED.into_iter().find(|signal| signal.as_raw() == origin.signal) {
+            let event = match FORWARDED
+                .into_iter()
+                .find(|signal| signal.as_raw() == origin.signal)
+            {
                 Some(signal) => {
                     let is_key = matches!(signal, Signal::INT | Signal::QUIT);
                     Event::Signal(Received {
@@ -62,5 +74,6 @@ pub(super) fn die_of(signal: Signal) -> ! {
 fn ignored_signals() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .unwrap_or_default()
 }

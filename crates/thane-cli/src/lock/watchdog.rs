@@ -47,17 +47,31 @@ impl Watchdog {
             // Unlike the binary's path, this still works after an upgrade.
             "/proc/self/exe".into()
         } else {
-            env::current_exe().map(Into::into).ok().or_else(|| env::args_os().next())?
+            env::current_exe()
+                .map(Into::into)
+                .ok()
+                .or_else(|| env::args_os().next())?
         };
         let mut helper = Command::new(program);
-        helper.arg0("thane").args(["lock", "watchdog"]).env(LOCK_VARIABLE, lock);
+        helper
+            .arg0("thane")
+            .args(["lock", "watchdog"])
+            .env(LOCK_VARIABLE, lock);
         let parent = std::process::id();
         helper.env(
             WATCHDOG_VARIABLE,
-            format!("{parent} {fence} {} {}", kill_grace.as_millis(), unrelated.join(" ")),
+            format!(
+                "{parent} {fence} {} {}",
+                kill_grace.as_millis(),
+                unrelated.join(" ")
+            ),
         );
         // A separate process group shields the helper from the terminal's signals.
-        helper.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        helper
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
         helper.spawn().ok().map(Self)
     }
 
@@ -84,20 +98,33 @@ impl Watchdog {
 
 /// Acts as the watchdog if this process was started as one, and returns whether it was.
 pub(super) fn run_if_requested() -> bool {
-    let Some(Settings { parent, fence, kill_grace, mut unrelated }) =
-        env::var(WATCHDOG_VARIABLE).ok().and_then(|value| parse(&value))
+    let Some(Settings {
+        parent,
+        fence,
+        kill_grace,
+        mut unrelated,
+    }) = env::var(WATCHDOG_VARIABLE)
+        .ok()
+        .and_then(|value| parse(&value))
     else {
         return false;
     };
     unrelated.insert(std::process::id() as RawPid);
     let (mut job, deadline) = watch_parent(parent, &unrelated);
-    let kill_at = deadline.into_iter().fold(lease_time() + kill_grace, Instant::min);
+    let kill_at = deadline
+        .into_iter()
+        .fold(lease_time() + kill_grace, Instant::min);
     // An orphan created since the last sample cannot be traced to the job, but has usually inherited its environment.
     let lock = env::var(LOCK_VARIABLE).unwrap_or_default();
-    let markers = [format!("{LOCK_VARIABLE}={lock}"), format!("{FENCE_VARIABLE}={fence}")];
+    let markers = [
+        format!("{LOCK_VARIABLE}={lock}"),
+        format!("{FENCE_VARIABLE}={fence}"),
+    ];
     for scan in 0_u32.. {
         let tree = ProcessTree::read();
-        let roots = tree.running().filter(|pid| job.contains(pid) || has_variables(*pid, &markers));
+        let roots = tree
+            .running()
+            .filter(|pid| job.contains(pid) || has_variables(*pid, &markers));
         let processes =
             tree.with_descendants(roots.chain(job.iter().copied().filter(|id| is_live_group(*id))));
         let now = lease_time();
@@ -126,7 +153,11 @@ fn watch_parent(parent: u32, unrelated: &BTreeSet<RawPid>) -> (BTreeSet<RawPid>,
                 command.parse::<RawPid>().ok(),
             ))
         };
-        io::stdin().lines().map_while(Result::ok).map_while(parse).try_for_each(|limit| sender.send(limit))
+        io::stdin()
+            .lines()
+            .map_while(Result::ok)
+            .map_while(parse)
+            .try_for_each(|limit| sender.send(limit))
     });
     let path = format!("/proc/{parent}/task/{parent}/children");
     let mut children = BTreeSet::new();
@@ -135,8 +166,9 @@ fn watch_parent(parent: u32, unrelated: &BTreeSet<RawPid>) -> (BTreeSet<RawPid>,
     loop {
         // The parent may have died even before this process started. In that case, the process ID may now belong to
         // another process, whose children are not part of the job.
-        if let Some(list) =
-            fs::read_to_string(&path).ok().filter(|list| !list.is_empty() && parent_id() == parent)
+        if let Some(list) = fs::read_to_string(&path)
+            .ok()
+            .filter(|list| !list.is_empty() && parent_id() == parent)
         {
             children = list
                 .split_whitespace()
@@ -172,7 +204,10 @@ fn parse(value: &str) -> Option<Settings> {
 
 fn has_variables(pid: RawPid, variables: &[String]) -> bool {
     let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-    let has =
-        |variable: &String| environment.split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes());
+    let has = |variable: &String| {
+        environment
+            .split(|byte| *byte == 0)
+            .any(|entry| entry == variable.as_bytes())
+    };
     variables.iter().all(has)
 }

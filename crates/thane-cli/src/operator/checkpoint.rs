@@ -10,7 +10,9 @@ use thane::identity::{PublicKey, format_key, parse_key};
 use thane_term::format::counted;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
-use thane_wire::rpc::{ListIdentities, OperatorCoverage, ReadOperatorCoverage, SubmitOperatorRecords};
+use thane_wire::rpc::{
+    ListIdentities, OperatorCoverage, ReadOperatorCoverage, SubmitOperatorRecords,
+};
 
 use crate::connection::failed;
 use crate::identity::census::{Census, list};
@@ -39,27 +41,46 @@ pub(super) fn flags() -> FlagSet {
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let age = if parsed.is_set("min-age") { parsed.duration("min-age").to_std() } else { Some(RETENTION) };
-    let age = age.filter(|age| *age >= AGE_MIN).ok_or(Failure::Usage("-min-age must be at least 1h."))?;
+    let age = if parsed.is_set("min-age") {
+        parsed.duration("min-age").to_std()
+    } else {
+        Some(RETENTION)
+    };
+    let age = age
+        .filter(|age| *age >= AGE_MIN)
+        .ok_or(Failure::Usage("-min-age must be at least 1h."))?;
     let mut change = SignedChange::begin(parsed, WHAT)?;
-    let (until, gaps) =
-        if parsed.bool("force") { (SystemTime::now(), Vec::new()) } else { coverage(&mut change)? };
+    let (until, gaps) = if parsed.bool("force") {
+        (SystemTime::now(), Vec::new())
+    } else {
+        coverage(&mut change)?
+    };
     if !gaps.is_empty() {
         return Err(Failure::with_hint(
-            format!("Nothing was forgotten, because the agent may be missing records: {}.", gaps.join("; ")),
+            format!(
+                "Nothing was forgotten, because the agent may be missing records: {}.",
+                gaps.join("; ")
+            ),
             "Repeat the command when that is resolved. If the missing members or cells are gone permanently, add -force.",
         ));
     }
-    let in_use = parsed.bool("retire-join-tokens").then(|| tokens_in_use(parsed, &mut change)).transpose()?;
+    let in_use = parsed
+        .bool("retire-join-tokens")
+        .then(|| tokens_in_use(parsed, &mut change))
+        .transpose()?;
     let identities = in_use.as_ref().map(|in_use| Scope::Identities { in_use });
     let scopes = [Scope::Tokens].into_iter().chain(identities);
-    let plans: Vec<_> = scopes.map(|scope| change.known.plan_checkpoint(scope, before(until, age))).collect();
+    let plans: Vec<_> = scopes
+        .map(|scope| change.known.plan_checkpoint(scope, before(until, age)))
+        .collect();
     let forgotten: Vec<_> = plans.iter().flat_map(Plan::forgotten).collect();
     if forgotten.is_empty() {
         return Ok(output.line("There are no records to forget.")?);
     }
-    let signed: Result<Vec<_>, _> =
-        plans.iter().map(|plan| change.key.sign_checkpoint(&change.known, plan)).collect();
+    let signed: Result<Vec<_>, _> = plans
+        .iter()
+        .map(|plan| change.key.sign_checkpoint(&change.known, plan))
+        .collect();
     let [retired, forgot] = if parsed.bool("dry-run") {
         ["Would retire", "Would forget"]
     } else {
@@ -67,19 +88,36 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         change.submit(signed.map(|records| records.concat()))?;
         ["Retired", "Forgot"]
     };
-    for token in forgotten.iter().filter(|record| record.kind() == kind::JOIN_TOKEN) {
-        let id = token.id()[..].try_into().map(|id| format_key(&id)).unwrap_or_default();
-        output.line(&format!("{retired} token {id} for '{}'.", Snapshot::name_in(token)))?;
+    for token in forgotten
+        .iter()
+        .filter(|record| record.kind() == kind::JOIN_TOKEN)
+    {
+        let id = token.id()[..]
+            .try_into()
+            .map(|id| format_key(&id))
+            .unwrap_or_default();
+        output.line(&format!(
+            "{retired} token {id} for '{}'.",
+            Snapshot::name_in(token)
+        ))?;
     }
-    Ok(output.line(&format!("{forgot} {}.", counted(forgotten.len(), "record", "records")))?)
+    Ok(output.line(&format!(
+        "{forgot} {}.",
+        counted(forgotten.len(), "record", "records")
+    ))?)
 }
 
 /// Signs a checkpoint if one is due, before a change that adds a record. If that fails, the change still proceeds.
 pub(crate) fn sign_if_due(parsed: &Parsed, change: &mut SignedChange) -> Result<(), Failure> {
-    if change.known.plan_checkpoint(Scope::Tokens, before(SystemTime::now(), RETENTION)).is_due()
+    if change
+        .known
+        .plan_checkpoint(Scope::Tokens, before(SystemTime::now(), RETENTION))
+        .is_due()
         && let Err(reason) = sign_covered(change)
     {
-        warn(&format!("expired tokens were not forgotten: {reason}; see 'thane operator checkpoint -h'"));
+        warn(&format!(
+            "expired tokens were not forgotten: {reason}; see 'thane operator checkpoint -h'"
+        ));
         // An earlier release closes the connection after a command that it does not know.
         change.client = change.connect(parsed)?;
     }
@@ -90,13 +128,18 @@ pub(crate) fn sign_if_due(parsed: &Parsed, change: &mut SignedChange) -> Result<
 fn sign_covered(change: &mut SignedChange) -> anyhow::Result<()> {
     let (until, gaps) = coverage(change)
         .map_err(|_failure| anyhow!("the agent is unavailable, or runs an earlier release"))?;
-    let plan = change.known.plan_checkpoint(Scope::Tokens, before(until, RETENTION));
+    let plan = change
+        .known
+        .plan_checkpoint(Scope::Tokens, before(until, RETENTION));
     if plan.forgotten().is_empty() && !gaps.is_empty() {
         bail!(gaps.join("; "));
     }
     let signed = change.key.sign_checkpoint(&change.known, &plan)?;
     for page in Record::pages(&signed) {
-        let records = page.iter().map(|record| record.as_bytes().to_vec()).collect();
+        let records = page
+            .iter()
+            .map(|record| record.as_bytes().to_vec())
+            .collect();
         change.client.call(&SubmitOperatorRecords { records })?;
     }
     Ok(())
@@ -105,10 +148,15 @@ fn sign_covered(change: &mut SignedChange) -> anyhow::Result<()> {
 /// Returns the time up to which the agent has all records, and the reasons why that is not the present. It then fetches
 /// the records again, so that they are at least that recent.
 fn coverage(change: &mut SignedChange) -> Result<(SystemTime, Vec<String>), Failure> {
-    let OperatorCoverage { until_ms, mut gaps } =
-        change.client.call(&ReadOperatorCoverage).map_err(|error| failed(WHAT, &error))?;
+    let OperatorCoverage { until_ms, mut gaps } = change
+        .client
+        .call(&ReadOperatorCoverage)
+        .map_err(|error| failed(WHAT, &error))?;
     let now = SystemTime::now();
-    let until = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(until_ms)).unwrap_or(now).min(now);
+    let until = SystemTime::UNIX_EPOCH
+        .checked_add(Duration::from_millis(until_ms))
+        .unwrap_or(now)
+        .min(now);
     if gaps.is_empty() && until < before(now, RETENTION) {
         gaps.push("this machine's clock is far ahead of the members' clocks".to_owned());
     }
@@ -118,7 +166,10 @@ fn coverage(change: &mut SignedChange) -> Result<(SystemTime, Vec<String>), Fail
 
 /// Returns the join tokens of the members of all cells, whatever their status, and of the former members whose signed
 /// messages are retained.
-fn tokens_in_use(parsed: &Parsed, change: &mut SignedChange) -> Result<BTreeSet<PublicKey>, Failure> {
+fn tokens_in_use(
+    parsed: &Parsed,
+    change: &mut SignedChange,
+) -> Result<BTreeSet<PublicKey>, Failure> {
     let own = list(&mut change.client, &ListIdentities::default())?;
     let census = Census::take(&mut change.client, own, ListIdentities::default());
     // An agent that has left its cluster and restarted has the cluster's tokens, but knows none of their users.
@@ -128,8 +179,15 @@ fn tokens_in_use(parsed: &Parsed, change: &mut SignedChange) -> Result<BTreeSet<
             "Join the agent to its cluster, or use a different agent. If it is the only member, add -force.",
         ));
     }
-    let mut in_use: BTreeSet<_> = census.members().filter_map(|member| parse_key(&member.token)).collect();
-    let tokens = change.known.records().iter().filter(|record| record.kind() == kind::JOIN_TOKEN);
+    let mut in_use: BTreeSet<_> = census
+        .members()
+        .filter_map(|member| parse_key(&member.token))
+        .collect();
+    let tokens = change
+        .known
+        .records()
+        .iter()
+        .filter(|record| record.kind() == kind::JOIN_TOKEN);
     let stored: BTreeSet<_> = tokens.map(|token| &token.id()[..]).collect();
     let missing = in_use.iter().filter(|id| !stored.contains(&id[..]));
     let missing = missing.map(|id| format!("the agent does not have the token {}", format_key(id)));
@@ -137,10 +195,17 @@ fn tokens_in_use(parsed: &Parsed, change: &mut SignedChange) -> Result<BTreeSet<
     // Only a request for one token finds the members that other agents know, and the former publishers.
     for id in stored.iter().filter_map(|id| PublicKey::try_from(*id).ok()) {
         if gaps.is_empty() && !in_use.contains(&id) {
-            let request = ListIdentities { token: format_key(&id), ..ListIdentities::default() };
+            let request = ListIdentities {
+                token: format_key(&id),
+                ..ListIdentities::default()
+            };
             let own = list(&mut change.client, &request)?;
             let census = Census::take(&mut change.client, own, request);
-            in_use.extend(census.members().filter_map(|member| parse_key(&member.token)));
+            in_use.extend(
+                census
+                    .members()
+                    .filter_map(|member| parse_key(&member.token)),
+            );
             gaps = census.gaps();
         }
     }
@@ -148,7 +213,10 @@ fn tokens_in_use(parsed: &Parsed, change: &mut SignedChange) -> Result<BTreeSet<
         return Ok(in_use);
     }
     Err(Failure::with_hint(
-        format!("Nothing was forgotten, because that could shut out valid members: {}.", gaps.join("; ")),
+        format!(
+            "Nothing was forgotten, because that could shut out valid members: {}.",
+            gaps.join("; ")
+        ),
         "Repeat the command when that is resolved. If a cell is permanently gone, remove it with 'thane cells remove'.",
     ))
 }

@@ -66,7 +66,14 @@ impl PublishFailure {
 
 impl<'a> Feed<'a> {
     pub(super) fn new(parsed: &'a Parsed, topic: &'a str, client: Client) -> Self {
-        Self { parsed, topic, client: Some(client), confirmed: 0, first: None, doubt: Doubt::default() }
+        Self {
+            parsed,
+            topic,
+            client: Some(client),
+            confirmed: 0,
+            first: None,
+            doubt: Doubt::default(),
+        }
     }
 
     /// Publishes each line until the input ends. Lines that are already available are batched, but no line waits for
@@ -79,7 +86,9 @@ impl<'a> Feed<'a> {
             let there = match input.fill_buf() {
                 Ok(there) => there,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(self.broken_off(&format!("Error reading standard input: {error}"))),
+                Err(error) => {
+                    return Err(self.broken_off(&format!("Error reading standard input: {error}")));
+                }
             };
             let read = there.len();
             let is_over = there.is_empty();
@@ -87,16 +96,24 @@ impl<'a> Feed<'a> {
             for piece in there.split_inclusive(|byte| *byte == b'\n') {
                 line.extend_from_slice(piece);
                 if line.ends_with(b"\n") {
-                    messages.push(message(std::mem::take(&mut line), self.confirmed + messages.len() == 0));
+                    messages.push(message(
+                        std::mem::take(&mut line),
+                        self.confirmed + messages.len() == 0,
+                    ));
                 }
             }
             if is_over && !line.is_empty() {
-                messages.push(message(std::mem::take(&mut line), self.confirmed + messages.len() == 0));
+                messages.push(message(
+                    std::mem::take(&mut line),
+                    self.confirmed + messages.len() == 0,
+                ));
             }
             input.consume(read);
             // The first line may span many reads. If so, send it alone, since a batch could exceed the agent's size
             // limit.
-            let long = messages.first().is_some_and(|first| first.len() > READ_BYTES);
+            let long = messages
+                .first()
+                .is_some_and(|first| first.len() > READ_BYTES);
             let (first, others) = messages.split_at(usize::from(long));
             for together in first.chunks(1).chain(others.chunks(BATCH_MESSAGES_MAX)) {
                 if together[0].len() > MESSAGE_BYTES_MAX {
@@ -142,7 +159,9 @@ impl<'a> Feed<'a> {
             let since = *trouble_since.get_or_insert_with(Instant::now);
             if !failed.may_pass || since.elapsed() >= RETRY_TIMEOUT {
                 let account = account(self.confirmed, if is_in_doubt { messages.len() } else { 0 });
-                return Err(failed.failure.map_message(|message| format!("{account} {message}")));
+                return Err(failed
+                    .failure
+                    .map_message(|message| format!("{account} {message}")));
             }
             if is_new {
                 let reason = match &failed.failure {
@@ -160,15 +179,27 @@ impl<'a> Feed<'a> {
     }
 
     /// Makes one attempt to publish. `is_again` means that the previous attempt failed.
-    fn attempt(&mut self, messages: &[Vec<u8>], is_again: bool) -> Result<Published, PublishFailure> {
+    fn attempt(
+        &mut self,
+        messages: &[Vec<u8>],
+        is_again: bool,
+    ) -> Result<Published, PublishFailure> {
         // Reconnect first if necessary, since a request on a closed connection would leave the outcome in doubt.
         let open = self.client.take().filter(Client::is_open);
         let is_new = open.is_none();
-        let away = |failure| PublishFailure { failure, is_in_doubt: false, may_pass: true };
+        let away = |failure| PublishFailure {
+            failure,
+            is_in_doubt: false,
+            may_pass: true,
+        };
         let client = open.map_or_else(|| connect(self.parsed).map_err(away), Ok)?;
         let client = self.client.insert(client);
         let key = self.parsed.string("key").into();
-        let publish = Publish { topic: self.topic.to_owned(), messages: messages.to_vec(), key };
+        let publish = Publish {
+            topic: self.topic.to_owned(),
+            messages: messages.to_vec(),
+            key,
+        };
         let error = match client.call(&publish) {
             Ok(published) => return Ok(published),
             Err(error) => error,
@@ -182,7 +213,9 @@ impl<'a> Feed<'a> {
     /// Builds the failure for a line that is too long for a message.
     fn too_long(&self) -> Failure {
         let line = self.confirmed + 1;
-        self.broken_off(&format!("Line {line} exceeds the maximum message size of {MESSAGE_BYTES_MAX} bytes"))
+        self.broken_off(&format!(
+            "Line {line} exceeds the maximum message size of {MESSAGE_BYTES_MAX} bytes"
+        ))
     }
 
     /// Builds the failure for a problem with the input.
@@ -195,7 +228,10 @@ impl<'a> Feed<'a> {
 fn account(confirmed: usize, in_doubt: usize) -> String {
     let unsent = match in_doubt {
         0 => format!("Not sent: line {} and later lines.", confirmed + 1),
-        _ => format!("Possibly published: {}. Not sent: later lines.", lines(confirmed + 1, in_doubt)),
+        _ => format!(
+            "Possibly published: {}. Not sent: later lines.",
+            lines(confirmed + 1, in_doubt)
+        ),
     };
     format!("Published: {confirmed} lines. {unsent}")
 }
@@ -249,11 +285,19 @@ mod tests {
         let no_topic = || agent(Error::coded(ErrorCode::UnknownTopic, "x"));
         for (error, has_reconnected, expected) in [
             (RpcError::Closed, false, (true, true)),
-            (agent(Error::coded(ErrorCode::Stopped, "x")), false, (true, true)),
+            (
+                agent(Error::coded(ErrorCode::Stopped, "x")),
+                false,
+                (true, true),
+            ),
             (agent(Error::overloaded("x")), false, (true, false)),
             (agent(Error::in_doubt("x")), false, (false, true)),
             (agent(Error::unavailable("x")), false, (false, false)),
-            (agent(Error::invalid("the node has shut down")), true, (false, false)),
+            (
+                agent(Error::invalid("the node has shut down")),
+                true,
+                (false, false),
+            ),
             (no_topic(), false, (false, false)),
             (no_topic(), true, (true, false)),
         ] {
@@ -265,9 +309,21 @@ mod tests {
     #[test]
     fn each_line_is_accounted_for() {
         for (confirmed, in_doubt, expected) in [
-            (0, 0, "Published: 0 lines. Not sent: line 1 and later lines."),
-            (20, 1, "Published: 20 lines. Possibly published: line 21. Not sent: later lines."),
-            (20, 3, "Published: 20 lines. Possibly published: lines 21 to 23. Not sent: later lines."),
+            (
+                0,
+                0,
+                "Published: 0 lines. Not sent: line 1 and later lines.",
+            ),
+            (
+                20,
+                1,
+                "Published: 20 lines. Possibly published: line 21. Not sent: later lines.",
+            ),
+            (
+                20,
+                3,
+                "Published: 20 lines. Possibly published: lines 21 to 23. Not sent: later lines.",
+            ),
         ] {
             assert_eq!(account(confirmed, in_doubt), expected);
         }

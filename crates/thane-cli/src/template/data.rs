@@ -16,7 +16,9 @@ use thane_api::documents::store::shown;
 use thane_services::definition::validate_address;
 use thane_term::goflags::Parsed;
 use thane_term::output::Failure;
-use thane_wire::rpc::{KeyEntry, ListServices, ListTagged, ReadKeys, ServiceEntry, WaitForServices};
+use thane_wire::rpc::{
+    KeyEntry, ListServices, ListTagged, ReadKeys, ServiceEntry, WaitForServices,
+};
 
 use super::jinja;
 use crate::kv::space::Keys;
@@ -117,21 +119,46 @@ impl TryFrom<ServiceEntry> for ServiceData {
 
     /// Agents from earlier releases accept any string as an address, which could inject directives into the rendered file.
     fn try_from(entry: ServiceEntry) -> anyhow::Result<Self> {
-        let ServiceEntry { name, id, node, address, port, health, tags, meta } = entry;
+        let ServiceEntry {
+            name,
+            id,
+            node,
+            address,
+            port,
+            health,
+            tags,
+            meta,
+        } = entry;
         validate_address(&address)
             .map_err(|invalid| anyhow!("omitted the instance {id:?} on {node:?}: {invalid}"))?;
         let host = host(&address);
         let ip = address.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
         let ip = ip.map(|ip| ip.to_string()).unwrap_or_default();
         let endpoint = format!("{host}:{port}");
-        Ok(Self { name, id, node, address, ip, host, port, endpoint, health, tags, meta })
+        Ok(Self {
+            name,
+            id,
+            node,
+            address,
+            ip,
+            host,
+            port,
+            endpoint,
+            health,
+            tags,
+            meta,
+        })
     }
 }
 
 /// Puts an IPv6 address in brackets, and returns any other address unchanged.
 fn host(address: &str) -> String {
     let (ip, _zone) = address.split_once('%').unwrap_or((address, ""));
-    if ip.parse::<std::net::Ipv6Addr>().is_ok() { format!("[{address}]") } else { address.to_owned() }
+    if ip.parse::<std::net::Ipv6Addr>().is_ok() {
+        format!("[{address}]")
+    } else {
+        address.to_owned()
+    }
 }
 
 fn text_of(entry: &KeyEntry) -> String {
@@ -140,7 +167,11 @@ fn text_of(entry: &KeyEntry) -> String {
 
 impl Data {
     pub(super) fn connect(parsed: &Parsed) -> Result<Self, Failure> {
-        let session = Session { keys: connect_to_keys(parsed)?, warnings: BTreeSet::new(), can_search: true };
+        let session = Session {
+            keys: connect_to_keys(parsed)?,
+            warnings: BTreeSet::new(),
+            can_search: true,
+        };
         let shared = Arc::new(Mutex::new(session));
         let mut environment = jinja::environment();
         let session = Arc::clone(&shared);
@@ -154,18 +185,30 @@ impl Data {
         let session = Arc::clone(&shared);
         environment.add_function("key", move |name: &str| key(&mut lock(&session), name));
         let session = Arc::clone(&shared);
-        environment.add_function("keys", move |prefix: &str| keys(&mut lock(&session), prefix));
-        Ok(Self { environment, shared })
+        environment.add_function("keys", move |prefix: &str| {
+            keys(&mut lock(&session), prefix)
+        });
+        Ok(Self {
+            environment,
+            shared,
+        })
     }
 
     /// Renders a template with the agent's current data.
     pub(super) fn render(&self, template: &Path) -> anyhow::Result<Rendered> {
         let name = template.display().to_string();
-        let source = fs::read_to_string(template).map_err(|error| anyhow!("cannot read {name}: {error}"))?;
-        let text =
-            self.environment.render_named_str(&name, jinja::without_byte_order_mark(&source), context! {});
+        let source =
+            fs::read_to_string(template).map_err(|error| anyhow!("cannot read {name}: {error}"))?;
+        let text = self.environment.render_named_str(
+            &name,
+            jinja::without_byte_order_mark(&source),
+            context! {},
+        );
         let warnings = std::mem::take(&mut lock(&self.shared).warnings);
-        Ok(Rendered { text: text?, warnings })
+        Ok(Rendered {
+            text: text?,
+            warnings,
+        })
     }
 }
 
@@ -176,13 +219,25 @@ fn wait_for_cluster(client: &mut Client) -> Result<(), RpcError> {
     if !client.is_thane() {
         return Ok(());
     }
-    let loaded = match client.call(&WaitForServices { after: 0, wait_ns: 0 }) {
-        Err(error) if !is_unavailable(&error) => {
-            client.call(&ReadKeys { is_whole: true, ..ReadKeys::default() }).map(drop)
-        }
+    let loaded = match client.call(&WaitForServices {
+        after: 0,
+        wait_ns: 0,
+    }) {
+        Err(error) if !is_unavailable(&error) => client
+            .call(&ReadKeys {
+                is_whole: true,
+                ..ReadKeys::default()
+            })
+            .map(drop),
         catalog => catalog.map(drop),
     };
-    loaded.or_else(|error| if is_unavailable(&error) { Err(error) } else { Ok(()) })
+    loaded.or_else(|error| {
+        if is_unavailable(&error) {
+            Err(error)
+        } else {
+            Ok(())
+        }
+    })
 }
 
 fn members(client: &mut Client) -> Result<Value, Error> {
@@ -195,7 +250,14 @@ fn members(client: &mut Client) -> Result<Value, Error> {
         let port = member.port;
         let status = member.status;
         let tags = member.tags;
-        MemberData { name, host: host(&address), address, port, status, tags }
+        MemberData {
+            name,
+            host: host(&address),
+            address,
+            port,
+            status,
+            tags,
+        }
     });
     Ok(Value::from_serialize(members.collect::<Vec<_>>()))
 }
@@ -213,7 +275,8 @@ fn service(session: &mut Session, name: &str, options: &Kwargs) -> Result<Value,
     let entries = answered(list(&mut session.keys, name, tag.as_ref()))?;
     session.note_staleness("services");
     let is_wanted = |entry: &ServiceEntry| {
-        (health == "any" || entry.health == health) && tag.as_ref().is_none_or(|tag| entry.tags.contains(tag))
+        (health == "any" || entry.health == health)
+            && tag.as_ref().is_none_or(|tag| entry.tags.contains(tag))
     };
     let mut instances = Vec::new();
     for entry in entries.into_iter().filter(is_wanted) {
@@ -227,13 +290,23 @@ fn service(session: &mut Session, name: &str, options: &Kwargs) -> Result<Value,
 
 /// Lists at least the instances of a service that have this tag.
 fn list(keys: &mut Keys, name: &str, tag: Option<&String>) -> Result<Vec<ServiceEntry>, RpcError> {
-    let all = keys.client.call(&ListServices { name: name.to_owned() })?;
+    let all = keys.client.call(&ListServices {
+        name: name.to_owned(),
+    })?;
     let Some(tag) = tag else { return Ok(all) };
-    if all.iter().any(|entry| entry.health == "passing" && entry.tags.contains(tag)) {
+    if all
+        .iter()
+        .any(|entry| entry.health == "passing" && entry.tags.contains(tag))
+    {
         return Ok(all);
     }
     // The instances with this tag may be merely unreachable, which only the agent knows.
-    Ok(keys.try_call(&ListTagged { name: name.to_owned(), tag: tag.clone() })?.unwrap_or(all))
+    Ok(keys
+        .try_call(&ListTagged {
+            name: name.to_owned(),
+            tag: tag.clone(),
+        })?
+        .unwrap_or(all))
 }
 
 fn services(session: &mut Session) -> Result<Value, Error> {
@@ -268,7 +341,11 @@ fn keys(session: &mut Session, prefix: &str) -> Result<Value, Error> {
             return Ok(Value::from_serialize(all));
         };
         after.clone_from(&last.key);
-        all.extend(entries.iter().map(|entry| (entry.key.clone(), text_of(entry))));
+        all.extend(
+            entries
+                .iter()
+                .map(|entry| (entry.key.clone(), text_of(entry))),
+        );
     }
 }
 
@@ -277,7 +354,12 @@ mod tests {
     use super::*;
 
     fn instance(address: &str) -> anyhow::Result<ServiceData> {
-        ServiceEntry { address: address.to_owned(), port: 80, ..ServiceEntry::default() }.try_into()
+        ServiceEntry {
+            address: address.to_owned(),
+            port: 80,
+            ..ServiceEntry::default()
+        }
+        .try_into()
     }
 
     #[test]
@@ -301,7 +383,12 @@ mod tests {
 
     #[test]
     fn an_address_that_is_more_than_an_address_is_omitted() {
-        let warning = instance("10.0.0.2;\n}\nupstream other {").unwrap_err().to_string();
-        assert!(warning.starts_with("omitted") && !warning.contains('\n'), "{warning}");
+        let warning = instance("10.0.0.2;\n}\nupstream other {")
+            .unwrap_err()
+            .to_string();
+        assert!(
+            warning.starts_with("omitted") && !warning.contains('\n'),
+            "{warning}"
+        );
     }
 }

@@ -15,15 +15,19 @@ pub(super) fn environment() -> Environment<'static> {
     environment.set_keep_trailing_newline(true);
     environment.set_fuel(Some(FUEL));
     // As in Jinja, values in a JSON or YAML template are quoted only by `tojson`.
-    environment.set_auto_escape_callback(|name| match minijinja::default_auto_escape_callback(name) {
-        AutoEscape::Html => AutoEscape::Html,
-        _ => AutoEscape::None,
+    environment.set_auto_escape_callback(|name| {
+        match minijinja::default_auto_escape_callback(name) {
+            AutoEscape::Html => AutoEscape::Html,
+            _ => AutoEscape::None,
+        }
     });
     minijinja_contrib::add_to_environment(&mut environment);
     // Python's methods, such as `meta.items()` and `tag.startswith('v')`.
     environment.set_unknown_method_callback(minijinja_contrib::pycompat::unknown_method_callback);
     environment.add_filter("center", center);
-    environment.add_filter("forceescape", |text: &str| Value::from_safe_string(HtmlEscape(text).to_string()));
+    environment.add_filter("forceescape", |text: &str| {
+        Value::from_safe_string(HtmlEscape(text).to_string())
+    });
     environment.add_filter("truncate", truncate);
     environment.add_filter("wordcount", wordcount);
     environment.add_filter("wordwrap", wordwrap);
@@ -60,7 +64,10 @@ impl<'a> Arguments<'a> {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "filters receive their arguments by value")]
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "filters receive their arguments by value"
+)]
 fn center(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
     let arguments = Arguments::new(&arguments)?;
     let width = usize::from(arguments.get::<u16>(0, "width")?.unwrap_or(80));
@@ -68,7 +75,10 @@ fn center(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
     Ok(format!("{text:^width$}"))
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "filters receive their arguments by value")]
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "filters receive their arguments by value"
+)]
 fn truncate(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
     let arguments = Arguments::new(&arguments)?;
     let length = arguments.get::<usize>(0, "length")?.unwrap_or(255);
@@ -79,18 +89,28 @@ fn truncate(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
     if text.chars().count() <= length.saturating_add(leeway) {
         return Ok(text.to_owned());
     }
-    let shortened: String = text.chars().take(length.saturating_sub(end.chars().count())).collect();
-    let whole_words =
-        shortened.rsplit_once(' ').filter(|_| !splits_words).map_or(&*shortened, |(words, _)| words);
+    let shortened: String = text
+        .chars()
+        .take(length.saturating_sub(end.chars().count()))
+        .collect();
+    let whole_words = shortened
+        .rsplit_once(' ')
+        .filter(|_| !splits_words)
+        .map_or(&*shortened, |(words, _)| words);
     Ok(format!("{whole_words}{end}"))
 }
 
 fn wordcount(text: &str) -> usize {
-    text.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty()).count()
+    text.split(|c: char| !c.is_alphanumeric() && c != '_')
+        .filter(|word| !word.is_empty())
+        .count()
 }
 
 /// Wraps at spaces. Unlike in Jinja, a word that is longer than the line is never split.
-#[expect(clippy::needless_pass_by_value, reason = "filters receive their arguments by value")]
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "filters receive their arguments by value"
+)]
 fn wordwrap(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
     let arguments = Arguments::new(&arguments)?;
     let width = arguments.get::<usize>(0, "width")?.unwrap_or(79);
@@ -120,7 +140,12 @@ fn xmlattr(attributes: &Value) -> Result<Value, Error> {
             return Err(Error::new(minijinja::ErrorKind::InvalidOperation, problem));
         }
         if !value.is_none() && !value.is_undefined() {
-            write!(text, " {}=\"{}\"", HtmlEscape(&name), HtmlEscape(&value.to_string()))?;
+            write!(
+                text,
+                " {}=\"{}\"",
+                HtmlEscape(&name),
+                HtmlEscape(&value.to_string())
+            )?;
         }
     }
     Ok(Value::from_safe_string(text))
@@ -138,7 +163,10 @@ mod tests {
     #[test]
     fn the_usual_filters_and_methods_work() {
         for (expression, expected) in [
-            (r#"['rule=Host("web")'] | tojson"#, r#"["rule=Host(\"web\")"]"#),
+            (
+                r#"['rule=Host("web")'] | tojson"#,
+                r#"["rule=Host(\"web\")"]"#,
+            ),
             ("'a b&c' | urlencode", "a%20b%26c"),
             ("'web' | center(7)", "  web  "),
             ("'foo bar baz qux' | truncate(9)", "foo..."),
@@ -150,16 +178,27 @@ mod tests {
             ("'<b>web</b>' | striptags", "web"),
             ("{'id': 'a&b', 'gone': none} | xmlattr", r#" id="a&amp;b""#),
             ("1500 | filesizeformat", "1.5 kB"),
-            ("'weight=3'.split('=')[1] if 'weight=3'.startswith('weight=')", "3"),
+            (
+                "'weight=3'.split('=')[1] if 'weight=3'.startswith('weight=')",
+                "3",
+            ),
             ("{'a': 1}.items() | list | length", "1"),
         ] {
-            assert_eq!(render("test", &format!("{{{{ {expression} }}}}")), expected, "{expression}");
+            assert_eq!(
+                render("test", &format!("{{{{ {expression} }}}}")),
+                expected,
+                "{expression}"
+            );
         }
     }
 
     #[test]
     fn only_markup_is_escaped_automatically() {
-        for (name, expected) in [("a.json.j2", "a&b"), ("a.yml", "a&b"), ("a.html", "a&amp;b")] {
+        for (name, expected) in [
+            ("a.json.j2", "a&b"),
+            ("a.yml", "a&b"),
+            ("a.html", "a&amp;b"),
+        ] {
             assert_eq!(render(name, "{{ 'a&b' }}"), expected, "{name}");
         }
     }

@@ -36,7 +36,11 @@ pub(super) struct Job {
 
 impl Job {
     pub(super) fn new(target: Target) -> Self {
-        Self { target: Arc::new(target), running: None, warnings: BTreeSet::new() }
+        Self {
+            target: Arc::new(target),
+            running: None,
+            warnings: BTreeSet::new(),
+        }
     }
 
     /// Renders and writes the file, unless the previous write is still running. A write that is still running when this

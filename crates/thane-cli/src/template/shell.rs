@@ -29,7 +29,11 @@ pub(super) fn run(command: &str, timeout: Option<Duration>) -> Result<(), ShellE
         Some(limit) => run_within(shell, limit)?,
         None => shell.status()?,
     };
-    if status.success() { Ok(()) } else { Err(ShellError::Status(status)) }
+    if status.success() {
+        Ok(())
+    } else {
+        Err(ShellError::Status(status))
+    }
 }
 
 fn run_within(mut shell: Command, limit: Duration) -> Result<ExitStatus, ShellError> {

@@ -35,11 +35,18 @@ pub(super) enum Written {
 
 impl Target {
     /// Parses `IN:OUT` or `IN:OUT:COMMAND`.
-    pub(super) fn parse(text: &str, check: Option<&str>, timeout: Option<Duration>) -> Result<Self, Failure> {
+    pub(super) fn parse(
+        text: &str,
+        check: Option<&str>,
+        timeout: Option<Duration>,
+    ) -> Result<Self, Failure> {
         let mut parts = text.splitn(3, ':').filter(|part| !part.is_empty());
         let (Some(template), Some(path)) = (parts.next(), parts.next()) else {
             let message = format!("'{text}' does not name a template and a file.");
-            return Err(Failure::with_hint(message, "Write IN:OUT or IN:OUT:COMMAND."));
+            return Err(Failure::with_hint(
+                message,
+                "Write IN:OUT or IN:OUT:COMMAND.",
+            ));
         };
         let command = parts.next().map(str::to_owned);
         let refused = |why: &str| Err(Failure::new(format!("'{path}' {why}.")));
@@ -75,7 +82,10 @@ impl Target {
             let candidate = with_suffix(&self.path, ".new");
             let written = thane::files::replace(&candidate, text.as_bytes());
             written.map_err(|error| anyhow!("cannot write {}: {error}", candidate.display()))?;
-            let accepted = self.run(&check.replace("{}", &quoted(&candidate)), "not replaced: the check");
+            let accepted = self.run(
+                &check.replace("{}", &quoted(&candidate)),
+                "not replaced: the check",
+            );
             drop(fs::remove_file(&candidate));
             accepted?;
         }
@@ -130,12 +140,22 @@ mod tests {
         let target = Target::parse(&text, Some("grep -q good {}"), None).unwrap();
         assert_eq!(target.write("good").unwrap(), Written::New);
         assert_eq!(target.write("good").unwrap(), Written::Unchanged);
-        assert!(target.write("bad").unwrap_err().to_string().contains("the check 'grep"));
+        assert!(
+            target
+                .write("bad")
+                .unwrap_err()
+                .to_string()
+                .contains("the check 'grep")
+        );
         assert_eq!(
             (fs::read(&path).unwrap(), fs::read(&marker).unwrap()),
             (b"good".to_vec(), b"again\n".to_vec())
         );
-        assert_eq!(fs::read_dir(&folder).unwrap().count(), 2, "nothing is left behind");
+        assert_eq!(
+            fs::read_dir(&folder).unwrap().count(),
+            2,
+            "nothing is left behind"
+        );
         fs::remove_dir_all(&folder).unwrap();
         assert!(Target::parse("only", None, None).is_err());
     }

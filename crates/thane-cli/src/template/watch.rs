@@ -84,7 +84,10 @@ impl Watch {
     pub(super) fn wait(&mut self, limit: Option<Duration>) -> bool {
         match limit {
             None => self.changes.recv().is_ok(),
-            Some(limit) => !matches!(self.changes.recv_timeout(limit), Err(RecvTimeoutError::Timeout)),
+            Some(limit) => !matches!(
+                self.changes.recv_timeout(limit),
+                Err(RecvTimeoutError::Timeout)
+            ),
         }
     }
 }
@@ -105,7 +108,12 @@ fn follow_members(Keys { mut client, .. }: Keys, sender: &SyncSender<()>) -> Res
 fn follow_services(Keys { mut client, .. }: Keys, sender: &SyncSender<()>) -> Result<(), RpcError> {
     let mut after = 0;
     loop {
-        let changed = client.call(&WaitForServices { after, wait_ns: WAIT.as_nanos() as u64 })?.changed;
+        let changed = client
+            .call(&WaitForServices {
+                after,
+                wait_ns: WAIT.as_nanos() as u64,
+            })?
+            .changed;
         if changed > after {
             after = changed;
             notify(sender);

@@ -24,30 +24,46 @@ pub(super) enum Change {
 
 /// The voters have already changed, so a failure is only a warning.
 pub(super) fn update(parsed: &Parsed, change: Change) {
-    let Some(directory) = InitDirectory::find(parsed) else { return };
+    let Some(directory) = InitDirectory::find(parsed) else {
+        return;
+    };
     if let Err(Failure::Message { message, hint, .. }) = try_update(parsed, &directory, change) {
         warn(&format!("{message} {}", hint.unwrap_or_default()));
     }
 }
 
 fn try_update(parsed: &Parsed, directory: &InitDirectory, change: Change) -> Result<(), Failure> {
-    let [member] = parsed.args() else { return Ok(()) };
+    let [member] = parsed.args() else {
+        return Ok(());
+    };
     let mut signed = SignedChange::begin_identities(parsed, WHAT)?;
     if !signed.known.keys().contains(&signed.key.public_key()) {
         return Err(Failure::new(
             "the operator key belongs to another cluster, so no directory was updated and no token closed.",
         ));
     }
-    let status = signed.client.call(&OrderStatus).map_err(|error| failed(WHAT, &error))?;
+    let status = signed
+        .client
+        .call(&OrderStatus)
+        .map_err(|error| failed(WHAT, &error))?;
     // This agent may not have seen the change yet.
-    let others = status.into_iter().filter(|it| it.state != VoterState::Learns && it.member != *member);
+    let others = status
+        .into_iter()
+        .filter(|it| it.state != VoterState::Learns && it.member != *member);
     let mut voters: BTreeSet<_> = others.map(|voter| voter.member).collect();
     voters.extend((change == Change::Added).then(|| member.clone()));
 
-    let retired =
-        directory.file_of(member).filter(|_| change == Change::Removed && !parsed.bool("keep-token"));
-    let closing = retired.as_ref().map(|(_, token)| close(parsed, &mut signed, &token.id())).transpose();
-    let record = closing.as_ref().ok().and_then(|record| record.as_ref()?.as_ref());
+    let retired = directory
+        .file_of(member)
+        .filter(|_| change == Change::Removed && !parsed.bool("keep-token"));
+    let closing = retired
+        .as_ref()
+        .map(|(_, token)| close(parsed, &mut signed, &token.id()))
+        .transpose();
+    let record = closing
+        .as_ref()
+        .ok()
+        .and_then(|record| record.as_ref()?.as_ref());
     directory.update_voters(&Vec::from_iter(voters), record);
     closing?;
     if let Some((file, _)) = retired {
@@ -64,8 +80,16 @@ fn try_update(parsed: &Parsed, directory: &InitDirectory, change: Change) -> Res
 }
 
 /// Closes a token, and returns the record that does so.
-fn close(parsed: &Parsed, signed: &mut SignedChange, token: &PublicKey) -> Result<Option<Record>, Failure> {
+fn close(
+    parsed: &Parsed,
+    signed: &mut SignedChange,
+    token: &PublicKey,
+) -> Result<Option<Record>, Failure> {
     close_token(signed, token, None)?;
     let known = SignedChange::begin_identities(parsed, WHAT)?.known;
-    Ok(known.records().iter().find(|it| it.kind() == kind::CLOSED_TOKEN && it.id()[..] == *token).cloned())
+    Ok(known
+        .records()
+        .iter()
+        .find(|it| it.kind() == kind::CLOSED_TOKEN && it.id()[..] == *token)
+        .cloned())
 }

@@ -31,9 +31,16 @@ fn mebibytes(size: &str) -> Option<u64> {
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let size = if let [size] = parsed.args() { mebibytes(size) } else { None };
+    let size = if let [size] = parsed.args() {
+        mebibytes(size)
+    } else {
+        None
+    };
     let size = size.ok_or(Failure::Usage("Expected one size, such as 512MiB or 1GiB."))?;
-    let request = ChangeOrder { change: "resize".to_owned(), member: (size << 20).to_string() };
+    let request = ChangeOrder {
+        change: "resize".to_owned(),
+        member: (size << 20).to_string(),
+    };
     call(parsed, "resizing the consistent keys", &request)?;
     output.line(&format!(
         "The consistent keys can now hold {size} MiB, with keys of up to {} KiB.",
@@ -52,7 +59,22 @@ mod tests {
 
     #[test]
     fn a_size_needs_a_unit() {
-        let sizes = ["512MiB", "1gb", "64 M", "512", "1.5GiB", "-1MiB", "1TiB", "MiB"].map(mebibytes);
-        assert_eq!(sizes, [Some(512), Some(1024), Some(64), None, None, None, None, None]);
+        let sizes = [
+            "512MiB", "1gb", "64 M", "512", "1.5GiB", "-1MiB", "1TiB", "MiB",
+        ]
+        .map(mebibytes);
+        assert_eq!(
+            sizes,
+            [
+                Some(512),
+                Some(1024),
+                Some(64),
+                None,
+                None,
+                None,
+                None,
+                None
+            ]
+        );
     }
 }

@@ -8,21 +8,35 @@ use thane_wire::rpc::{OrderVoter, VoterState};
 
 const HEAD: [&str; 6] = ["voter", "role", "index", "lag", "disk latency", "disk free"];
 
-pub(super) fn print(voters: &[OrderVoter], outlook: &Outlook, output: &mut Output) -> io::Result<()> {
+pub(super) fn print(
+    voters: &[OrderVoter],
+    outlook: &Outlook,
+    output: &mut Output,
+) -> io::Result<()> {
     let has_groups = voters.iter().any(|voter| voter.group > 0);
     let name = |it: &OrderVoter| {
-        if has_groups { format!("{} (group {})", it.member, it.group) } else { it.member.clone() }
+        if has_groups {
+            format!("{} (group {})", it.member, it.group)
+        } else {
+            it.member.clone()
+        }
     };
     let rows = voters.iter().map(|voter| row(name(voter), voter));
     let rows: Vec<_> = [HEAD.map(str::to_owned)].into_iter().chain(rows).collect();
     output.table(&rows, 0, |_column, _cell| None)?;
     // During an outage, the list of missing voters has their problems.
     let is_missing = |voter: &OrderVoter| outlook.missing(voters).any(|missing| missing == voter);
-    for voter in voters.iter().filter(|voter| !voter.problem.is_empty() && !is_missing(voter)) {
+    for voter in voters
+        .iter()
+        .filter(|voter| !voter.problem.is_empty() && !is_missing(voter))
+    {
         output.line(&format!("{}: {}", name(voter), voter.problem))?;
     }
     for leader in voters.iter().filter(|voter| is_unreached_leader(voter)) {
-        output.line(&format!("{}: this agent cannot reach it, but the followers can", name(leader)))?;
+        output.line(&format!(
+            "{}: this agent cannot reach it, but the followers can",
+            name(leader)
+        ))?;
     }
     output.line(&summary(outlook))
 }
@@ -42,15 +56,30 @@ fn row(name: String, voter: &OrderVoter) -> [String; 6] {
         role.to_owned(),
         known(voter.decided > 0, voter.decided.to_string()),
         // The lag of an unreachable voter was measured before contact was lost.
-        known(voter.behind >= 0 && voter.state != VoterState::Unreachable, voter.behind.to_string()),
-        known(voter.sync > 0, format!("{:.1}/{:.1} ms", millis(voter.sync), millis(voter.slowest))),
-        known(voter.free > 0, format!("{:.1} GiB", voter.free as f64 / f64::from(1 << 30))),
+        known(
+            voter.behind >= 0 && voter.state != VoterState::Unreachable,
+            voter.behind.to_string(),
+        ),
+        known(
+            voter.sync > 0,
+            format!("{:.1}/{:.1} ms", millis(voter.sync), millis(voter.slowest)),
+        ),
+        known(
+            voter.free > 0,
+            format!("{:.1} GiB", voter.free as f64 / f64::from(1 << 30)),
+        ),
     ]
 }
 
 fn summary(outlook: &Outlook) -> String {
     match *outlook {
-        Outlook { works: false, needed, there, voters, .. } if there < needed => {
+        Outlook {
+            works: false,
+            needed,
+            there,
+            voters,
+            ..
+        } if there < needed => {
             format!(
                 "There is no quorum: {there} of {voters} voters are available, and {needed} are required."
             )
@@ -77,7 +106,8 @@ mod tests {
             ..OrderVoter::default()
         };
         let voters: Vec<_> = voters.iter().map(voter).collect();
-        let (result, bytes) = Output::capture(|output| print(&voters, &Outlook::of(&voters), output));
+        let (result, bytes) =
+            Output::capture(|output| print(&voters, &Outlook::of(&voters), output));
         result.unwrap();
         String::from_utf8(bytes).unwrap()
     }
@@ -104,11 +134,16 @@ mod tests {
 
     #[test]
     fn a_lost_quorum_is_called_that() {
-        let text =
-            printed(&[("a", "follows", -1, ""), ("b", "unreachable", 0, ""), ("c", "unreachable", 3, "")]);
+        let text = printed(&[
+            ("a", "follows", -1, ""),
+            ("b", "unreachable", 0, ""),
+            ("c", "unreachable", 3, ""),
+        ]);
         assert!(text.contains("\nc      unreachable  -      -  "), "{text}");
         assert!(
-            text.ends_with("There is no quorum: 1 of 3 voters are available, and 2 are required.\n"),
+            text.ends_with(
+                "There is no quorum: 1 of 3 voters are available, and 2 are required.\n"
+            ),
             "{text}"
         );
     }

@@ -24,10 +24,16 @@ pub fn documents(folder: &Path) -> io::Result<Vec<PathBuf>> {
             files.push(file);
         }
         if files.len() > FILES_MAX {
-            return Err(io::Error::other(format!("more than {FILES_MAX} configuration files")));
+            return Err(io::Error::other(format!(
+                "more than {FILES_MAX} configuration files"
+            )));
         }
     }
-    files.sort_unstable_by(|a, b| a.as_os_str().as_encoded_bytes().cmp(b.as_os_str().as_encoded_bytes()));
+    files.sort_unstable_by(|a, b| {
+        a.as_os_str()
+            .as_encoded_bytes()
+            .cmp(b.as_os_str().as_encoded_bytes())
+    });
     Ok(files)
 }
 
@@ -47,9 +53,13 @@ fn is_document(file: &Path) -> bool {
 pub fn contents(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     // Read one extra byte to detect an oversized file.
-    File::open(path)?.take(bytes_max + 1).read_to_end(&mut text)?;
+    File::open(path)?
+        .take(bytes_max + 1)
+        .read_to_end(&mut text)?;
     if text.len() as u64 > bytes_max {
-        return Err(io::Error::other(format!("the file is larger than {bytes_max} bytes")));
+        return Err(io::Error::other(format!(
+            "the file is larger than {bytes_max} bytes"
+        )));
     }
     Ok(text)
 }

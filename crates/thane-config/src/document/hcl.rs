@@ -12,7 +12,10 @@ use super::{DEPTH_MAX, SyntaxError};
 /// Returns the first syntax error.
 pub(super) fn document(text: &str) -> Result<Tree, SyntaxError> {
     let mut reader = Reader { text, at: 0 };
-    Ok(Tree { at: 0, value: Value::Map(reader.entries(None, 0)?) })
+    Ok(Tree {
+        at: 0,
+        value: Value::Map(reader.entries(None, 0)?),
+    })
 }
 
 struct Reader<'a> {
@@ -52,8 +55,9 @@ impl<'a> Reader<'a> {
                 // Some files end lines with only a carriage return, and would otherwise be one long comment.
                 self.take_while(|c| !matches!(c, '\r' | '\n'));
             } else if let Some(comment) = rest.strip_prefix("/*") {
-                let end =
-                    comment.find("*/").ok_or_else(|| self.error("unterminated comment: */ is missing"))?;
+                let end = comment
+                    .find("*/")
+                    .ok_or_else(|| self.error("unterminated comment: */ is missing"))?;
                 self.at += "/*".len() + end + "*/".len();
             } else {
                 return Ok(rest.chars().next());
@@ -72,8 +76,13 @@ impl<'a> Reader<'a> {
             Some('\'' | '“' | '”' | '„' | '‟' | '«' | '»' | '‘' | '’') => {
                 self.error("strings must be in straight double quotes, \"like this\"")
             }
-            Some('\u{a0}') => self.error("found a no-break space; replace it with an ordinary space"),
-            Some(found) => self.error(format!("expected {wanted}, found '{}'", found.escape_debug())),
+            Some('\u{a0}') => {
+                self.error("found a no-break space; replace it with an ordinary space")
+            }
+            Some(found) => self.error(format!(
+                "expected {wanted}, found '{}'",
+                found.escape_debug()
+            )),
         }
     }
 
@@ -84,7 +93,10 @@ impl<'a> Reader<'a> {
             match (self.next_visible()?, opened) {
                 (None, None) => return Ok(entries),
                 (None, Some(opened)) => {
-                    return Err(SyntaxError::new("this { is never closed: a } is missing", opened));
+                    return Err(SyntaxError::new(
+                        "this { is never closed: a } is missing",
+                        opened,
+                    ));
                 }
                 (Some('}'), Some(_)) => {
                     self.at += 1;
@@ -126,7 +138,10 @@ impl<'a> Reader<'a> {
         Ok(names.fold(innermost, |inner, (at, name)| Entry {
             at,
             name,
-            tree: Tree { at: inner.at, value: Value::Map(vec![inner]) },
+            tree: Tree {
+                at: inner.at,
+                value: Value::Map(vec![inner]),
+            },
         }))
     }
 
@@ -165,7 +180,8 @@ impl<'a> Reader<'a> {
                 "true" => Value::Bool(true),
                 "false" => Value::Bool(false),
                 word => {
-                    let message = format!("strings must be in double quotes: \"{}\"", shortened(word));
+                    let message =
+                        format!("strings must be in double quotes: \"{}\"", shortened(word));
                     return Err(SyntaxError::new(message, at));
                 }
             },
@@ -184,7 +200,12 @@ impl<'a> Reader<'a> {
                     self.at += 1;
                     return Ok(Value::List(elements));
                 }
-                None => return Err(SyntaxError::new("this [ is never closed: a ] is missing", opened)),
+                None => {
+                    return Err(SyntaxError::new(
+                        "this [ is never closed: a ] is missing",
+                        opened,
+                    ));
+                }
                 _ => elements.push(self.value(depth + 1)?),
             }
             match self.next_visible()? {
@@ -207,19 +228,30 @@ impl<'a> Reader<'a> {
         });
         let written = &rest[..end.unwrap_or(rest.len())];
         self.at += written.len();
-        let (sign, digits) = written.strip_prefix('-').map_or(("", written), |digits| ("-", digits));
+        let (sign, digits) = written
+            .strip_prefix('-')
+            .map_or(("", written), |digits| ("-", digits));
         let whole = match digits.as_bytes() {
             [b'0', b'x' | b'X', ..] => i64::from_str_radix(&format!("{sign}{}", &digits[2..]), 16),
-            [b'0', b'0'..=b'9', ..] if !digits.contains(['.', 'e', 'E']) => i64::from_str_radix(written, 8),
+            [b'0', b'0'..=b'9', ..] if !digits.contains(['.', 'e', 'E']) => {
+                i64::from_str_radix(written, 8)
+            }
             _ => written.parse(),
         };
-        let is_decimal = digits.starts_with(|c: char| c.is_ascii_digit()) && digits.contains(['.', 'e', 'E']);
-        let decimal = || written.parse().ok().filter(|number: &f64| is_decimal && number.is_finite());
+        let is_decimal =
+            digits.starts_with(|c: char| c.is_ascii_digit()) && digits.contains(['.', 'e', 'E']);
+        let decimal = || {
+            written
+                .parse()
+                .ok()
+                .filter(|number: &f64| is_decimal && number.is_finite())
+        };
         match whole {
             Ok(number) => Ok(Value::Integer(number)),
             Err(_no_integer) => decimal().map(Value::Float).ok_or_else(|| {
                 let shown = shortened(written);
-                let message = format!("{shown} is not a number; if it is a string, put it in double quotes");
+                let message =
+                    format!("{shown} is not a number; if it is a string, put it in double quotes");
                 SyntaxError::new(message, at)
             }),
         }
@@ -240,12 +272,19 @@ impl<'a> Reader<'a> {
                     return Err(SyntaxError::new(message, opened));
                 }
                 None => {
-                    return Err(SyntaxError::new("unterminated string: a } is missing after ${", opened));
+                    return Err(SyntaxError::new(
+                        "unterminated string: a } is missing after ${",
+                        opened,
+                    ));
                 }
                 Some('\\') if braces == 0 => text.push(self.escape()?),
                 Some(next) => {
                     let opens = next == '{' && (braces > 0 || text.ends_with('$'));
-                    braces = if opens { braces + 1 } else { braces.saturating_sub(usize::from(next == '}')) };
+                    braces = if opens {
+                        braces + 1
+                    } else {
+                        braces.saturating_sub(usize::from(next == '}'))
+                    };
                     text.push(next);
                 }
             }
@@ -266,13 +305,24 @@ impl<'a> Reader<'a> {
             Some(same @ ('"' | '\\')) => return Ok(same),
             Some('u') => 4,
             Some('U') => 8,
-            _ => return Err(SyntaxError::new("write \\\\ for a backslash in a string", at)),
+            _ => {
+                return Err(SyntaxError::new(
+                    "write \\\\ for a backslash in a string",
+                    at,
+                ));
+            }
         };
-        let code = self.rest().get(..digits).filter(|code| code.chars().all(|c| c.is_ascii_hexdigit()));
+        let code = self
+            .rest()
+            .get(..digits)
+            .filter(|code| code.chars().all(|c| c.is_ascii_hexdigit()));
         let character = code.and_then(|code| char::from_u32(u32::from_str_radix(code, 16).ok()?));
         self.at += digits;
         character.ok_or_else(|| {
-            SyntaxError::new(format!("expected {digits} hexadecimal digits that encode a character"), at)
+            SyntaxError::new(
+                format!("expected {digits} hexadecimal digits that encode a character"),
+                at,
+            )
         })
     }
 
@@ -281,12 +331,16 @@ impl<'a> Reader<'a> {
     fn heredoc(&mut self) -> Result<String, SyntaxError> {
         let opened = self.at;
         let rest = self.rest();
-        let Some(behind) = rest.strip_prefix("<<") else { return Err(self.unexpected("a value")) };
+        let Some(behind) = rest.strip_prefix("<<") else {
+            return Err(self.unexpected("a value"));
+        };
         let (first, lines) = behind.split_once('\n').unwrap_or((behind, ""));
         let is_indented = first.starts_with('-');
         let marker = first.trim_start_matches('-').trim();
         if marker.is_empty() || !marker.chars().all(char::is_alphanumeric) {
-            return Err(self.error("expected a marker such as EOF after <<, and nothing else on that line"));
+            return Err(
+                self.error("expected a marker such as EOF after <<, and nothing else on that line")
+            );
         }
         self.at += rest.len() - lines.len();
         let mut text = Vec::new();
@@ -294,15 +348,22 @@ impl<'a> Reader<'a> {
             if line.trim() == marker {
                 self.at += line.trim_end().len();
                 let indentation = &line[..line.len() - line.trim_start().len()];
-                let strips = is_indented && text.iter().all(|line: &&str| line.starts_with(indentation));
+                let strips =
+                    is_indented && text.iter().all(|line: &&str| line.starts_with(indentation));
                 let from = if strips { indentation.len() } else { 0 };
-                return Ok(text.iter().map(|line| line[from..].replace("\r\n", "\n")).collect());
+                return Ok(text
+                    .iter()
+                    .map(|line| line[from..].replace("\r\n", "\n"))
+                    .collect());
             }
             self.at += line.len();
             text.push(line);
         }
         Err(SyntaxError::new(
-            format!("unterminated heredoc: end it with a line that contains only {}", shortened(marker)),
+            format!(
+                "unterminated heredoc: end it with a line that contains only {}",
+                shortened(marker)
+            ),
             opened,
         ))
     }
@@ -315,7 +376,9 @@ fn is_letter(c: char) -> bool {
 /// Truncates a word for use in messages.
 fn shortened(word: &str) -> &str {
     const CHARS_MAX: usize = 40;
-    word.char_indices().nth(CHARS_MAX).map_or(word, |(end, _)| &word[..end])
+    word.char_indices()
+        .nth(CHARS_MAX)
+        .map_or(word, |(end, _)| &word[..end])
 }
 
 #[cfg(test)]
@@ -323,8 +386,10 @@ mod tests {
     use super::*;
 
     fn shown(text: &str) -> String {
-        document(text)
-            .map_or_else(|error| format!("{error} at {:?}", error.at), |tree| tree.value.to_string())
+        document(text).map_or_else(
+            |error| format!("{error} at {:?}", error.at),
+            |tree| tree.value.to_string(),
+        )
     }
 
     #[test]
@@ -338,11 +403,20 @@ mod tests {
             ("a { b = 1,\n c = 2 }\na {}", "map[a:map[] a:map[b:1 c:2]]"),
             ("# x\r// y\r\n/* z\n = */ a = 1 # w", "map[a:1]"),
             ("\"X-From\" = \"\\\"\\\\\\n\\u00e9\"", "map[X-From:\"\\\né]"),
-            ("a = \"${file(\"x\\y\")} {\" b = 1", "map[a:${file(\"x\\y\")} { b:1]"),
-            ("a = 0x1f b = 0755 c = -3 d = 1e3 e = -0.5 f = 0", "map[a:31 b:493 c:-3 d:1000 e:-0.5 f:0]"),
+            (
+                "a = \"${file(\"x\\y\")} {\" b = 1",
+                "map[a:${file(\"x\\y\")} { b:1]",
+            ),
+            (
+                "a = 0x1f b = 0755 c = -3 d = 1e3 e = -0.5 f = 0",
+                "map[a:31 b:493 c:-3 d:1000 e:-0.5 f:0]",
+            ),
             ("a \"b\" c { d = 1 }", "map[a:map[b:map[c:map[d:1]]]]"),
             ("a = <<EOF\n x\r\n  y\nEOF\nb = 1", "map[a: x\n  y\n b:1]"),
-            ("a = [<<-EOF\n    x\n      y\n    EOF\n, 1]", "map[a:[x\n  y\n 1]]"),
+            (
+                "a = [<<-EOF\n    x\n      y\n    EOF\n, 1]",
+                "map[a:[x\n  y\n 1]]",
+            ),
         ] {
             assert_eq!(shown(text), expected, "{text}");
         }
@@ -351,20 +425,50 @@ mod tests {
     #[test]
     fn errors_have_a_position_and_a_fix() {
         for (text, expected) in [
-            ("a = w", "strings must be in double quotes: \"w\" at Some(4)"),
-            ("a = 10s", "10s is not a number; if it is a string, put it in double quotes at Some(4)"),
-            ("a { b = 1", "this { is never closed: a } is missing at Some(2)"),
-            ("a = [1", "this [ is never closed: a ] is missing at Some(4)"),
+            (
+                "a = w",
+                "strings must be in double quotes: \"w\" at Some(4)",
+            ),
+            (
+                "a = 10s",
+                "10s is not a number; if it is a string, put it in double quotes at Some(4)",
+            ),
+            (
+                "a { b = 1",
+                "this { is never closed: a } is missing at Some(2)",
+            ),
+            (
+                "a = [1",
+                "this [ is never closed: a ] is missing at Some(4)",
+            ),
             ("a = 1 }", "this } has no matching { at Some(6)"),
             ("a: 1", "expected = or {, found ':' at Some(1)"),
             ("a = [1 2]", "expected a comma or ], found '2' at Some(7)"),
-            ("a = 'x'", "strings must be in straight double quotes, \"like this\" at Some(4)"),
-            ("a =", "expected a value, found the end of the file at Some(3)"),
-            ("a = \"x\nb = 1", "unterminated string: a closing double quote is missing at Some(4)"),
-            ("a = \"C:\\x\"", "write \\\\ for a backslash in a string at Some(7)"),
-            ("a = \"\\u12\"", "expected 4 hexadecimal digits that encode a character at Some(5)"),
+            (
+                "a = 'x'",
+                "strings must be in straight double quotes, \"like this\" at Some(4)",
+            ),
+            (
+                "a =",
+                "expected a value, found the end of the file at Some(3)",
+            ),
+            (
+                "a = \"x\nb = 1",
+                "unterminated string: a closing double quote is missing at Some(4)",
+            ),
+            (
+                "a = \"C:\\x\"",
+                "write \\\\ for a backslash in a string at Some(7)",
+            ),
+            (
+                "a = \"\\u12\"",
+                "expected 4 hexadecimal digits that encode a character at Some(5)",
+            ),
             ("/* a", "unterminated comment: */ is missing at Some(0)"),
-            ("a = <<EOF\nx", "unterminated heredoc: end it with a line that contains only EOF at Some(4)"),
+            (
+                "a = <<EOF\nx",
+                "unterminated heredoc: end it with a line that contains only EOF at Some(4)",
+            ),
             ("{ a = 1 }", "expected a key, found '{' at Some(0)"),
         ] {
             assert_eq!(shown(text), expected, "{text}");
@@ -373,8 +477,13 @@ mod tests {
 
     #[test]
     fn deep_nesting_is_refused() {
-        for (begins, nests) in [("", "a {"), ("a = ", "["), ("", "a "), ("", "\"a\" {"), ("a = ", "[{ b = ")]
-        {
+        for (begins, nests) in [
+            ("", "a {"),
+            ("a = ", "["),
+            ("", "a "),
+            ("", "\"a\" {"),
+            ("a = ", "[{ b = "),
+        ] {
             let refused = document(&(begins.to_owned() + &nests.repeat(100_000))).unwrap_err();
             assert_eq!(refused.message, "more than 32 levels of nesting", "{nests}");
         }

@@ -23,7 +23,10 @@ pub fn remedy(text: &str, at: usize, message: &str) -> Option<&'static str> {
         }
         '\t' if message.contains("in string literal") => "write \\t for a tab in a string",
         _ if message.contains("in string escape code") => "write \\\\ for a backslash in a string",
-        _ if ["#", "//", "/*"].iter().any(|comment| rest.starts_with(comment)) => {
+        _ if ["#", "//", "/*"]
+            .iter()
+            .any(|comment| rest.starts_with(comment)) =>
+        {
             "JSON has no comments: remove the comment, or write the settings as TOML in a *.toml file"
         }
         '“' | '”' | '„' | '‟' | '«' | '»' | '‘' | '’' | '\'' => {
@@ -35,19 +38,27 @@ pub fn remedy(text: &str, at: usize, message: &str) -> Option<&'static str> {
             "the file must contain a single JSON value; check for a bracket that closes too early, or for two \
              concatenated files"
         }
-        '=' => "use a colon between a key and its value; if this is TOML, rename the file to *.toml",
+        '=' => {
+            "use a colon between a key and its value; if this is TOML, rename the file to *.toml"
+        }
         _ if is_empty_before || looks_like_toml(text) => {
             "this is not JSON; if it is TOML, rename the file to *.toml, and otherwise convert it to JSON or TOML"
         }
         ',' => "remove the extra comma, or add the missing item before it",
-        _ if message.contains("after object key:value pair") || message.contains("after array element") => {
+        _ if message.contains("after object key:value pair")
+            || message.contains("after array element") =>
+        {
             "a comma is missing before it"
         }
-        _ if message.contains("after object key") => "a colon is missing between the key and its value",
+        _ if message.contains("after object key") => {
+            "a colon is missing between the key and its value"
+        }
         _ if message.contains("looking for beginning of object key") => {
             "keys must be in double quotes, \"like this\""
         }
-        _ if message.contains("looking for beginning of value") || message.contains("in literal") => {
+        _ if message.contains("looking for beginning of value")
+            || message.contains("in literal") =>
+        {
             "strings must be in double quotes; only numbers, true, false and null are unquoted"
         }
         _ => return None,
@@ -57,15 +68,24 @@ pub fn remedy(text: &str, at: usize, message: &str) -> Option<&'static str> {
 
 /// Whether the first line that is not blank or a comment looks like TOML.
 fn looks_like_toml(text: &str) -> bool {
-    let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let mut lines = text
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.next().is_some_and(|line| {
-        let section = line.strip_prefix('[').and_then(|line| line.strip_suffix(']'));
+        let section = line
+            .strip_prefix('[')
+            .and_then(|line| line.strip_suffix(']'));
         let is_key = |word: &str| {
-            word.trim().chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'))
+            word.trim()
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'))
         };
         section.is_some_and(|name| {
             !name.is_empty() && is_key(name) && !name.starts_with(|c: char| c.is_ascii_digit())
-        }) || line.split_once('=').is_some_and(|(key, _value)| is_key(key))
+        }) || line
+            .split_once('=')
+            .is_some_and(|(key, _value)| is_key(key))
     })
 }
 
@@ -83,9 +103,21 @@ pub fn shown_line(text: &str, at: usize) -> Option<String> {
         return None;
     }
     // Keep tabs, so that the caret lines up.
-    let indent: String = line.chars().take(column - 1).map(|c| if c == '\t' { c } else { ' ' }).collect();
-    let shown: String =
-        line.chars().map(|c| if c.is_control() && c != '\t' { '\u{fffd}' } else { c }).collect();
+    let indent: String = line
+        .chars()
+        .take(column - 1)
+        .map(|c| if c == '\t' { c } else { ' ' })
+        .collect();
+    let shown: String = line
+        .chars()
+        .map(|c| {
+            if c.is_control() && c != '\t' {
+                '\u{fffd}'
+            } else {
+                c
+            }
+        })
+        .collect();
     Some(format!("\n    {shown}\n    {indent}^"))
 }
 
@@ -108,7 +140,10 @@ mod tests {
         for (text, expected) in [
             ("{\n  // the name\n  \"node_name\": \"a\"}", "no comments"),
             ("# settings\n{}", "no comments"),
-            ("{\"node_name\": \"a\", # mine\n \"bind\": \"b\"}", "no comments"),
+            (
+                "{\"node_name\": \"a\", # mine\n \"bind\": \"b\"}",
+                "no comments",
+            ),
             ("{\"node_name\": \"a\" /* mine */}", "no comments"),
             ("{\"node_name\": \"a\",}", "remove the trailing comma"),
             ("{\"start_join\": [\"a\", ]}", "remove the trailing comma"),
@@ -116,7 +151,10 @@ mod tests {
             ("{“node_name”: \"a\"}", "straight double quotes"),
             ("{'node_name': 'a'}", "straight double quotes"),
             ("{\"node_name\": ‘a’}", "straight double quotes"),
-            ("{\"node_name\": \"a\"\n \"bind\": \"b\"}", "a comma is missing"),
+            (
+                "{\"node_name\": \"a\"\n \"bind\": \"b\"}",
+                "a comma is missing",
+            ),
             ("{\"start_join\": [\"a\" \"b\"]}", "a comma is missing"),
             ("{\"node_name\" = \"a\"}", "use a colon"),
             ("{\"node_name\" \"a\"}", "a colon is missing"),
@@ -124,8 +162,14 @@ mod tests {
             ("{\"node_name\": web}", "strings must be in double quotes"),
             ("{\"replay_on_join\": True}", "true, false and null"),
             ("{\"node_name\": }", "the value is missing"),
-            ("{\"node_name\": \"a,\n \"bind\": \"b\"}", "a closing double quote is missing"),
-            ("{\"tags_file\": \"C:\\tags\\x\"}", "write \\\\ for a backslash"),
+            (
+                "{\"node_name\": \"a,\n \"bind\": \"b\"}",
+                "a closing double quote is missing",
+            ),
+            (
+                "{\"tags_file\": \"C:\\tags\\x\"}",
+                "write \\\\ for a backslash",
+            ),
             ("{} {\"encrypt_key\": \"x\"}", "two concatenated files"),
             ("node_name = \"a\"", "rename the file to *.toml"),
             ("[tags]\nrole = \"a\"", "rename the file to *.toml"),
@@ -135,7 +179,10 @@ mod tests {
                 panic!("{text} was accepted as JSON")
             };
             let found = remedy(text, at, &message);
-            assert!(found.is_some_and(|found| found.contains(expected)), "{text}: {message}: {found:?}");
+            assert!(
+                found.is_some_and(|found| found.contains(expected)),
+                "{text}: {message}: {found:?}"
+            );
         }
     }
 
@@ -143,7 +190,10 @@ mod tests {
     fn a_line_is_shown_unless_it_may_hold_a_secret() {
         let text = "{\n\t\"bind\": 'ü',\n  \"encrypt_key\": x\n  \"log_level\": x,\n \"node_name\":\n \"MDEyMzQ1Njc4OWFiY2RlZg\n";
         let at = |what: &str| text.find(what).unwrap();
-        assert_eq!(shown_line(text, at("'ü'")).unwrap(), "\n    \t\"bind\": 'ü',\n    \t        ^");
+        assert_eq!(
+            shown_line(text, at("'ü'")).unwrap(),
+            "\n    \t\"bind\": 'ü',\n    \t        ^"
+        );
         assert_eq!(shown_line(text, at("\"encrypt_key")), None);
         assert_eq!(
             shown_line(text, at("\"log_level")),

@@ -29,7 +29,9 @@ pub enum Fault {
 pub fn only_value(text: &[u8]) -> Result<Tree, Fault> {
     let mut reader = Reader { text, at: 0 };
     let value = reader.value(0).map_err(|fault| match fault {
-        Fault::End { .. } => Fault::End { is_blank: text.iter().all(|byte| is_space(*byte)) },
+        Fault::End { .. } => Fault::End {
+            is_blank: text.iter().all(|byte| is_space(*byte)),
+        },
         syntax @ Fault::Syntax { .. } => syntax,
     })?;
     match reader.next_visible() {
@@ -75,21 +77,29 @@ impl Reader<'_> {
 
     /// The error for an unexpected next byte.
     fn invalid(&self, context: &str) -> Fault {
-        let Some(byte) = self.peek() else { return Fault::End { is_blank: false } };
+        let Some(byte) = self.peek() else {
+            return Fault::End { is_blank: false };
+        };
         let shown = match byte {
             b'\'' => r"'\''".to_owned(),
             b'"' => "'\"'".to_owned(),
             // Go interprets the byte as a Latin 1 character.
             other => format!("'{}'", char::from(other).escape_debug()),
         };
-        Fault::Syntax { message: format!("invalid character {shown} {context}"), at: self.at }
+        Fault::Syntax {
+            message: format!("invalid character {shown} {context}"),
+            at: self.at,
+        }
     }
 
     fn value(&mut self, depth: usize) -> Result<Tree, Fault> {
         let first = self.next_visible();
         let at = self.at;
         if depth > DEPTH_MAX {
-            return Err(Fault::Syntax { message: format!("more than {DEPTH_MAX} levels of nesting"), at });
+            return Err(Fault::Syntax {
+                message: format!("more than {DEPTH_MAX} levels of nesting"),
+                at,
+            });
         }
         let value = match first {
             Some(b'{') => self.map(depth)?,
@@ -178,7 +188,9 @@ impl Reader<'_> {
         match digits.parse::<f64>() {
             Ok(number) if number.is_finite() => Ok(Value::Float(number)),
             _ => Err(Fault::Syntax {
-                message: format!("json: cannot unmarshal number {digits} into Go value of type float64"),
+                message: format!(
+                    "json: cannot unmarshal number {digits} into Go value of type float64"
+                ),
                 at: start,
             }),
         }
@@ -188,7 +200,11 @@ impl Reader<'_> {
     fn digits(&mut self, context: &str) -> Result<(), Fault> {
         let start = self.at;
         while self.take(b"0123456789") {}
-        if self.at > start { Ok(()) } else { Err(self.invalid(context)) }
+        if self.at > start {
+            Ok(())
+        } else {
+            Err(self.invalid(context))
+        }
     }
 
     /// Parses a quoted string. Invalid UTF-8 becomes U+FFFD.
@@ -255,7 +271,8 @@ impl Reader<'_> {
         let mut unit = 0;
         for _digit in 0..4 {
             let digit = self.peek().and_then(|byte| char::from(byte).to_digit(16));
-            unit = unit * 16 + digit.ok_or_else(|| self.invalid(r"in \u hexadecimal character escape"))?;
+            unit = unit * 16
+                + digit.ok_or_else(|| self.invalid(r"in \u hexadecimal character escape"))?;
             self.at += 1;
         }
         Ok(unit)
@@ -267,17 +284,26 @@ mod tests {
     use super::*;
 
     fn syntax(message: &str, at: usize) -> Fault {
-        Fault::Syntax { message: message.to_owned(), at }
+        Fault::Syntax {
+            message: message.to_owned(),
+            at,
+        }
     }
 
     #[test]
     fn values_are_parsed_with_their_positions() {
         let tree =
-            only_value(br#" {"a": [true, null, -1.5e2], "b" : "x\n\u00e9\ud83d\ude00\ud800y"} "#).unwrap();
-        let Value::Map(entries) = &tree.value else { panic!("{tree:?}") };
+            only_value(br#" {"a": [true, null, -1.5e2], "b" : "x\n\u00e9\ud83d\ude00\ud800y"} "#)
+                .unwrap();
+        let Value::Map(entries) = &tree.value else {
+            panic!("{tree:?}")
+        };
         assert_eq!((tree.at, entries[0].at, entries[0].tree.at), (1, 2, 7));
         assert_eq!(entries[0].tree.value.to_string(), "[true <nil> -150]");
-        assert_eq!(entries[1].tree.value, Value::Text("x\né😀\u{fffd}y".to_owned()));
+        assert_eq!(
+            entries[1].tree.value,
+            Value::Text("x\né😀\u{fffd}y".to_owned())
+        );
         for text in ["{}", "[]", "0", "null", "\"\"", "[[], {}]"] {
             only_value(text.as_bytes()).unwrap();
         }
@@ -286,35 +312,95 @@ mod tests {
     #[test]
     fn errors_are_worded_as_in_go() {
         for (text, message, at) in [
-            (r#"{"node_name": }"#, "invalid character '}' looking for beginning of value", 14),
-            ("nope", "invalid character 'o' in literal null (expecting 'u')", 1),
-            ("{a}", "invalid character 'a' looking for beginning of object key string", 1),
-            (r#"{"a":1,}"#, "invalid character '}' looking for beginning of object key string", 7),
+            (
+                r#"{"node_name": }"#,
+                "invalid character '}' looking for beginning of value",
+                14,
+            ),
+            (
+                "nope",
+                "invalid character 'o' in literal null (expecting 'u')",
+                1,
+            ),
+            (
+                "{a}",
+                "invalid character 'a' looking for beginning of object key string",
+                1,
+            ),
+            (
+                r#"{"a":1,}"#,
+                "invalid character '}' looking for beginning of object key string",
+                7,
+            ),
             (r#"{"a" 1}"#, "invalid character '1' after object key", 5),
-            (r#"{"a":1 "b""#, "invalid character '\"' after object key:value pair", 7),
+            (
+                r#"{"a":1 "b""#,
+                "invalid character '\"' after object key:value pair",
+                7,
+            ),
             ("[1 2", "invalid character '2' after array element", 3),
             ("[01]", "invalid character '1' after array element", 2),
-            ("[1,]", "invalid character ']' looking for beginning of value", 3),
+            (
+                "[1,]",
+                "invalid character ']' looking for beginning of value",
+                3,
+            ),
             ("-x", "invalid character 'x' in numeric literal", 1),
-            ("1.x", "invalid character 'x' after decimal point in numeric literal", 2),
-            ("1e+x", "invalid character 'x' in exponent of numeric literal", 3),
+            (
+                "1.x",
+                "invalid character 'x' after decimal point in numeric literal",
+                2,
+            ),
+            (
+                "1e+x",
+                "invalid character 'x' in exponent of numeric literal",
+                3,
+            ),
             ("\"a\nb\"", r"invalid character '\n' in string literal", 2),
             (r#""\x""#, "invalid character 'x' in string escape code", 2),
-            (r#""\u12g4""#, r"invalid character 'g' in \u hexadecimal character escape", 5),
-            ("'x'", r"invalid character '\'' looking for beginning of value", 0),
-            ("1e999", "json: cannot unmarshal number 1e999 into Go value of type float64", 0),
+            (
+                r#""\u12g4""#,
+                r"invalid character 'g' in \u hexadecimal character escape",
+                5,
+            ),
+            (
+                "'x'",
+                r"invalid character '\'' looking for beginning of value",
+                0,
+            ),
+            (
+                "1e999",
+                "json: cannot unmarshal number 1e999 into Go value of type float64",
+                0,
+            ),
         ] {
-            assert_eq!(only_value(text.as_bytes()), Err(syntax(message, at)), "{text}");
+            assert_eq!(
+                only_value(text.as_bytes()),
+                Err(syntax(message, at)),
+                "{text}"
+            );
         }
-        assert_eq!(only_value(b"{} x"), Err(syntax("invalid character 'x' after top-level value", 3)));
+        assert_eq!(
+            only_value(b"{} x"),
+            Err(syntax("invalid character 'x' after top-level value", 3))
+        );
     }
 
     #[test]
     fn truncated_input_is_not_a_syntax_error() {
-        for (text, is_blank) in
-            [("", true), (" \n", true), ("{", false), ("[1", false), ("\"a", false), ("tru", false)]
-        {
-            assert_eq!(only_value(text.as_bytes()), Err(Fault::End { is_blank }), "{text:?}");
+        for (text, is_blank) in [
+            ("", true),
+            (" \n", true),
+            ("{", false),
+            ("[1", false),
+            ("\"a", false),
+            ("tru", false),
+        ] {
+            assert_eq!(
+                only_value(text.as_bytes()),
+                Err(Fault::End { is_blank }),
+                "{text:?}"
+            );
         }
     }
 

@@ -78,13 +78,17 @@ impl fmt::Display for Value {
             Self::Integer(number) => write!(f, "{number}"),
             Self::Text(text) | Self::Date(text) => f.write_str(text),
             Self::List(elements) => {
-                let elements: Vec<String> =
-                    elements.iter().map(|element| element.value.to_string()).collect();
+                let elements: Vec<String> = elements
+                    .iter()
+                    .map(|element| element.value.to_string())
+                    .collect();
                 write!(f, "[{}]", elements.join(" "))
             }
             Self::Map(entries) => {
-                let mut pairs: Vec<String> =
-                    entries.iter().map(|entry| format!("{}:{}", entry.name, entry.tree.value)).collect();
+                let mut pairs: Vec<String> = entries
+                    .iter()
+                    .map(|entry| format!("{}:{}", entry.name, entry.tree.value))
+                    .collect();
                 pairs.sort_unstable();
                 write!(f, "map[{}]", pairs.join(" "))
             }
@@ -95,10 +99,16 @@ impl fmt::Display for Value {
 /// The line and column of a byte offset, starting at 1 as in editors.
 pub fn position(text: &[u8], at: usize) -> (usize, usize) {
     let before = &text[..at.min(text.len())];
-    let line_start = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1);
+    let line_start = before
+        .iter()
+        .rposition(|byte| *byte == b'\n')
+        .map_or(0, |newline| newline + 1);
     (
         before.split(|byte| *byte == b'\n').count(),
-        String::from_utf8_lossy(&before[line_start..]).chars().count() + 1,
+        String::from_utf8_lossy(&before[line_start..])
+            .chars()
+            .count()
+            + 1,
     )
 }
 
@@ -110,15 +120,29 @@ mod tests {
     fn positions_count_lines_and_characters_from_one() {
         let text = "a\nüb\n".as_bytes();
         let found = [0, 1, 2, 4, 5, 6, 99].map(|at| position(text, at));
-        assert_eq!(found, [(1, 1), (1, 2), (2, 1), (2, 2), (2, 3), (3, 1), (3, 1)]);
+        assert_eq!(
+            found,
+            [(1, 1), (1, 2), (2, 1), (2, 2), (2, 3), (3, 1), (3, 1)]
+        );
     }
 
     #[test]
     fn values_print_as_in_go() {
         let tree = |value| Tree { at: 0, value };
-        let entry = |name: &str, value| Entry { at: 0, name: name.to_owned(), tree: tree(value) };
-        let map = Value::Map(vec![entry("b", Value::Bool(true)), entry("a", Value::Float(1.0))]);
-        let list = Value::List(vec![tree(map), tree(Value::Text("x y".to_owned())), tree(Value::Null)]);
+        let entry = |name: &str, value| Entry {
+            at: 0,
+            name: name.to_owned(),
+            tree: tree(value),
+        };
+        let map = Value::Map(vec![
+            entry("b", Value::Bool(true)),
+            entry("a", Value::Float(1.0)),
+        ]);
+        let list = Value::List(vec![
+            tree(map),
+            tree(Value::Text("x y".to_owned())),
+            tree(Value::Null),
+        ]);
         assert_eq!(list.to_string(), "[map[a:1 b:true] x y <nil>]");
         assert_eq!(
             (Value::Float(4.7).to_string(), Value::Integer(5).to_string()),

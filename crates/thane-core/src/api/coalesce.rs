@@ -31,7 +31,10 @@ pub struct Periods {
 
 impl Periods {
     /// The periods of Serf's agent: 3 s and 1 s.
-    pub const AGENT: Self = Self { coalesce: Duration::from_secs(3), quiescent: Duration::from_secs(1) };
+    pub const AGENT: Self = Self {
+        coalesce: Duration::from_secs(3),
+        quiescent: Duration::from_secs(1),
+    };
 }
 
 /// The periods of both stages. A stage delays nothing if it has no periods or either period is zero.
@@ -149,7 +152,10 @@ impl<E> Coalescer<E> {
                         window.due_now(now);
                     }
                 }
-                None => self.ready.push_back(CoalescedEvent::Members { kind, changes: vec![change] }),
+                None => self.ready.push_back(CoalescedEvent::Members {
+                    kind,
+                    changes: vec![change],
+                }),
             },
             Coalescable::User(event) => match &mut self.user {
                 Some((window, stage)) if event.coalesce => {
@@ -173,8 +179,14 @@ impl<E> Coalescer<E> {
     /// Returns when [`Coalescer::poll`] will next have an event if no more arrive, or [`Time::NEVER`] if nothing is
     /// delayed. Events that are already due do not count.
     pub fn poll_timeout(&self) -> Time {
-        let members = self.members.as_ref().map_or(Time::NEVER, |(window, _)| window.due);
-        let user = self.user.as_ref().map_or(Time::NEVER, |(window, _)| window.due);
+        let members = self
+            .members
+            .as_ref()
+            .map_or(Time::NEVER, |(window, _)| window.due);
+        let user = self
+            .user
+            .as_ref()
+            .map_or(Time::NEVER, |(window, _)| window.due);
         members.min(user)
     }
 
@@ -210,7 +222,11 @@ impl<E> Coalescer<E> {
         if let Some((window, stage)) = &mut self.members
             && window.ends(now)
         {
-            self.ready.extend(stage.flush().map(|(kind, changes)| CoalescedEvent::Members { kind, changes }));
+            self.ready.extend(
+                stage
+                    .flush()
+                    .map(|(kind, changes)| CoalescedEvent::Members { kind, changes }),
+            );
         }
     }
 }
@@ -234,9 +250,13 @@ struct Window {
 
 impl Window {
     fn new(periods: Option<Periods>) -> Option<Self> {
-        let periods =
-            periods.filter(|periods| !periods.coalesce.is_zero() && !periods.quiescent.is_zero())?;
-        Some(Self { periods, latest: None, due: Time::NEVER })
+        let periods = periods
+            .filter(|periods| !periods.coalesce.is_zero() && !periods.quiescent.is_zero())?;
+        Some(Self {
+            periods,
+            latest: None,
+            due: Time::NEVER,
+        })
     }
 
     fn hold(&mut self, now: Time) {

@@ -68,7 +68,9 @@ pub trait Delegate: fmt::Debug + Send + Sync {
     /// # Errors
     /// Returns a veto to reject the merge.
     fn admit_merge(&self, members: &[Candidate<'_>]) -> Result<(), Veto> {
-        members.iter().try_for_each(|member| self.admit_member(member))
+        members
+            .iter()
+            .try_for_each(|member| self.admit_member(member))
     }
 
     /// Reports a rejected claim to the name of `holder` from a different address. This is called for every such
@@ -100,7 +102,9 @@ pub struct Veto {
 impl Veto {
     /// Creates a veto with the given reason.
     pub fn new(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into() }
+        Self {
+            reason: reason.into(),
+        }
     }
 
     /// Returns the reason.
@@ -165,5 +169,8 @@ pub(crate) fn addr(ip: &[u8], port: u16, bind_port: u16) -> Option<SocketAddr> {
 }
 
 fn versions(bytes: &[u8]) -> Versions {
-    bytes.first_chunk().map(|six| Versions::from_bytes(*six)).unwrap_or_default()
+    bytes
+        .first_chunk()
+        .map(|six| Versions::from_bytes(*six))
+        .unwrap_or_default()
 }

@@ -64,7 +64,11 @@ impl Cause {
         match self {
             Self::Started => format!("the {kind} started"),
             Self::Announced { incarnation, via } => told.announced(*incarnation, *via),
-            Self::Refuted { by, incarnation, via } => {
+            Self::Refuted {
+                by,
+                incarnation,
+                via,
+            } => {
                 let heard = told.heard(*via);
                 let refuted = match told.incarnation {
                     Some(ours) => format!("it refuted with incarnation {ours}"),
@@ -82,20 +86,42 @@ impl Cause {
                 }
             }
             Self::ProbeFailed(failure) => probe_failed(failure, own),
-            Self::Accused { by, incarnation, via } => {
-                let verb =
-                    if told.before == Some(State::Suspect) { "confirms the suspicion" } else { "accuses it" };
-                format!("{by} {verb} (incarnation {incarnation}), received {}", told.heard(*via))
+            Self::Accused {
+                by,
+                incarnation,
+                via,
+            } => {
+                let verb = if told.before == Some(State::Suspect) {
+                    "confirms the suspicion"
+                } else {
+                    "accuses it"
+                };
+                format!(
+                    "{by} {verb} (incarnation {incarnation}), received {}",
+                    told.heard(*via)
+                )
             }
-            Self::SuspicionExpired { accusers, timeout, .. } => format!(
+            Self::SuspicionExpired {
+                accusers, timeout, ..
+            } => format!(
                 "it did not refute within {}, so {own} declared it failed; accused by {}",
                 span(*timeout),
                 accusers.join(", ")
             ),
-            Self::Refused { refusals, since, accusers } => {
-                let within =
-                    told.at.map(|at| format!(" within {}", span(at.since(*since)))).unwrap_or_default();
-                let noun = if *refusals == 1 { "connection" } else { "connections" };
+            Self::Refused {
+                refusals,
+                since,
+                accusers,
+            } => {
+                let within = told
+                    .at
+                    .map(|at| format!(" within {}", span(at.since(*since))))
+                    .unwrap_or_default();
+                let noun = if *refusals == 1 {
+                    "connection"
+                } else {
+                    "connections"
+                };
                 format!(
                     "it refused {refusals} {noun}{within} and did not respond to pings, so {own} declared it \
                      failed; accused by {}",
@@ -109,28 +135,52 @@ impl Cause {
                 )
             }
             Self::Steady { after } => {
-                format!("it responds reliably again, after {} of intermittent responses", span(*after))
+                format!(
+                    "it responds reliably again, after {} of intermittent responses",
+                    span(*after)
+                )
             }
             Self::Rerouted { silent, to } => {
                 format!("it responds at {to} but not at {silent}, so {own} now uses {to}")
             }
-            Self::DeclaredDead { by, incarnation, via } => {
-                format!("{by} declared it failed (incarnation {incarnation}), received {}", told.heard(*via))
+            Self::DeclaredDead {
+                by,
+                incarnation,
+                via,
+            } => {
+                format!(
+                    "{by} declared it failed (incarnation {incarnation}), received {}",
+                    told.heard(*via)
+                )
             }
-            Self::Crashed { by, incarnation, via } => format!(
+            Self::Crashed {
+                by,
+                incarnation,
+                via,
+            } => format!(
                 "{by} declared it failed (incarnation {incarnation}) because its port refuses connections, received {}",
                 told.heard(*via)
             ),
-            Self::Silent { observers, via: Path::Local } => {
-                format!("its host did not respond to pings or connections from {}", observers.join(", "))
+            Self::Silent {
+                observers,
+                via: Path::Local,
+            } => {
+                format!(
+                    "its host did not respond to pings or connections from {}",
+                    observers.join(", ")
+                )
             }
             Self::Silent { observers, via } => format!(
                 "{} reports that its host does not respond, received {}",
                 observers.join(", "),
                 told.heard(*via)
             ),
-            Self::MarkExpired => "its unreachable mark expired, because no member suspects it".to_owned(),
-            Self::SaidGoodbye { via } => format!("it announced that it left, received {}", told.heard(*via)),
+            Self::MarkExpired => {
+                "its unreachable mark expired, because no member suspects it".to_owned()
+            }
+            Self::SaidGoodbye { via } => {
+                format!("it announced that it left, received {}", told.heard(*via))
+            }
             Self::LeaveIntent { ltime, via } => told.leave_intent(*ltime, *via),
             Self::Missed => "the events that explain this change were missed".to_owned(),
             Self::JoinIntent { ltime, via } => {
@@ -154,7 +204,10 @@ impl Telling<'_> {
             Some(State::Alive) => "announced itself",
             Some(State::Dead | State::Left | State::Forgotten) => "came back",
         };
-        format!("{what} with incarnation {incarnation}, received {}", self.heard(via))
+        format!(
+            "{what} with incarnation {incarnation}, received {}",
+            self.heard(via)
+        )
     }
 
     fn heard(&self, via: Path) -> String {
@@ -183,14 +236,23 @@ impl Telling<'_> {
 }
 
 fn probe_failed(failure: &ProbeFailure, own: &str) -> String {
-    let (asked, unasked): (Vec<&Relay>, Vec<&Relay>) =
-        failure.relays.iter().partition(|relay| relay.asked_to_nack || relay.nacked);
-    let (nacked, silent): (Vec<&Relay>, Vec<&Relay>) = asked.into_iter().partition(|relay| relay.nacked);
+    let (asked, unasked): (Vec<&Relay>, Vec<&Relay>) = failure
+        .relays
+        .iter()
+        .partition(|relay| relay.asked_to_nack || relay.nacked);
+    let (nacked, silent): (Vec<&Relay>, Vec<&Relay>) =
+        asked.into_iter().partition(|relay| relay.nacked);
     let mut relays = match (&nacked[..], &silent[..]) {
         ([], []) if unasked.is_empty() => "no other member was available to probe it".to_owned(),
         ([], []) => String::new(),
-        ([], silent) => format!("{} did not respond to the request for an indirect probe", names(silent)),
-        (nacked, []) => format!("{} got no response to an indirect probe either", names(nacked)),
+        ([], silent) => format!(
+            "{} did not respond to the request for an indirect probe",
+            names(silent)
+        ),
+        (nacked, []) => format!(
+            "{} got no response to an indirect probe either",
+            names(nacked)
+        ),
         (nacked, silent) => format!(
             "{} got no response to an indirect probe either, and {} did not respond to the request",
             names(nacked),
@@ -248,7 +310,10 @@ mod tests {
         for (cause, text) in [
             (Cause::Started, "the node started"),
             (
-                Cause::Announced { incarnation: 1, via },
+                Cause::Announced {
+                    incarnation: 1,
+                    via,
+                },
                 "announced itself with incarnation 1, received in a packet from 10.0.0.2:7946",
             ),
             (
@@ -260,11 +325,19 @@ mod tests {
                 "it did not refute within 4.2s, so this node declared it failed; accused by a, b",
             ),
             (
-                Cause::Refused { refusals: 2, since: Time::ZERO, accusers: vec!["a".into()] },
+                Cause::Refused {
+                    refusals: 2,
+                    since: Time::ZERO,
+                    accusers: vec!["a".into()],
+                },
                 "it refused 2 connections and did not respond to pings, so this node declared it failed; accused by a",
             ),
             (
-                Cause::Refuted { by: None, incarnation: 3, via: Path::Local },
+                Cause::Refuted {
+                    by: None,
+                    incarnation: 3,
+                    via: Path::Local,
+                },
                 "an incorrect announcement described it (this node) with incarnation 3, received from this \
                  node itself; it refuted",
             ),

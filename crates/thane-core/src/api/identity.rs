@@ -39,9 +39,13 @@ impl FromStr for Mode {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let mode = [Self::Off, Self::Optional, Self::Required].into_iter().find(|mode| mode.as_str() == text);
+        let mode = [Self::Off, Self::Optional, Self::Required]
+            .into_iter()
+            .find(|mode| mode.as_str() == text);
         mode.ok_or_else(|| {
-            Error::invalid(format!("invalid identity mode {text:?}; use off, optional or required"))
+            Error::invalid(format!(
+                "invalid identity mode {text:?}; use off, optional or required"
+            ))
         })
     }
 }

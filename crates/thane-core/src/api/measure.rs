@@ -90,11 +90,18 @@ mod tests {
         for number in 0..RETAINED_MAX + 3 {
             measurements.add(Measure::MessageSent, number as f64);
         }
-        assert_eq!((measurements.kept.len(), measurements.missed), (RETAINED_MAX, 3));
+        assert_eq!(
+            (measurements.kept.len(), measurements.missed),
+            (RETAINED_MAX, 3)
+        );
         assert!((measurements.kept[0].value - 3.0).abs() < f64::EPSILON);
         let mut all = Measurements::default();
         all.add_time(Measure::Probe, Duration::from_millis(5));
         all.append(measurements);
-        assert_eq!((all.kept.len(), all.missed), (RETAINED_MAX, 4), "earlier drops are still counted");
+        assert_eq!(
+            (all.kept.len(), all.missed),
+            (RETAINED_MAX, 4),
+            "earlier drops are still counted"
+        );
     }
 }

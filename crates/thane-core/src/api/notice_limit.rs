@@ -26,7 +26,11 @@ struct Window {
 impl NoticeLimit {
     /// Returns `None` to suppress a notice, or the number of notices of its kind suppressed since the last one logged.
     pub(crate) fn admit(&mut self, kind: &'static str, now: Time) -> Option<u64> {
-        let window = self.kinds.entry(kind).or_insert(Window { began: now, logged: 0, suppressed: 0 });
+        let window = self.kinds.entry(kind).or_insert(Window {
+            began: now,
+            logged: 0,
+            suppressed: 0,
+        });
         if now.since(window.began) >= WINDOW {
             window.began = now;
             window.logged = 0;
@@ -48,9 +52,15 @@ mod tests {
     #[test]
     fn a_flood_is_cut_and_counted() {
         let mut limit = NoticeLimit::default();
-        let logged = (0..100).filter(|_| limit.admit("x", Time::ZERO).is_some()).count();
+        let logged = (0..100)
+            .filter(|_| limit.admit("x", Time::ZERO).is_some())
+            .count();
         assert_eq!(logged, NOTICES_MAX as usize);
-        assert_eq!(limit.admit("y", Time::ZERO), Some(0), "other kinds are not affected");
+        assert_eq!(
+            limit.admit("y", Time::ZERO),
+            Some(0),
+            "other kinds are not affected"
+        );
         assert_eq!(
             limit.admit("x", Time::ZERO + WINDOW),
             Some(80),

@@ -363,14 +363,17 @@ impl From<CommandError> for thane_wire::Error {
             CommandError::JoinAfterLeave => Self::coded(ErrorCode::JoinAfterLeave, message),
             CommandError::LeaveInProgress => Self::conflict(message),
             CommandError::Stopped => Self::coded(ErrorCode::Stopped, message),
-            CommandError::UserEventTooLarge { .. } | CommandError::EncodedUserEventTooLarge { .. } => {
+            CommandError::UserEventTooLarge { .. }
+            | CommandError::EncodedUserEventTooLarge { .. } => {
                 Self::coded(ErrorCode::EventTooLarge, message)
             }
             CommandError::QueryTooLarge { .. } => Self::coded(ErrorCode::QueryTooLarge, message),
             CommandError::TagsTooLarge => Self::coded(ErrorCode::TagsTooLarge, message),
             CommandError::NeverFits { .. } => Self::invalid(message),
             CommandError::NotSupported | CommandError::NoLayer { .. } => Self::disabled(message),
-            CommandError::TooManyQueries { .. } | CommandError::NotYet { .. } => Self::overloaded(message),
+            CommandError::TooManyQueries { .. } | CommandError::NotYet { .. } => {
+                Self::overloaded(message)
+            }
             CommandError::Layer(_) => Self::internal(message),
         }
     }

@@ -29,7 +29,11 @@ impl OutputHash {
                 self.addr(*to);
                 self.bytes(packet);
             }
-            Output::Dial { stream, to, timeout } => {
+            Output::Dial {
+                stream,
+                to,
+                timeout,
+            } => {
                 self.word(2);
                 self.word(stream.0);
                 self.addr(*to);
@@ -102,8 +106,10 @@ impl OutputHash {
         self.word(member.status_ltime);
         self.word(member.state_since.since_start().as_nanos() as u64);
         let it = member.versions;
-        let detector = u32::from_le_bytes([it.protocol_min, it.protocol_max, it.protocol_current, 0]);
-        let delegate = u32::from_le_bytes([it.delegate_min, it.delegate_max, it.delegate_current, 0]);
+        let detector =
+            u32::from_le_bytes([it.protocol_min, it.protocol_max, it.protocol_current, 0]);
+        let delegate =
+            u32::from_le_bytes([it.delegate_min, it.delegate_max, it.delegate_current, 0]);
         self.word(u64::from(detector) << 32 | u64::from(delegate));
         if let Some(route) = &member.route {
             self.addr(**route);
@@ -128,7 +134,9 @@ impl OutputHash {
 
     fn addr(&mut self, addr: SocketAddr) {
         match addr {
-            SocketAddr::V4(v4) => self.word(u64::from(v4.ip().to_bits()) << 16 | u64::from(v4.port())),
+            SocketAddr::V4(v4) => {
+                self.word(u64::from(v4.ip().to_bits()) << 16 | u64::from(v4.port()))
+            }
             SocketAddr::V6(v6) => {
                 self.bytes(&v6.ip().octets());
                 self.word(u64::from(v6.port()) << 32 | u64::from(v6.flowinfo()));
@@ -163,7 +171,10 @@ mod tests {
     fn hash_of(port: u16, packet: &[u8]) -> u64 {
         let mut hash = OutputHash::default();
         let to = SocketAddr::from(([10, 0, 0, 1], port));
-        hash.output(&Output::Send { to, packet: packet.to_vec() });
+        hash.output(&Output::Send {
+            to,
+            packet: packet.to_vec(),
+        });
         hash.value()
     }
 

@@ -142,11 +142,17 @@ impl KeyReport {
     /// Returns the same message as Serf if a member failed or did not respond.
     pub fn result(&self) -> Result<(), String> {
         if self.errors > 0 {
-            Err(format!("{}/{} nodes reported failure", self.errors, self.nodes))
+            Err(format!(
+                "{}/{} nodes reported failure",
+                self.errors, self.nodes
+            ))
         } else if self.responses == self.nodes {
             Ok(())
         } else {
-            Err(format!("{}/{} nodes reported success", self.responses, self.nodes))
+            Err(format!(
+                "{}/{} nodes reported success",
+                self.responses, self.nodes
+            ))
         }
     }
 }

@@ -21,7 +21,14 @@ impl Context {
         let state = entry.state;
         let incarnation = entry.incarnation;
         let rtt = entry.answered().and_then(Answered::rtt);
-        entry.add_evidence(Evidence { at: now, state, incarnation, cause: cause.clone(), health, rtt });
+        entry.add_evidence(Evidence {
+            at: now,
+            state,
+            incarnation,
+            cause: cause.clone(),
+            health,
+            rtt,
+        });
     }
 
     /// Records a member's response to a probe that was sent at `sent`.
@@ -36,9 +43,14 @@ impl Context {
         }
         if let Some(id) = self.table.find(target) {
             // A check that TCP answers first says nothing about UDP.
-            let was_tcp_only =
-                self.table[id].answered().is_some_and(|answer| answer.way == AnswerWay::TcpOnly);
-            let way = if way == AnswerWay::Tcp && was_tcp_only { AnswerWay::TcpOnly } else { way };
+            let was_tcp_only = self.table[id]
+                .answered()
+                .is_some_and(|answer| answer.way == AnswerWay::TcpOnly);
+            let way = if way == AnswerWay::Tcp && was_tcp_only {
+                AnswerWay::TcpOnly
+            } else {
+                way
+            };
             let rtt = match way {
                 AnswerWay::Direct => Some(self.now.since(sent)),
                 // The TCP ack merely beat the UDP ack, so it does not measure the round trip.
@@ -55,12 +67,22 @@ impl Context {
         self.counters.packets_dropped += 1;
         match error {
             Decrypt { .. } | Envelope(_) => self.counters.packets_undecryptable += 1,
-            LabelHeader | LabelMismatch { .. } | LabelUnexpected => self.counters.packets_mislabeled += 1,
+            LabelHeader | LabelMismatch { .. } | LabelUnexpected => {
+                self.counters.packets_mislabeled += 1
+            }
             _ => {}
         }
-        self.last_dropped_packet = Some(DroppedPacket { at: self.now, from, error: error.clone() });
-        self.notice(Level::Warn, Subsystem::Memberlist, "packet_dropped", None, || {
-            format!("dropped a packet from {from}: {error}")
+        self.last_dropped_packet = Some(DroppedPacket {
+            at: self.now,
+            from,
+            error: error.clone(),
         });
+        self.notice(
+            Level::Warn,
+            Subsystem::Memberlist,
+            "packet_dropped",
+            None,
+            || format!("dropped a packet from {from}: {error}"),
+        );
     }
 }

@@ -14,7 +14,10 @@ use crate::util::time::Time;
 
 /// Unused without a cell.
 #[derive(Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "the flags are independent of each other"
+)]
 pub(crate) struct Fleet {
     /// Gossip from unknown addresses is ignored until this time, because another cell may still list this address.
     pub(crate) quarantine_until: Time,
@@ -84,7 +87,9 @@ impl Context {
     /// Whether this member relies on gateways to connect to other cells.
     pub(crate) fn is_behind_gateways(&self) -> bool {
         self.config.cell.as_ref().is_some_and(|own| !own.is_gateway)
-            && self.live_with_cell().any(|entry| cell::is_gateway(&entry.meta))
+            && self
+                .live_with_cell()
+                .any(|entry| cell::is_gateway(&entry.meta))
     }
 
     /// The live members that run the cells layer.
@@ -107,6 +112,9 @@ impl Fleet {
     /// Returns whether a join requested by the cells layer is pending.
     pub(crate) fn is_joining(&self) -> bool {
         !self.joins.is_empty()
-            || self.errands.iter().any(|errand| matches!(errand, Errand::Join(..) | Errand::JoinStranger(_)))
+            || self
+                .errands
+                .iter()
+                .any(|errand| matches!(errand, Errand::Join(..) | Errand::JoinStranger(_)))
     }
 }

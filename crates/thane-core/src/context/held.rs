@@ -26,6 +26,10 @@ impl Context {
     /// Returns whether a due state exchange must wait, and if so marks it to run later.
     pub(crate) fn push_pull_must_wait(&mut self) -> bool {
         let waits = self.config.detector.pause_doubt;
-        self.held.as_mut().filter(|_| waits).map(|held| held.push_pull = true).is_some()
+        self.held
+            .as_mut()
+            .filter(|_| waits)
+            .map(|held| held.push_pull = true)
+            .is_some()
     }
 }

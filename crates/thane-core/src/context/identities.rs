@@ -103,8 +103,11 @@ pub(crate) struct Identities {
 impl Identities {
     pub(crate) fn new(own: Identity, is_required: bool, compression: bool) -> Result<Self, Error> {
         let codec = |compression| {
-            Codec::new(CodecConfig { compression, ..CodecConfig::default() })
-                .map_err(|error| Error::internal(error.to_string()))
+            Codec::new(CodecConfig {
+                compression,
+                ..CodecConfig::default()
+            })
+            .map_err(|error| Error::internal(error.to_string()))
         };
         Ok(Self {
             is_required,
@@ -170,16 +173,25 @@ impl Context {
     /// Returns whether a message must be dropped because it names another member as its sender. If so, reports the
     /// drop.
     pub(crate) fn is_impersonation(&mut self, claimed: &str, what: &str) -> bool {
-        let Some(sender) = self.sender().filter(|_| self.is_from_another(claimed)) else { return false };
+        let Some(sender) = self.sender().filter(|_| self.is_from_another(claimed)) else {
+            return false;
+        };
         let sender = sender.name.clone();
         self.count_identity(|counters| &mut counters.impersonations);
-        self.notice(Level::Warn, Subsystem::Memberlist, "impersonation", Some(sender.clone()), || {
-            format!("dropped {what} from {sender} that claims to be from {claimed:?}")
-        });
+        self.notice(
+            Level::Warn,
+            Subsystem::Memberlist,
+            "impersonation",
+            Some(sender.clone()),
+            || format!("dropped {what} from {sender} that claims to be from {claimed:?}"),
+        );
         true
     }
 
-    pub(crate) fn count_identity(&mut self, counter: impl FnOnce(&mut IdentityCounters) -> &mut u64) {
+    pub(crate) fn count_identity(
+        &mut self,
+        counter: impl FnOnce(&mut IdentityCounters) -> &mut u64,
+    ) {
         if let Some(identities) = &mut self.identities {
             *counter(&mut identities.counters) += 1;
         }

@@ -32,7 +32,11 @@ impl Context {
     }
 
     pub(crate) fn port_of(&self, port: u16) -> u16 {
-        if port == 0 { self.config.bind_port } else { port }
+        if port == 0 {
+            self.config.bind_port
+        } else {
+            port
+        }
     }
 
     // ---- hooks from the detector ----
@@ -55,7 +59,9 @@ impl Context {
                     self.table[id].status_ltime = 0;
                 }
             }
-            Some(Status::Failed) if now.since(entry.gone_since()) < flap => self.counters.member_flaps += 1,
+            Some(Status::Failed) if now.since(entry.gone_since()) < flap => {
+                self.counters.member_flaps += 1
+            }
             Some(_) => {}
         }
         self.set_status(id, Some(status));
@@ -99,8 +105,12 @@ impl Context {
             return None;
         }
         let mut message = Vec::new();
-        SerfMessage::Leave(Leave { ltime: entry.status_ltime, node: &entry.name, prune: false })
-            .encode(&mut message);
+        SerfMessage::Leave(Leave {
+            ltime: entry.status_ltime,
+            node: &entry.name,
+            prune: false,
+        })
+        .encode(&mut message);
         let framed = Some(frame(&message)).filter(|intent| intent.len() <= self.packet_room() / 8);
         framed.map(|intent| self.shared(None, &intent))
     }
@@ -127,7 +137,12 @@ impl Context {
 
     /// Whether this is an address of this node, on any network.
     pub(crate) fn is_own_address(&self, addr: SocketAddr) -> bool {
-        addr == self.config.advertise || self.config.networks.iter().any(|network| network.addr == addr)
+        addr == self.config.advertise
+            || self
+                .config
+                .networks
+                .iter()
+                .any(|network| network.addr == addr)
     }
 
     /// The address that this node announces.
@@ -137,17 +152,23 @@ impl Context {
 
     /// Whether there is a member of this name, in any status.
     pub(crate) fn is_listed(&self, name: &str) -> bool {
-        self.table.find(name).is_some_and(|id| self.table[id].status.is_some())
+        self.table
+            .find(name)
+            .is_some_and(|id| self.table[id].status.is_some())
     }
 
     /// The currently live members, including this node.
     pub(crate) fn live_members(&self) -> impl Iterator<Item = (MemberId, &Entry)> {
         let alive = |status| matches!(status, Some(Status::Alive | Status::Leaving));
-        self.table.iter().filter(move |(_, entry)| entry.is_live() && alive(entry.status))
+        self.table
+            .iter()
+            .filter(move |(_, entry)| entry.is_live() && alive(entry.status))
     }
 
     /// The names of the live members.
     pub(crate) fn live_names(&self) -> BTreeSet<Arc<str>> {
-        self.live_members().map(|(_, entry)| entry.name.clone()).collect()
+        self.live_members()
+            .map(|(_, entry)| entry.name.clone())
+            .collect()
     }
 }

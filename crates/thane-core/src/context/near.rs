@@ -72,13 +72,22 @@ struct Spot {
 impl Spot {
     fn of(coordinate: &Coordinate) -> Self {
         let mut axes: [f32; AXES] = [0.0; AXES];
-        axes.iter_mut().zip(&coordinate.vec).for_each(|(axis, value)| *axis = *value as f32);
-        Self { axes, height: coordinate.height as f32 }
+        axes.iter_mut()
+            .zip(&coordinate.vec)
+            .for_each(|(axis, value)| *axis = *value as f32);
+        Self {
+            axes,
+            height: coordinate.height as f32,
+        }
     }
 
     /// The approximate round trip between two members, in seconds.
     fn apart(&self, other: &Self) -> f32 {
-        let squares = self.axes.iter().zip(&other.axes).map(|(a, b)| (a - b) * (a - b));
+        let squares = self
+            .axes
+            .iter()
+            .zip(&other.axes)
+            .map(|(a, b)| (a - b) * (a - b));
         squares.sum::<f32>().sqrt() + self.height + other.height
     }
 }
@@ -173,9 +182,17 @@ fn reach(mut rtts: Vec<u32>) -> Option<u32> {
 impl Context {
     /// Records the round trip to a member whose coordinate is known.
     pub(crate) fn note_distance(&mut self, id: MemberId, rtt: Duration) {
-        let Some(measured) = self.table[id].measured() else { return };
+        let Some(measured) = self.table[id].measured() else {
+            return;
+        };
         let rtt = u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX);
-        self.near.measured(id, Answer { rtt, from: Spot::of(&measured.coordinate) });
+        self.near.measured(
+            id,
+            Answer {
+                rtt,
+                from: Spot::of(&measured.coordinate),
+            },
+        );
     }
 
     /// Whether some members are much nearer than others.
@@ -190,18 +207,23 @@ impl Context {
         wanted: impl Fn(MemberId, &Entry) -> bool,
     ) -> Vec<MemberId> {
         let mut chosen = self.choose_with_keys(k, &wanted);
-        let Some(vivaldi) = self.vivaldi.as_ref().filter(|_| self.prefers_near()) else { return chosen };
+        let Some(vivaldi) = self.vivaldi.as_ref().filter(|_| self.prefers_near()) else {
+            return chosen;
+        };
         let ours = Spot::of(vivaldi.coordinate());
         let live = self.table.live();
         for at in 0..chosen.len() {
             let entry = &self.table[chosen[at]];
-            if !entry.is_live() || self.rng.unit() < f64::from(self.near.share_of(entry, &ours, live)) {
+            if !entry.is_live()
+                || self.rng.unit() < f64::from(self.near.share_of(entry, &ours, live))
+            {
                 continue;
             }
             for _ in 0..DRAWS {
                 let near = self.near.members[self.rng.below(self.near.members.len())];
-                let fits =
-                    |entry: &Entry| entry.is_live() && entry.measured().is_some() && wanted(near, entry);
+                let fits = |entry: &Entry| {
+                    entry.is_live() && entry.measured().is_some() && wanted(near, entry)
+                };
                 if !chosen.contains(&near) && self.table.get(near).is_some_and(fits) {
                     chosen[at] = near;
                     break;
@@ -215,13 +237,16 @@ impl Context {
     /// node. One is near the target, so that its ack arrives in time even from the other side of the world.
     pub(crate) fn choose_relays(&mut self, target: MemberId) -> Vec<MemberId> {
         let own = self.own;
-        let fits = |id: MemberId, entry: &Entry| id != own && id != target && entry.state == State::Alive;
+        let fits =
+            |id: MemberId, entry: &Entry| id != own && id != target && entry.state == State::Alive;
         let mut relays = self.choose_with_keys(self.config.indirect_checks, fits);
         if !self.prefers_near() || relays.is_empty() {
             return relays;
         }
         let drawn = self.table.choose(&mut self.rng, RELAYS_DRAWN, fits);
-        let Some(there) = self.table[target].measured() else { return relays };
+        let Some(there) = self.table[target].measured() else {
+            return relays;
+        };
         let apart = |id: MemberId| {
             let at = &self.table[id].measured()?.coordinate;
             Some((vivaldi::distance(at, &there.coordinate)?, id))
@@ -241,8 +266,9 @@ mod tests {
 
     /// Each group is a count and a round-trip time in milliseconds.
     fn reach_of(groups: &[(u32, u32)]) -> Option<u32> {
-        let each =
-            groups.iter().flat_map(|(count, millis)| (0..*count).map(move |nth| millis * 1000 + nth * 10));
+        let each = groups
+            .iter()
+            .flat_map(|(count, millis)| (0..*count).map(move |nth| millis * 1000 + nth * 10));
         reach(each.collect()).map(|reach| reach / 1000)
     }
 
@@ -251,10 +277,22 @@ mod tests {
         for (what, groups, near) in [
             ("one region", &[(64, 1)][..], None),
             ("one region, and one slow ack", &[(63, 1), (1, 400)], None),
-            ("one region, in which half are busy", &[(32, 0), (32, 1)], None),
+            (
+                "one region, in which half are busy",
+                &[(32, 0), (32, 1)],
+                None,
+            ),
             ("two regions", &[(32, 1), (32, 80)], Some(1)),
-            ("five regions", &[(12, 1), (13, 20), (13, 90), (13, 150), (13, 240)], Some(1)),
-            ("almost all members far away", &[(2, 1), (30, 100), (32, 200)], None),
+            (
+                "five regions",
+                &[(12, 1), (13, 20), (13, 90), (13, 150), (13, 240)],
+                Some(1),
+            ),
+            (
+                "almost all members far away",
+                &[(2, 1), (30, 100), (32, 200)],
+                None,
+            ),
             ("few members far away", &[(60, 1), (4, 100)], Some(1)),
             (
                 "every member at a different distance",

@@ -52,7 +52,11 @@ impl Context {
     }
 
     pub(crate) fn is_unreachable(&self, name: &str) -> bool {
-        !self.marks.is_empty() && self.table.find(name).is_some_and(|id| self.marks.contains_key(&id))
+        !self.marks.is_empty()
+            && self
+                .table
+                .find(name)
+                .is_some_and(|id| self.marks.contains_key(&id))
     }
 
     /// Removes a member's mark without an event. Returns whether the member had one.
@@ -71,7 +75,12 @@ impl Context {
         }
         let entry = &self.table[subject];
         let from = &self.table[self.own].name;
-        let report = Report { finding, incarnation: entry.incarnation, node: &entry.name, from };
+        let report = Report {
+            finding,
+            incarnation: entry.incarnation,
+            node: &entry.name,
+            from,
+        };
         let message = encoded(|out| report.encode(out));
         self.send_to_member(to, self.table[to].reached_at(), &[message]);
     }
@@ -89,13 +98,20 @@ impl Context {
     pub(crate) fn test_port(&mut self, member: MemberId) {
         self.counters.streams_dialed += 1;
         let to = self.table[member].reached_at();
-        let stream =
-            self.add_stream(to, Purpose::PortTest { member }, Role::Dialer, self.config.probe_timeout);
+        let stream = self.add_stream(
+            to,
+            Purpose::PortTest { member },
+            Role::Dialer,
+            self.config.probe_timeout,
+        );
         self.connect(stream);
     }
 
     pub(crate) fn end_port_tests(&mut self, member: MemberId) {
-        let tests = self.streams.iter().filter(|(_, stream)| stream.purpose == Purpose::PortTest { member });
+        let tests = self
+            .streams
+            .iter()
+            .filter(|(_, stream)| stream.purpose == Purpose::PortTest { member });
         for stream in tests.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.drop_stream(stream);
         }

@@ -91,7 +91,13 @@ impl Context {
             let (bytes, len) = ip_bytes(own.ip);
             (ReplyIp { bytes, len }, own.port)
         } else {
-            (ReplyIp { bytes: [0; 16], len: 0 }, 0)
+            (
+                ReplyIp {
+                    bytes: [0; 16],
+                    len: 0,
+                },
+                0,
+            )
         }
     }
 
@@ -99,7 +105,9 @@ impl Context {
     /// is `announced`.
     pub(crate) fn way_to(&self, name: &str, announced: SocketAddr) -> SocketAddr {
         let known = self.table.find(name).map(|id| &self.table[id]);
-        known.filter(|entry| entry.addr() == announced).map_or(announced, Entry::reached_at)
+        known
+            .filter(|entry| entry.addr() == announced)
+            .map_or(announced, Entry::reached_at)
     }
 
     // ---- sending ----
@@ -107,7 +115,11 @@ impl Context {
     /// Returns whether packets to this member carry a checksum. Differs from Serf: it knows the receiver only on some
     /// code paths, and omits the checksum on the others.
     pub(crate) fn checksum_for(&self, id: MemberId) -> Checksum {
-        if self.table[id].protocol_max() >= CHECKSUM_PROTOCOL_MIN { Checksum::Add } else { Checksum::Omit }
+        if self.table[id].protocol_max() >= CHECKSUM_PROTOCOL_MIN {
+            Checksum::Add
+        } else {
+            Checksum::Omit
+        }
     }
 
     pub(crate) fn checksum_by_name(&self, name: &str) -> Checksum {
@@ -128,8 +140,9 @@ impl Context {
         let Some(id) = self.tunneled_receiver(to, receiver) else {
             return self.send_datagram(to, receiver, checksum, messages);
         };
-        let (probes, others): (Vec<_>, Vec<_>) =
-            messages.iter().partition(|message| is_probe(message.as_ref()));
+        let (probes, others): (Vec<_>, Vec<_>) = messages
+            .iter()
+            .partition(|message| is_probe(message.as_ref()));
         self.send_tunneled(id, &others);
         if !probes.is_empty() {
             self.send_datagram(to, receiver, checksum, &probes);
@@ -151,18 +164,30 @@ impl Context {
 
     /// Sends one of Serf's messages to one member.
     pub(crate) fn send_serf_directly(&mut self, to: SocketAddr, name: &str, message: &[u8]) {
-        self.send(to, Receiver::Named(name), self.checksum_by_name(name), &[frame(message)]);
+        self.send(
+            to,
+            Receiver::Named(name),
+            self.checksum_by_name(name),
+            &[frame(message)],
+        );
     }
 
     /// Sends one packet to a member at `to`, with a checksum if the member understands it.
-    pub(crate) fn send_to_member(&mut self, id: MemberId, to: SocketAddr, messages: &[impl AsRef<[u8]>]) {
+    pub(crate) fn send_to_member(
+        &mut self,
+        id: MemberId,
+        to: SocketAddr,
+        messages: &[impl AsRef<[u8]>],
+    ) {
         self.send(to, Receiver::Member(id), self.checksum_for(id), messages);
     }
 
     /// Encodes these messages as one packet, encrypting it if required.
     pub(crate) fn seal(&mut self, checksum: Checksum, messages: &[impl AsRef<[u8]>]) -> Vec<u8> {
         let drawn = self.rng.nonce();
-        let what = Sealed::Packet { checksum: checksum == Checksum::Add };
+        let what = Sealed::Packet {
+            checksum: checksum == Checksum::Add,
+        };
         let nonce = self.nonce(drawn, what, messages);
         self.codec.seal_packet(messages, checksum, nonce)
     }
@@ -175,7 +200,12 @@ impl Context {
 
     /// Returns the nonce for the next encrypted message, and counts the use of the key. Returns zeros if encryption is
     /// off.
-    pub(crate) fn nonce(&mut self, drawn: Drawn, what: Sealed, parts: &[impl AsRef<[u8]>]) -> [u8; 12] {
+    pub(crate) fn nonce(
+        &mut self,
+        drawn: Drawn,
+        what: Sealed,
+        parts: &[impl AsRef<[u8]>],
+    ) -> [u8; 12] {
         if !self.codec.seals() {
             return [0; 12];
         }

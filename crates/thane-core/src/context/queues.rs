@@ -41,7 +41,9 @@ impl Context {
         if self.nothing_to_gossip() || self.fleet.withholds_gossip {
             return self.send(to, receiver, checksum, &[message]);
         }
-        let room = self.packet_room().saturating_sub(message.len() + PART_BYTES);
+        let room = self
+            .packet_room()
+            .saturating_sub(message.len() + PART_BYTES);
         let mut messages = vec![Message::new(None, &message)];
         self.take_gossip(room, &mut messages);
         self.send(to, receiver, checksum, &parts(&messages));
@@ -58,8 +60,14 @@ impl Context {
 
     /// The bytes available for the parts of one packet, including [`PART_BYTES`] for each part.
     pub(crate) fn packet_room(&self) -> usize {
-        let secure = if self.identities.is_some() { DATAGRAM_OVERHEAD } else { 0 };
-        self.config.udp_buffer_size.saturating_sub(COMPOUND_BYTES + self.codec.packet_overhead().max(secure))
+        let secure = if self.identities.is_some() {
+            DATAGRAM_OVERHEAD
+        } else {
+            0
+        };
+        self.config
+            .udp_buffer_size
+            .saturating_sub(COMPOUND_BYTES + self.codec.packet_overhead().max(secure))
     }
 
     /// Whether the queues are empty. Layers may still have messages.
@@ -117,7 +125,9 @@ impl Context {
     pub(crate) fn take_statements(&mut self, room: usize, out: &mut Vec<Arc<Message>>) -> usize {
         let limit = retransmit_limit(self.config.retransmit_mult, self.table.known());
         let before = out.len();
-        let used = self.statements.take(PART_BYTES, room, limit, COMPOUND_PARTS_MAX, out);
+        let used = self
+            .statements
+            .take(PART_BYTES, room, limit, COMPOUND_PARTS_MAX, out);
         self.measure_sent(&out[before..]);
         used
     }
@@ -126,13 +136,17 @@ impl Context {
     pub(crate) fn take_marks(&mut self, to: MemberId, room: usize, out: &mut Vec<Arc<Message>>) {
         if !self.mark_queue.is_empty() && self.is_observer(to) {
             let limit = retransmit_limit(self.config.retransmit_mult, self.table.known());
-            self.mark_queue.take(PART_BYTES, room, limit, COMPOUND_PARTS_MAX, out);
+            self.mark_queue
+                .take(PART_BYTES, room, limit, COMPOUND_PARTS_MAX, out);
         }
     }
 
     /// Records the size of each Serf message among these.
     pub(crate) fn measure_sent(&mut self, messages: &[Arc<Message>]) {
-        for message in messages.iter().filter(|message| message.first() == Some(&kind::USER)) {
+        for message in messages
+            .iter()
+            .filter(|message| message.first() == Some(&kind::USER))
+        {
             // Exclude memberlist's user message type byte.
             self.measure(Measure::MessageSent, (message.len() - 1) as f64);
         }
@@ -162,7 +176,9 @@ impl Context {
 
     /// Queues a Serf message, including its type byte, for gossip.
     pub(crate) fn queue_serf(&mut self, queue: Queue, message: &[u8], op: Option<OpId>) {
-        self.queue_with(queue, message, |queue, message| queue.queue(message, None, op));
+        self.queue_with(queue, message, |queue, message| {
+            queue.queue(message, None, op)
+        });
     }
 
     /// Queues a user event or query that originates from this node.

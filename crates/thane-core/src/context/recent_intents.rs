@@ -46,7 +46,10 @@ pub(crate) enum Upsert {
 impl RecentIntents {
     /// Creates an empty set. `seed` keys the name hash.
     pub(crate) fn new(seed: Seed) -> Self {
-        Self { by_name: NameIndex::new(seed), entries: Vec::new() }
+        Self {
+            by_name: NameIndex::new(seed),
+            entries: Vec::new(),
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -54,7 +57,9 @@ impl RecentIntents {
     }
 
     fn find(&self, name: &str) -> Option<usize> {
-        self.by_name.find(name, |at| &self.entries[at.0 as usize].name).map(|at| at.0 as usize)
+        self.by_name
+            .find(name, |at| &self.entries[at.0 as usize].name)
+            .map(|at| at.0 as usize)
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&RecentIntent> {
@@ -89,9 +94,15 @@ impl RecentIntents {
             self.entries.reserve_exact(self.entries.len() / 4 + 4);
         }
         let at = MemberId(self.entries.len() as u32);
-        self.entries.push(RecentIntent { name: named(name), kind, ltime, recorded: now });
+        self.entries.push(RecentIntent {
+            name: named(name),
+            kind,
+            ltime,
+            recorded: now,
+        });
         let entries = &self.entries;
-        self.by_name.insert(name, at, |at| &entries[at.0 as usize].name);
+        self.by_name
+            .insert(name, at, |at| &entries[at.0 as usize].name);
         Upsert::News
     }
 
@@ -106,7 +117,9 @@ impl RecentIntents {
         self.entries.shrink_to_fit();
         let entries = &self.entries;
         for (at, intent) in (0..).zip(entries) {
-            self.by_name.insert(&intent.name, MemberId(at), |at| &entries[at.0 as usize].name);
+            self.by_name.insert(&intent.name, MemberId(at), |at| {
+                &entries[at.0 as usize].name
+            });
         }
     }
 }
@@ -115,7 +128,13 @@ impl RecentIntents {
 mod tests {
     use super::*;
 
-    fn upsert(intents: &mut RecentIntents, name: &str, kind: IntentKind, ltime: u64, now: Time) -> Upsert {
+    fn upsert(
+        intents: &mut RecentIntents,
+        name: &str,
+        kind: IntentKind,
+        ltime: u64,
+        now: Time,
+    ) -> Upsert {
         intents.upsert(name, kind, ltime, now, |name| name.into())
     }
 
@@ -127,13 +146,22 @@ mod tests {
             let kept = upsert(&mut intents, &format!("n{at}"), IntentKind::Join, 1, now);
             assert!(matches!(kept, Upsert::News));
         }
-        assert!(matches!(upsert(&mut intents, "one more", IntentKind::Join, 1, now), Upsert::Refused));
+        assert!(matches!(
+            upsert(&mut intents, "one more", IntentKind::Join, 1, now),
+            Upsert::Refused
+        ));
         assert!(
-            matches!(upsert(&mut intents, "n7", IntentKind::Leave, 2, now), Upsert::News),
+            matches!(
+                upsert(&mut intents, "n7", IntentKind::Leave, 2, now),
+                Upsert::News
+            ),
             "intents about known names are still updated"
         );
         assert!(
-            matches!(upsert(&mut intents, "n7", IntentKind::Join, 2, now), Upsert::Old),
+            matches!(
+                upsert(&mut intents, "n7", IntentKind::Join, 2, now),
+                Upsert::Old
+            ),
             "on a tie, the first intent is kept"
         );
         intents.reap(now + Duration::from_secs(300), Duration::from_secs(300));
@@ -147,13 +175,24 @@ mod tests {
         let mut intents = RecentIntents::new(Seed::from(1));
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
         for number in 0..100 {
-            upsert(&mut intents, &format!("n{number}"), IntentKind::Join, number + 1, at(number % 3));
+            upsert(
+                &mut intents,
+                &format!("n{number}"),
+                IntentKind::Join,
+                number + 1,
+                at(number % 3),
+            );
         }
         intents.reap(at(10), Duration::from_secs(9));
         for number in 0..100 {
-            let found = intents.get(&format!("n{number}")).map(|intent| intent.ltime);
+            let found = intents
+                .get(&format!("n{number}"))
+                .map(|intent| intent.ltime);
             assert_eq!(found, (number % 3 > 0).then_some(number + 1));
         }
-        assert!(matches!(upsert(&mut intents, "n0", IntentKind::Join, 1, at(10)), Upsert::News));
+        assert!(matches!(
+            upsert(&mut intents, "n0", IntentKind::Join, 1, at(10)),
+            Upsert::News
+        ));
     }
 }

@@ -56,7 +56,11 @@ impl Attempt {
     }
 
     fn deadline(self) -> Option<Time> {
-        if let Self::Pending { deadline } = self { Some(deadline) } else { None }
+        if let Self::Pending { deadline } = self {
+            Some(deadline)
+        } else {
+            None
+        }
     }
 }
 
@@ -85,7 +89,9 @@ impl Context {
     pub(crate) fn misses_seeds(&self) -> bool {
         match self.search.seeds {
             Attempt::Pending { deadline } if self.now < deadline => true,
-            Attempt::Pending { .. } | Attempt::Failed => self.has_seeds && !self.detector_has_company(),
+            Attempt::Pending { .. } | Attempt::Failed => {
+                self.has_seeds && !self.detector_has_company()
+            }
             Attempt::NotConfigured | Attempt::Succeeded => false,
         }
     }
@@ -98,13 +104,20 @@ impl Context {
         } else {
             Placing::FindingCell
         };
-        let listening = (self.config.cell.is_some() && !fleet.has_listened).then_some(Placing::FindingFleet);
-        let placing = (fleet.has_met_other_cell && !fleet.is_placed).then_some(placing).or(listening);
+        let listening =
+            (self.config.cell.is_some() && !fleet.has_listened).then_some(Placing::FindingFleet);
+        let placing = (fleet.has_met_other_cell && !fleet.is_placed)
+            .then_some(placing)
+            .or(listening);
         Progress {
             deadline: seeds.deadline().max(rejoin.deadline()),
             // A seed in another cell rejects the join, but it was reached.
             has_failed: [seeds, rejoin].contains(&&Attempt::Failed) && !fleet.has_met_other_cell,
-            placing: if fleet.expects_members { Some(Placing::FindingCell) } else { placing },
+            placing: if fleet.expects_members {
+                Some(Placing::FindingCell)
+            } else {
+                placing
+            },
         }
     }
 }

@@ -44,9 +44,13 @@ struct Allowance {
 impl Pace {
     /// Records that the clock advanced by `steps`.
     fn ran(&mut self, now: Time, steps: u64, allowance: Allowance) {
-        let steps = u32::try_from(steps).unwrap_or(u32::MAX).min(allowance.steps.saturating_mul(2));
-        let busy =
-            self.busy_until.max(now) + allowance.time.mul_f64(f64::from(steps) / f64::from(allowance.steps));
+        let steps = u32::try_from(steps)
+            .unwrap_or(u32::MAX)
+            .min(allowance.steps.saturating_mul(2));
+        let busy = self.busy_until.max(now)
+            + allowance
+                .time
+                .mul_f64(f64::from(steps) / f64::from(allowance.steps));
         // A clock jump, such as when clusters merge, must not cause a long wait.
         self.busy_until = busy.min(now + 2 * allowance.time);
     }
@@ -62,20 +66,32 @@ impl Context {
         // Each tenfold increase in cluster size takes one more round.
         let rounds = retransmit_limit(1, self.table.with_status()).max(1);
         let steps = u32::try_from(remembered / 2).unwrap_or(u32::MAX).max(1);
-        Allowance { time: self.config.gossip_interval * rounds, steps }
+        Allowance {
+            time: self.config.gossip_interval * rounds,
+            steps,
+        }
     }
 
     /// Checks whether this node may send another message now.
     pub(crate) fn may_send(&mut self, queue: Queue) -> Result<(), CommandError> {
-        self.wait_to_send(queue).inspect_err(|_not_yet| self.counters.messages_put_off += 1)
+        self.wait_to_send(queue)
+            .inspect_err(|_not_yet| self.counters.messages_put_off += 1)
     }
 
     fn wait_to_send(&self, queue: Queue) -> Result<(), CommandError> {
         let (what, waiting, remembered, pace) = match queue {
-            Queue::Queries => {
-                ("queries", self.queries.ours(), self.config.query_buffer_size, &self.send_rate.queries)
-            }
-            _ => ("user events", self.events.ours(), self.config.event_buffer_size, &self.send_rate.events),
+            Queue::Queries => (
+                "queries",
+                self.queries.ours(),
+                self.config.query_buffer_size,
+                &self.send_rate.queries,
+            ),
+            _ => (
+                "user events",
+                self.events.ours(),
+                self.config.event_buffer_size,
+                &self.send_rate.events,
+            ),
         };
         if self.config.gossip_interval.is_zero() || !self.detector_has_company() {
             return Ok(());
@@ -84,7 +100,11 @@ impl Context {
         if waiting >= (remembered / WAITING_SHARE).max(1) {
             retry_after = retry_after.max(self.config.gossip_interval.mul_f64(RUSH_GAP));
         }
-        if retry_after.is_zero() { Ok(()) } else { Err(CommandError::NotYet { what, retry_after }) }
+        if retry_after.is_zero() {
+            Ok(())
+        } else {
+            Err(CommandError::NotYet { what, retry_after })
+        }
     }
 
     /// Records that the event clock or the query clock advanced.
@@ -93,15 +113,25 @@ impl Context {
             return;
         }
         if queue == Queue::Queries {
-            self.send_rate.queries.ran(self.now, steps, self.allowance(self.config.query_buffer_size));
+            self.send_rate.queries.ran(
+                self.now,
+                steps,
+                self.allowance(self.config.query_buffer_size),
+            );
         } else {
-            self.send_rate.events.ran(self.now, steps, self.allowance(self.config.event_buffer_size));
+            self.send_rate.events.ran(
+                self.now,
+                steps,
+                self.allowance(self.config.event_buffer_size),
+            );
         }
     }
 
     /// Returns whether a message that is too old is probably a late copy of one that was already delivered.
     pub(crate) fn expects_late_copies(&self) -> bool {
-        self.send_rate.crowded.is_some_and(|needed| self.now.since(needed) < LATE_COPIES)
+        self.send_rate
+            .crowded
+            .is_some_and(|needed| self.now.since(needed) < LATE_COPIES)
     }
 
     /// Returns whether user events are arriving so fast that some may be lost.
@@ -117,7 +147,10 @@ mod tests {
 
     #[test]
     fn a_clock_may_advance_in_a_burst_and_is_then_rate_limited() {
-        let allowance = Allowance { time: Duration::from_millis(200), steps: 100 };
+        let allowance = Allowance {
+            time: Duration::from_millis(200),
+            steps: 100,
+        };
         let at = |millis| Time::ZERO + Duration::from_millis(millis);
         let mut pace = Pace::default();
         pace.ran(at(1000), 100, allowance);

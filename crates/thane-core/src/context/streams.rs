@@ -32,10 +32,17 @@ pub(crate) enum Purpose {
     Survey { joins: bool, op: Option<OpId> },
     /// Verifies that the named member is at this address. If so, a state exchange follows as part of a join or
     /// reconnect.
-    Ask { seq: u32, target: Arc<str>, op: Option<OpId> },
+    Ask {
+        seq: u32,
+        target: Arc<str>,
+        op: Option<OpId>,
+    },
     /// Fetches a peer's full list without sending this node's list (see `reconnect_guard`). A join follows if the list
     /// meets the requirement.
-    Inspect { required: Requirement, op: Option<OpId> },
+    Inspect {
+        required: Requirement,
+        op: Option<OpId>,
+    },
     /// The TCP half of a probe.
     Ping { seq: u32, target: Arc<str> },
     /// The TCP half of a direct check.
@@ -44,7 +51,10 @@ pub(crate) enum Purpose {
     HandOver,
     /// A state exchange that begins with a digest (see `digests`). It includes the user events in this range of Lamport
     /// times.
-    Compare { target: Arc<str>, events: Range<u64> },
+    Compare {
+        target: Arc<str>,
+        events: Range<u64>,
+    },
     /// A conversation that this node opens for a layer, with its first message.
     Talk { layer: u8, first: Bytes },
     /// A handshake that is made only for its datagram keys.
@@ -110,7 +120,13 @@ impl Stream {
 
     /// Whether this stream is the first step of a visit to a seed.
     pub(crate) fn is_visit(&self) -> bool {
-        matches!(self.purpose, Purpose::Inspect { required: Requirement::CommonSeeds { .. }, .. })
+        matches!(
+            self.purpose,
+            Purpose::Inspect {
+                required: Requirement::CommonSeeds { .. },
+                ..
+            }
+        )
     }
 
     pub(crate) fn compares(&self) -> bool {
@@ -118,12 +134,20 @@ impl Stream {
     }
 
     pub(crate) fn check_invariants(&self) {
-        assert!(self.connected || self.purpose != Purpose::Inbound, "an accepted stream is connected");
+        assert!(
+            self.connected || self.purpose != Purpose::Inbound,
+            "an accepted stream is connected"
+        );
     }
 }
 
 impl Context {
-    pub(crate) fn dial(&mut self, to: SocketAddr, receiver: Receiver<'_>, purpose: Purpose) -> StreamId {
+    pub(crate) fn dial(
+        &mut self,
+        to: SocketAddr,
+        receiver: Receiver<'_>,
+        purpose: Purpose,
+    ) -> StreamId {
         self.dial_within(to, receiver, purpose, self.config.tcp_timeout)
     }
 
@@ -144,7 +168,11 @@ impl Context {
 
     /// Closes an outgoing stream if it has not connected yet. A connected stream stays open.
     pub(crate) fn give_up_dialing(&mut self, id: StreamId) {
-        if self.streams.get(&id).is_some_and(|stream| !stream.connected) {
+        if self
+            .streams
+            .get(&id)
+            .is_some_and(|stream| !stream.connected)
+        {
             self.drop_stream(id);
         }
     }
@@ -158,12 +186,22 @@ impl Context {
     ) -> StreamId {
         let id = StreamId(self.next_stream);
         self.next_stream += 1;
-        let deadline = self.timers.set(self.now + allowed, Timer::StreamDeadline { stream: id });
+        let deadline = self
+            .timers
+            .set(self.now + allowed, Timer::StreamDeadline { stream: id });
         let connected = role == Role::Acceptor;
         let decoder = StreamDecoder::new(role);
         let talk = match &purpose {
-            Purpose::Compare { .. } => Some(Conversation { layer: 0, turns: 0, is_complete: false }),
-            Purpose::Talk { layer, .. } => Some(Conversation { layer: *layer, turns: 0, is_complete: true }),
+            Purpose::Compare { .. } => Some(Conversation {
+                layer: 0,
+                turns: 0,
+                is_complete: false,
+            }),
+            Purpose::Talk { layer, .. } => Some(Conversation {
+                layer: *layer,
+                turns: 0,
+                is_complete: true,
+            }),
             _ => None,
         };
         let stream = Stream {
@@ -200,14 +238,19 @@ impl Context {
 
     /// The number of connections opened by checks, including checks that have ended.
     pub(crate) fn look_streams(&self) -> usize {
-        self.streams.values().filter(|stream| matches!(stream.purpose, Purpose::Look { .. })).count()
+        self.streams
+            .values()
+            .filter(|stream| matches!(stream.purpose, Purpose::Look { .. }))
+            .count()
     }
 
     pub(crate) fn rearm(&mut self, id: StreamId, allowed: Duration) {
         if let Some(stream) = self.streams.get_mut(&id) {
             let allowed = allowed.max(stream.idle_timeout);
             self.timers.cancel(stream.deadline);
-            stream.deadline = self.timers.set(self.now + allowed, Timer::StreamDeadline { stream: id });
+            stream.deadline = self
+                .timers
+                .set(self.now + allowed, Timer::StreamDeadline { stream: id });
             stream.allowed = allowed;
         }
     }
@@ -222,7 +265,10 @@ impl Context {
 
     pub(crate) fn write(&mut self, id: StreamId, role: Role, message: &[u8]) {
         if let Some(identities) = self.identities.as_ref().filter(|_| self.is_secure(id)) {
-            return self.write_sealed(id, identities.codec.seal_stream(role, message, [0; 12]).into());
+            return self.write_sealed(
+                id,
+                identities.codec.seal_stream(role, message, [0; 12]).into(),
+            );
         }
         let drawn = self.rng.nonce();
         let nonce = self.nonce(drawn, Sealed::Stream, &[message]);
@@ -234,7 +280,13 @@ impl Context {
     pub(crate) fn write_records(&mut self, id: StreamId, role: Role, message: &[u8]) {
         match self.identities.as_ref().filter(|_| self.is_secure(id)) {
             Some(identities) => {
-                self.write_sealed(id, identities.uncompressed.seal_stream(role, message, [0; 12]).into());
+                self.write_sealed(
+                    id,
+                    identities
+                        .uncompressed
+                        .seal_stream(role, message, [0; 12])
+                        .into(),
+                );
             }
             None => self.write(id, role, message),
         }
@@ -260,9 +312,15 @@ impl Context {
     /// Chooses how to exchange state with a member. `may_compare` allows an exchange that begins with a digest.
     pub(crate) fn exchange_with(&self, id: MemberId, may_compare: bool) -> Purpose {
         if may_compare && self.table[id].abilities.has(Capabilities::DIGESTS) {
-            Purpose::Compare { target: self.table[id].name.clone(), events: 0..u64::MAX }
+            Purpose::Compare {
+                target: self.table[id].name.clone(),
+                events: 0..u64::MAX,
+            }
         } else {
-            Purpose::PushPull { join: false, op: None }
+            Purpose::PushPull {
+                join: false,
+                op: None,
+            }
         }
     }
 }

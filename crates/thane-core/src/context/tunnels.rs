@@ -68,7 +68,10 @@ wire! {
 
 pub(crate) fn is_probe(message: &[u8]) -> bool {
     use kind::{ACK, INDIRECT_PING, NACK, PING, SHORT_ACK, SHORT_PING};
-    matches!(message.first(), Some(&(PING | INDIRECT_PING | ACK | NACK | SHORT_PING | SHORT_ACK)))
+    matches!(
+        message.first(),
+        Some(&(PING | INDIRECT_PING | ACK | NACK | SHORT_PING | SHORT_ACK))
+    )
 }
 
 impl Context {
@@ -85,11 +88,18 @@ impl Context {
 
     /// Records whether a probe that got an ack over UDP was answered over TCP too.
     pub(crate) fn note_tcp_result(&mut self, name: &Arc<str>, is_answered: bool) {
-        let answer = self.table.find(name).and_then(|id| self.table[id].answered());
-        if is_answered && answer.is_some_and(|answer| u32::from(answer.relayed_in_a_row) >= TCP_ONLY_PROBES) {
-            self.tunnels
-                .relayed
-                .retain(|name| self.table.find(name).is_some_and(|id| self.table[id].is_live()));
+        let answer = self
+            .table
+            .find(name)
+            .and_then(|id| self.table[id].answered());
+        if is_answered
+            && answer.is_some_and(|answer| u32::from(answer.relayed_in_a_row) >= TCP_ONLY_PROBES)
+        {
+            self.tunnels.relayed.retain(|name| {
+                self.table
+                    .find(name)
+                    .is_some_and(|id| self.table[id].is_live())
+            });
             self.tunnels.relayed.insert(name.clone());
         } else {
             self.tunnels.relayed.remove(name);
@@ -103,7 +113,9 @@ impl Context {
             || entry.abilities.has(Capabilities::NO_UDP)
             || self.tunnels.relayed.contains(&entry.name)
             || self.counters.probes_answered_by_tcp_only > 0
-                && entry.answered().is_some_and(|answer| answer.way == AnswerWay::TcpOnly);
+                && entry
+                    .answered()
+                    .is_some_and(|answer| answer.way == AnswerWay::TcpOnly);
         is_blocked
             && id != self.own
             && entry.is_live()
@@ -112,7 +124,11 @@ impl Context {
     }
 
     /// Returns the receiver of a packet, if it needs a tunnel.
-    pub(crate) fn tunneled_receiver(&self, to: SocketAddr, receiver: Receiver<'_>) -> Option<MemberId> {
+    pub(crate) fn tunneled_receiver(
+        &self,
+        to: SocketAddr,
+        receiver: Receiver<'_>,
+    ) -> Option<MemberId> {
         let id = match receiver {
             Receiver::Member(id) => id,
             Receiver::Named(name) => self.table.find(name)?,
@@ -126,16 +142,27 @@ impl Context {
     pub(crate) fn send_tunneled(&mut self, id: MemberId, messages: &[impl AsRef<[u8]>]) {
         let name = self.table[id].name.clone();
         for part in messages.chunks(MESSAGES_MAX) {
-            let messages = part.iter().map(|message| Bytes::copy_from_slice(message.as_ref())).collect();
-            let packet = TunneledPacket { from: self.own_name(), to: name.clone(), messages };
-            let framed = encoded(|out| stream::encode_talk(TUNNEL_LAYER, &wire::encode(&packet), out));
+            let messages = part
+                .iter()
+                .map(|message| Bytes::copy_from_slice(message.as_ref()))
+                .collect();
+            let packet = TunneledPacket {
+                from: self.own_name(),
+                to: name.clone(),
+                messages,
+            };
+            let framed =
+                encoded(|out| stream::encode_talk(TUNNEL_LAYER, &wire::encode(&packet), out));
             self.counters.packets_tunneled += 1;
             let stream = self.tunnel_to(id);
             if self.streams[&stream].connected {
                 // The label is sent only at the start of a stream.
                 self.write(stream, Role::Acceptor, &framed);
-            } else if let Some(tunnel) =
-                self.tunnels.open.get_mut(&name).filter(|it| it.waiting.len() < WAITING_MAX)
+            } else if let Some(tunnel) = self
+                .tunnels
+                .open
+                .get_mut(&name)
+                .filter(|it| it.waiting.len() < WAITING_MAX)
             {
                 tunnel.waiting.push(framed);
             }
@@ -146,28 +173,52 @@ impl Context {
         let name = self.table[id].name.clone();
         let addr = self.table[id].reached_at();
         if let Some(stream) = self.tunnels.open.get(&name).map(|tunnel| tunnel.stream) {
-            if self.streams.get(&stream).is_some_and(|open| open.peer == addr) {
+            if self
+                .streams
+                .get(&stream)
+                .is_some_and(|open| open.peer == addr)
+            {
                 return stream;
             }
             self.drop_stream(stream);
         }
-        self.tunnels.open.retain(|_, tunnel| self.streams.contains_key(&tunnel.stream));
+        self.tunnels
+            .open
+            .retain(|_, tunnel| self.streams.contains_key(&tunnel.stream));
         if self.tunnels.open.len() >= TUNNELS_MAX
             && let Some(oldest) = self.tunnels.open.values().map(|tunnel| tunnel.stream).min()
         {
-            self.tunnels.open.retain(|_, tunnel| tunnel.stream != oldest);
+            self.tunnels
+                .open
+                .retain(|_, tunnel| tunnel.stream != oldest);
             self.drop_stream(oldest);
         }
         let lifetime = self.config.tcp_timeout.mul_f64(LIFETIME_SHARE);
-        let stream =
-            self.dial_within(addr, Receiver::Member(id), Purpose::Tunnel { target: name.clone() }, lifetime);
-        self.tunnels.open.insert(name, Tunnel { stream, waiting: Vec::new() });
+        let stream = self.dial_within(
+            addr,
+            Receiver::Member(id),
+            Purpose::Tunnel {
+                target: name.clone(),
+            },
+            lifetime,
+        );
+        self.tunnels.open.insert(
+            name,
+            Tunnel {
+                stream,
+                waiting: Vec::new(),
+            },
+        );
         stream
     }
 
     /// Sends the packets that have waited for a tunnel to connect.
     pub(crate) fn tunnel_connected(&mut self, stream: StreamId, target: &str) {
-        let waiting = self.tunnels.open.get_mut(target).map(|tunnel| std::mem::take(&mut tunnel.waiting));
+        let waiting = self
+            .tunnels
+            .open
+            .get_mut(target)
+            .map(|tunnel| std::mem::take(&mut tunnel.waiting));
         let mut role = Role::Dialer;
         for framed in waiting.unwrap_or_default() {
             self.write(stream, role, &framed);

@@ -27,7 +27,10 @@ pub(crate) struct Message {
 
 impl Message {
     pub(crate) fn new(about: Option<&Arc<str>>, bytes: &[u8]) -> Arc<Self> {
-        Arc::new(Self { about: about.cloned(), bytes: bytes.into() })
+        Arc::new(Self {
+            about: about.cloned(),
+            bytes: bytes.into(),
+        })
     }
 
     /// Returns whether this message has the given kind and bytes. Statements with equal bytes are about the same
@@ -108,11 +111,18 @@ const _: () = assert!(size_of::<Option<Entry>>() <= 24);
 
 impl Entry {
     fn rank(&self) -> Rank {
-        Rank { transmits: self.transmits, length: Reverse(self.length as usize) }
+        Rank {
+            transmits: self.transmits,
+            length: Reverse(self.length as usize),
+        }
     }
 
     fn parts(&self) -> usize {
-        if self.length as usize > self.message.len() { 3 } else { 1 }
+        if self.length as usize > self.message.len() {
+            3
+        } else {
+            1
+        }
     }
 }
 
@@ -138,17 +148,26 @@ impl BroadcastQueue {
     /// An `escort` is a second message that receivers need in order to interpret this message correctly. The escort is
     /// sent both before and after the message in every packet, because memberlist may process a packet's parts in
     /// reverse order.
-    pub(crate) fn queue(&mut self, message: Arc<Message>, escort: Option<Arc<Message>>, op: Option<OpId>) {
+    pub(crate) fn queue(
+        &mut self,
+        message: Arc<Message>,
+        escort: Option<Arc<Message>>,
+        op: Option<OpId>,
+    ) {
         let Some(name) = message.about.clone() else {
             self.insert(message, escort, op);
             return;
         };
-        if let Some(old) = self.by_name.find(&name, |slot| name_in(&self.entries, slot)) {
+        if let Some(old) = self
+            .by_name
+            .find(&name, |slot| name_in(&self.entries, slot))
+        {
             self.remove(old.0);
         }
         let slot = self.insert(message, escort, op);
         let entries = &self.entries;
-        self.by_name.insert(&name, MemberId(slot), |slot| name_in(entries, slot));
+        self.by_name
+            .insert(&name, MemberId(slot), |slot| name_in(entries, slot));
     }
 
     /// Queues a message that originates on this node.
@@ -172,12 +191,16 @@ impl BroadcastQueue {
 
     /// Attaches an escort to the queued statement about `name`, if there is one and it has no escort yet.
     pub(crate) fn escort(&mut self, name: &str, escort: Arc<Message>) {
-        let Some(slot) = self.by_name.find(name, |slot| name_in(&self.entries, slot)) else { return };
+        let Some(slot) = self.by_name.find(name, |slot| name_in(&self.entries, slot)) else {
+            return;
+        };
         if self.entry(slot.0).parts() > 1 {
             return;
         }
         self.leave_order(slot.0);
-        let Some(entry) = self.entries[slot.0 as usize].as_mut() else { return };
+        let Some(entry) = self.entries[slot.0 as usize].as_mut() else {
+            return;
+        };
         entry.length += escort_bytes(&escort);
         let number = entry.number;
         let rank = entry.rank();
@@ -186,10 +209,17 @@ impl BroadcastQueue {
     }
 
     fn entry(&self, slot: u32) -> &Entry {
-        self.entries[slot as usize].as_ref().expect("invariant: every ordered slot has an entry")
+        self.entries[slot as usize]
+            .as_ref()
+            .expect("invariant: every ordered slot has an entry")
     }
 
-    fn insert(&mut self, message: Arc<Message>, escort: Option<Arc<Message>>, op: Option<OpId>) -> u32 {
+    fn insert(
+        &mut self,
+        message: Arc<Message>,
+        escort: Option<Arc<Message>>,
+        op: Option<OpId>,
+    ) -> u32 {
         let number = self.next_number;
         self.next_number += 1;
         if let Some(op) = op {
@@ -200,7 +230,12 @@ impl BroadcastQueue {
             length += escort_bytes(&escort);
             self.escorts.insert(number, escort);
         }
-        let entry = Entry { message, number, transmits: 0, length };
+        let entry = Entry {
+            message,
+            number,
+            transmits: 0,
+            length,
+        };
         let rank = entry.rank();
         let slot = self.free.pop().unwrap_or_else(|| {
             if self.entries.len() == self.entries.capacity() {
@@ -248,9 +283,13 @@ impl BroadcastQueue {
 
     /// Removes an entry that is no longer in the ordering.
     fn drop_entry(&mut self, slot: u32) {
-        if self.entries[slot as usize].as_ref().is_some_and(|entry| entry.message.about.is_some()) {
+        if self.entries[slot as usize]
+            .as_ref()
+            .is_some_and(|entry| entry.message.about.is_some())
+        {
             let entries = &self.entries;
-            self.by_name.remove(MemberId(slot), |slot| name_in(entries, slot));
+            self.by_name
+                .remove(MemberId(slot), |slot| name_in(entries, slot));
         }
         if let Some(entry) = self.entries[slot as usize].take() {
             self.free.push(slot);
@@ -284,8 +323,14 @@ impl BroadcastQueue {
         out: &mut Vec<Arc<Message>>,
     ) -> usize {
         let mut used = 0;
-        let last_tier = self.order.last_key_value().map_or(0, |(rank, _)| rank.transmits);
-        let mut tier = self.order.first_key_value().map_or(u32::MAX, |(rank, _)| rank.transmits);
+        let last_tier = self
+            .order
+            .last_key_value()
+            .map_or(0, |(rank, _)| rank.transmits);
+        let mut tier = self
+            .order
+            .first_key_value()
+            .map_or(u32::MAX, |(rank, _)| rank.transmits);
         while tier <= last_tier && out.len() < parts_max {
             let free = room.saturating_sub(used + overhead);
             if free == 0 {
@@ -293,12 +338,21 @@ impl BroadcastQueue {
             }
             // Take the longest messages in this tier that still fit, newest first. Longer messages cannot fit later
             // either.
-            let from = Rank { transmits: tier, length: Reverse(free) };
-            let Some((rank, list)) =
-                self.order.range_mut(from..).next().filter(|(rank, _)| rank.transmits == tier)
+            let from = Rank {
+                transmits: tier,
+                length: Reverse(free),
+            };
+            let Some((rank, list)) = self
+                .order
+                .range_mut(from..)
+                .next()
+                .filter(|(rank, _)| rank.transmits == tier)
             else {
                 // Nothing in this tier fits, so skip to the next non-empty tier.
-                let beyond = Rank { transmits: tier + 1, length: Reverse(usize::MAX) };
+                let beyond = Rank {
+                    transmits: tier + 1,
+                    length: Reverse(usize::MAX),
+                };
                 match self.order.range(beyond..).next() {
                     Some((rank, _)) => tier = rank.transmits,
                     None => break,
@@ -319,7 +373,11 @@ impl BroadcastQueue {
                 }
                 list.pop_back();
                 used += overhead + length;
-                let escort = if entry.parts() > 1 { self.escorts.get(&entry.number) } else { None };
+                let escort = if entry.parts() > 1 {
+                    self.escorts.get(&entry.number)
+                } else {
+                    None
+                };
                 out.extend(escort.cloned());
                 out.push(entry.message.clone());
                 out.extend(escort.cloned());
@@ -350,12 +408,22 @@ impl BroadcastQueue {
     }
 
     /// Removes and returns the oldest messages that fit in a packet of `room` bytes and `parts_max` parts.
-    pub(crate) fn take_oldest(&mut self, whose: Whose, room: usize, parts_max: usize) -> Vec<Arc<Message>> {
-        let numbered =
-            self.entries.iter().zip(0..).filter_map(|(entry, slot)| Some((entry.as_ref()?.number, slot)));
+    pub(crate) fn take_oldest(
+        &mut self,
+        whose: Whose,
+        room: usize,
+        parts_max: usize,
+    ) -> Vec<Arc<Message>> {
+        let numbered = self
+            .entries
+            .iter()
+            .zip(0..)
+            .filter_map(|(entry, slot)| Some((entry.as_ref()?.number, slot)));
         let mut waiting: Vec<(u64, u32)> = match whose {
             Whose::Ours if self.ours.is_empty() => return Vec::new(),
-            Whose::Ours => numbered.filter(|(number, _)| self.ours.contains(number)).collect(),
+            Whose::Ours => numbered
+                .filter(|(number, _)| self.ours.contains(number))
+                .collect(),
             Whose::Anybodys => numbered.collect(),
         };
         if waiting.len() > parts_max {
@@ -382,7 +450,10 @@ impl BroadcastQueue {
     pub(crate) fn prune(&mut self, depth_max: usize) -> usize {
         let mut dropped = 0;
         while self.len() > depth_max
-            && let Some(slot) = self.order.last_key_value().and_then(|(_, list)| list.front().copied())
+            && let Some(slot) = self
+                .order
+                .last_key_value()
+                .and_then(|(_, list)| list.front().copied())
         {
             self.remove(slot);
             dropped += 1;
@@ -410,35 +481,70 @@ impl BroadcastQueue {
 
     pub(crate) fn check_invariants(&self) {
         let places: usize = self.order.values().map(VecDeque::len).sum();
-        assert_eq!(places, self.len(), "every entry is in the ordering exactly once");
+        assert_eq!(
+            places,
+            self.len(),
+            "every entry is in the ordering exactly once"
+        );
         for (rank, list) in &self.order {
             assert!(!list.is_empty(), "no entry has rank {rank:?}");
             assert!(
-                list.iter().is_sorted_by_key(|slot| number_in(&self.entries, *slot)),
+                list.iter()
+                    .is_sorted_by_key(|slot| number_in(&self.entries, *slot)),
                 "each rank is ordered oldest first"
             );
-            let mut ranks = list.iter().map(|slot| self.entries[*slot as usize].as_ref().map(Entry::rank));
-            assert!(ranks.all(|other| other == Some(*rank)), "each entry is listed under its rank");
+            let mut ranks = list
+                .iter()
+                .map(|slot| self.entries[*slot as usize].as_ref().map(Entry::rank));
+            assert!(
+                ranks.all(|other| other == Some(*rank)),
+                "each entry is listed under its rank"
+            );
         }
         let mut named = 0;
         for (slot, entry) in self.entries.iter().enumerate() {
-            if let Some(name) = entry.as_ref().and_then(|entry| entry.message.about.as_ref()) {
+            if let Some(name) = entry
+                .as_ref()
+                .and_then(|entry| entry.message.about.as_ref())
+            {
                 let found = self.by_name.find(name, |slot| name_in(&self.entries, slot));
-                assert_eq!(found, Some(MemberId(slot as u32)), "the name {name} maps to its entry");
+                assert_eq!(
+                    found,
+                    Some(MemberId(slot as u32)),
+                    "the name {name} maps to its entry"
+                );
                 named += 1;
             }
         }
         assert_eq!(self.by_name.len(), named, "the index has no other names");
         assert!(self.taken.is_empty(), "each slot is either used or free");
-        let escorted = self.entries.iter().flatten().filter(|entry| entry.parts() > 1);
+        let escorted = self
+            .entries
+            .iter()
+            .flatten()
+            .filter(|entry| entry.parts() > 1);
         let escorted: Vec<u64> = escorted.map(|entry| entry.number).collect();
         assert!(
-            escorted.iter().all(|number| self.escorts.contains_key(number)),
+            escorted
+                .iter()
+                .all(|number| self.escorts.contains_key(number)),
             "every escort belongs to a queued message"
         );
-        assert_eq!(self.escorts.len(), escorted.len(), "the escort count matches");
-        let there = self.entries.iter().flatten().filter(|entry| self.ours.contains(&entry.number));
-        assert_eq!(there.count(), self.ours.len(), "every local message is queued");
+        assert_eq!(
+            self.escorts.len(),
+            escorted.len(),
+            "the escort count matches"
+        );
+        let there = self
+            .entries
+            .iter()
+            .flatten()
+            .filter(|entry| self.ours.contains(&entry.number));
+        assert_eq!(
+            there.count(),
+            self.ours.len(),
+            "every local message is queued"
+        );
     }
 }
 
@@ -455,7 +561,10 @@ fn escort_bytes(escort: &[u8]) -> u32 {
 }
 
 fn number_in(entries: &[Option<Entry>], slot: u32) -> u64 {
-    entries[slot as usize].as_ref().expect("invariant: every ordered slot has an entry").number
+    entries[slot as usize]
+        .as_ref()
+        .expect("invariant: every ordered slot has an entry")
+        .number
 }
 
 #[cfg(test)]

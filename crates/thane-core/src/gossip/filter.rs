@@ -14,11 +14,15 @@ pub(crate) fn admits<'f, 't>(
     tag: impl Fn(&str) -> Option<&'t [u8]>,
     cache: &mut PatternCache,
 ) -> bool {
-    filters.into_iter().all(|filter| match Filter::decode(filter) {
-        Ok(Filter::Nodes(names)) => names.contains(&name),
-        Ok(Filter::Tag { tag: key, expr }) => cache.is_match(expr, tag(key).unwrap_or_default()),
-        _ => false,
-    })
+    filters
+        .into_iter()
+        .all(|filter| match Filter::decode(filter) {
+            Ok(Filter::Nodes(names)) => names.contains(&name),
+            Ok(Filter::Tag { tag: key, expr }) => {
+                cache.is_match(expr, tag(key).unwrap_or_default())
+            }
+            _ => false,
+        })
 }
 
 #[cfg(test)]
@@ -28,7 +32,10 @@ mod tests {
     use super::*;
 
     fn bytes(hex: &str) -> Vec<u8> {
-        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+        (0..hex.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
+            .collect()
     }
 
     #[test]
@@ -58,6 +65,9 @@ mod tests {
             let admitted = admits(filters.iter().map(Vec::as_slice), name, tag, &mut cache);
             assert_eq!(admitted, case["process"].as_bool().unwrap(), "{case}");
         }
-        eprintln!("compat: filters, asked | cases={0} same={0} listed=0", cases.len());
+        eprintln!(
+            "compat: filters, asked | cases={0} same={0} listed=0",
+            cases.len()
+        );
     }
 }

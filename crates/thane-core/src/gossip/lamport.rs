@@ -95,7 +95,10 @@ mod tests {
             }
         }
         assert_eq!(refused, 4);
-        eprintln!("compat: Lamport clocks | cases={} same={same} listed={listed}", same + listed);
+        eprintln!(
+            "compat: Lamport clocks | cases={} same={same} listed={listed}",
+            same + listed
+        );
     }
 
     #[test]

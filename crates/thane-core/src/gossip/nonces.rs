@@ -70,7 +70,12 @@ pub(crate) struct Sealing {
 
 impl Sealing {
     pub(crate) fn new(seed: Seed) -> Self {
-        Self { secret: seed, entropy: None, is_supplied: false, uses: Vec::new() }
+        Self {
+            secret: seed,
+            entropy: None,
+            is_supplied: false,
+            uses: Vec::new(),
+        }
     }
 
     pub(crate) fn supply(&mut self, entropy: Entropy) {
@@ -90,7 +95,10 @@ impl Sealing {
     pub(crate) fn nonce(&self, drawn: Drawn, what: Sealed, parts: &[impl AsRef<[u8]>]) -> [u8; 12] {
         let Drawn(mut nonce) = drawn;
         let Some(Entropy(entropy)) = self.entropy else {
-            debug_assert!(!self.is_supplied, "a message was encrypted without fresh entropy");
+            debug_assert!(
+                !self.is_supplied,
+                "a message was encrypted without fresh entropy"
+            );
             return nonce;
         };
         let mut hash = OutputHash::default();
@@ -120,7 +128,8 @@ impl Sealing {
     /// Returns a number that differs between clones, if there is entropy. The number comes from the entropy bytes that
     /// nonces leave unused.
     pub(crate) fn fresh(&self) -> Option<u32> {
-        self.entropy.map(|Entropy([.., a, b, c, d])| u32::from_le_bytes([a, b, c, d]))
+        self.entropy
+            .map(|Entropy([.., a, b, c, d])| u32::from_le_bytes([a, b, c, d]))
     }
 
     pub(crate) fn count(&mut self, key: &Key, what: Sealed, now: Time) {
@@ -137,7 +146,11 @@ impl Sealing {
 
     /// Makes `key` the most recently used key.
     fn bring_last(&mut self, key: &Key, now: Time) {
-        let known = self.uses.iter().position(|used| used.key == *key).map(|at| self.uses.remove(at));
+        let known = self
+            .uses
+            .iter()
+            .position(|used| used.key == *key)
+            .map(|at| self.uses.remove(at));
         if known.is_none() && self.uses.len() == KEYS_MAX {
             self.uses.remove(0);
         }
@@ -177,7 +190,11 @@ mod tests {
             sealing(2).nonce(Drawn([0; 12]), packet, &[b"ping"]),
             sealing(1).nonce(Drawn([0; 12]), packet, &[b"pong"]),
             sealing(1).nonce(Drawn([0; 12]), packet, &[b"pi", b"ng"]),
-            sealing(1).nonce(Drawn([0; 12]), Sealed::Packet { checksum: false }, &[b"ping"]),
+            sealing(1).nonce(
+                Drawn([0; 12]),
+                Sealed::Packet { checksum: false },
+                &[b"ping"],
+            ),
             sealing(1).nonce(Drawn([0; 12]), Sealed::Stream, &[b"ping"]),
         ] {
             assert_ne!(base, other);
@@ -203,13 +220,21 @@ mod tests {
         }
         sealing.count(&key(1), Sealed::Stream, Time::ZERO);
         let counts = |sealing: &Sealing| -> Vec<(Key, u64, u64)> {
-            sealing.uses().iter().map(|used| (used.key.clone(), used.packets, used.streams)).collect()
+            sealing
+                .uses()
+                .iter()
+                .map(|used| (used.key.clone(), used.packets, used.streams))
+                .collect()
         };
         assert_eq!(counts(&sealing), [(key(2), 1, 0), (key(1), 3, 1)]);
         for number in 10..10 + KEYS_MAX as u8 {
             sealing.count(&key(number), packet, Time::ZERO);
         }
         assert_eq!(sealing.uses().len(), KEYS_MAX);
-        assert!(counts(&sealing).iter().all(|(key, ..)| key.as_bytes()[0] >= 10));
+        assert!(
+            counts(&sealing)
+                .iter()
+                .all(|(key, ..)| key.as_bytes()[0] >= 10)
+        );
     }
 }

@@ -38,42 +38,73 @@ impl Node {
             Input::VisitSeeds => self.visit_seeds(now),
             Input::Stopping => self.handle_stopping(now),
             Input::AddressChanged { addr } => self.handle_address_changed(now, addr),
-            Input::StreamAccepted { from } => return Answer::Stream(self.handle_stream_accepted(now, from)),
+            Input::StreamAccepted { from } => {
+                return Answer::Stream(self.handle_stream_accepted(now, from));
+            }
             Input::StreamConnected { stream } => self.handle_stream_connected(now, stream),
             Input::StreamData { stream, bytes } => self.handle_stream_data(now, stream, &bytes),
             Input::StreamEnded { stream } => self.handle_stream_ended(now, stream),
-            Input::StreamFailed { stream, failure } => self.handle_stream_failed(now, stream, failure),
-            Input::KeyringPersisted { token, result } => self.handle_keyring_persisted(now, token, result),
+            Input::StreamFailed { stream, failure } => {
+                self.handle_stream_failed(now, stream, failure)
+            }
+            Input::KeyringPersisted { token, result } => {
+                self.handle_keyring_persisted(now, token, result)
+            }
             Input::SeedsLookedUp { addrs } => self.handle_seeds_looked_up(now, &addrs),
-            Input::Kept { layer, record, result } => self.handle_kept(now, layer, record, result),
+            Input::Kept {
+                layer,
+                record,
+                result,
+            } => self.handle_kept(now, layer, record, result),
             Input::SeedsChanged { count } => self.seeds_changed(now, count),
             Input::Restore(restored) => self.restore(now, restored),
             Input::Join { addrs, replay } => return Answer::Op(self.join(now, &addrs, replay)),
             Input::Leave => return Answer::Op(self.leave(now)),
-            Input::ForceLeave { name, prune } => return Answer::Op(self.force_leave(now, &name, prune)),
-            Input::UserEvent { name, payload, coalesce } => {
+            Input::ForceLeave { name, prune } => {
+                return Answer::Op(self.force_leave(now, &name, prune));
+            }
+            Input::UserEvent {
+                name,
+                payload,
+                coalesce,
+            } => {
                 return Answer::UserEvent(self.user_event(now, &name, &payload, coalesce));
             }
             Input::SetTags(tags) => return Answer::Op(self.set_tags(now, tags)),
-            Input::Query { name, payload, params } => {
+            Input::Query {
+                name,
+                payload,
+                params,
+            } => {
                 return Answer::Query(self.query(now, &name, &payload, &params));
             }
             Input::CancelQuery(query) => self.cancel_query(now, query),
-            Input::Respond { query, payload } => return Answer::Respond(self.respond(now, query, &payload)),
-            Input::Keys { command, relay_factor } => {
+            Input::Respond { query, payload } => {
+                return Answer::Respond(self.respond(now, query, &payload));
+            }
+            Input::Keys {
+                command,
+                relay_factor,
+            } => {
                 return Answer::Op(self.keys(now, &command, relay_factor));
             }
             // These stores have no dedicated input, and `Layer::command` would lose the kinds of their errors.
-            Input::Layer { layer: layer @ (kv::SHARED_NUMBER | kv::SYSTEM_NUMBER), command }
-                if !kv::backup::is_command(&command) =>
-            {
-                let answer =
-                    self.ask_layer(now, layer, |target, cx| execute_bytes::<KvCommand>(target, cx, &command));
+            Input::Layer {
+                layer: layer @ (kv::SHARED_NUMBER | kv::SYSTEM_NUMBER),
+                command,
+            } if !kv::backup::is_command(&command) => {
+                let answer = self.ask_layer(now, layer, |target, cx| {
+                    execute_bytes::<KvCommand>(target, cx, &command)
+                });
                 return Answer::Layer(answer);
             }
-            Input::Layer { layer: layer @ operator::NUMBER, command } => {
-                let answer =
-                    self.ask_layer(now, layer, |own, cx| execute_bytes::<OperatorCommand>(own, cx, &command));
+            Input::Layer {
+                layer: layer @ operator::NUMBER,
+                command,
+            } => {
+                let answer = self.ask_layer(now, layer, |own, cx| {
+                    execute_bytes::<OperatorCommand>(own, cx, &command)
+                });
                 return Answer::Layer(answer);
             }
             Input::Layer { layer, command } => {
@@ -81,7 +112,9 @@ impl Node {
             }
             Input::Topics(command) => return Answer::Topics(self.command_topics(now, command)),
             Input::Kv(command) => return Answer::Kv(self.command_kv(now, command)),
-            Input::Services(command) => return Answer::Services(self.command_services(now, command)),
+            Input::Services(command) => {
+                return Answer::Services(self.command_services(now, command));
+            }
             Input::Call(command) => return Answer::Call(self.command_calls(now, command)),
             Input::Identity(input) => return self.handle_identity(now, input),
         }
@@ -105,7 +138,9 @@ impl Node {
             }
             IdentityInput::NotTls { stream } => self.peer_has_no_tls(stream),
             IdentityInput::HandshakeFailed { from, error } => self.handshake_failed(from, &error),
-            IdentityInput::Packet { from, keys, packet } => self.secure_packet_arrived(from, keys, packet),
+            IdentityInput::Packet { from, keys, packet } => {
+                self.secure_packet_arrived(from, keys, packet)
+            }
             IdentityInput::BadPacket { from, fault } => self.bad_packet_arrived(from, fault),
         }
         self.settle();
@@ -115,31 +150,45 @@ impl Node {
     /// Returns whether this input must be preceded by fresh [`Entropy`](crate::Entropy). That applies to every input if
     /// the node encrypts, and otherwise to inputs that send a query or a user event.
     pub fn wants_entropy(&self, input: &Input) -> bool {
-        self.encrypts() || matches!(input, Input::Query { .. } | Input::Keys { .. } | Input::UserEvent { .. })
+        self.encrypts()
+            || matches!(
+                input,
+                Input::Query { .. } | Input::Keys { .. } | Input::UserEvent { .. }
+            )
     }
 
     /// Executes a command on the topics layer.
     ///
     /// # Errors
     /// Fails if topics are disabled or the layer rejects the command.
-    pub fn command_topics(&mut self, now: Time, command: TopicCommand) -> Result<TopicAnswer, CommandError> {
-        self.ask_layer(now, topics::NUMBER, |target, cx| execute(target, cx, command))
+    pub fn command_topics(
+        &mut self,
+        now: Time,
+        command: TopicCommand,
+    ) -> Result<TopicAnswer, CommandError> {
+        self.ask_layer(now, topics::NUMBER, |target, cx| {
+            execute(target, cx, command)
+        })
     }
 
     /// Returns a handle to the freshness of the topic definitions. They are always current without [`topics::TRACK_FRESHNESS`].
     pub fn topics_view(&self) -> topics::View {
-        self.layer::<topics::Topics>().map(|topics| topics.view.clone()).unwrap_or_default()
+        self.layer::<topics::Topics>()
+            .map(|topics| topics.view.clone())
+            .unwrap_or_default()
     }
 
     /// Returns whether a command has to wait while the topic definitions are loading.
     pub fn needs_all_topics(&self, command: &TopicCommand) -> bool {
-        self.layer::<topics::Topics>().is_some_and(|topics| topics.needs_all_definitions(command))
+        self.layer::<topics::Topics>()
+            .is_some_and(|topics| topics.needs_all_definitions(command))
     }
 
     /// Returns the identities that the retained messages of signed topics depend on, including those of former members.
     pub fn publisher_identities(&self) -> Vec<crate::trust::grant::Admitted> {
         let both = self.layer::<topics::Topics>().zip(self.directory());
-        both.map(|(topics, directory)| topics.publisher_identities(directory)).unwrap_or_default()
+        both.map(|(topics, directory)| topics.publisher_identities(directory))
+            .unwrap_or_default()
     }
 
     /// Executes a command on the key-value store.
@@ -159,14 +208,22 @@ impl Node {
         now: Time,
         command: ServicesCommand,
     ) -> Result<ServicesAnswer, CommandError> {
-        self.ask_layer(now, services::NUMBER, |target, cx| execute(target, cx, command))
+        self.ask_layer(now, services::NUMBER, |target, cx| {
+            execute(target, cx, command)
+        })
     }
 
     /// Calls another member, or responds to a call.
     ///
     /// # Errors
     /// Fails if topics are disabled or the call cannot be sent.
-    pub fn command_calls(&mut self, now: Time, command: calls::Command) -> Result<(), CommandError> {
-        self.ask_layer(now, calls::NUMBER, |target, cx| execute(target, cx, command))
+    pub fn command_calls(
+        &mut self,
+        now: Time,
+        command: calls::Command,
+    ) -> Result<(), CommandError> {
+        self.ask_layer(now, calls::NUMBER, |target, cx| {
+            execute(target, cx, command)
+        })
     }
 }

@@ -92,7 +92,9 @@ impl LayerContext<'_> {
     /// Returns up to `count` random live members that run the same layer, excluding this node. Members that are marked
     /// unreachable come last, and are chosen only if there are too few others.
     pub fn choose(&mut self, count: usize) -> Vec<Arc<str>> {
-        let chosen = self.cx.choose_with_keys(count, self.is_reachable_listener());
+        let chosen = self
+            .cx
+            .choose_with_keys(count, self.is_reachable_listener());
         self.complete_choice(chosen, count)
     }
 
@@ -110,7 +112,10 @@ impl LayerContext<'_> {
             let others = self.cx.choose_with_keys(count - chosen.len(), is_other);
             chosen.extend(others);
         }
-        chosen.into_iter().map(|id| self.cx.table[id].name.clone()).collect()
+        chosen
+            .into_iter()
+            .map(|id| self.cx.table[id].name.clone())
+            .collect()
     }
 
     /// Like [`LayerContext::is_listener`], but rejects unreachable members.
@@ -129,13 +134,19 @@ impl LayerContext<'_> {
 
     /// Returns the maximum size of a message that fits in a packet.
     pub fn room(&self) -> usize {
-        self.cx.packet_room().saturating_sub(PART_BYTES + HEADER_BYTES)
+        self.cx
+            .packet_room()
+            .saturating_sub(PART_BYTES + HEADER_BYTES)
     }
 
     fn fits(&self, message: &[u8]) -> Result<(), Refused> {
         let size = message.len();
         let room = self.room();
-        if size > room { Err(Refused::TooLong { size, room }) } else { Ok(()) }
+        if size > room {
+            Err(Refused::TooLong { size, room })
+        } else {
+            Ok(())
+        }
     }
 
     /// Gossips a message to all other members that run the same layer. Each reachable member receives it at least once,
@@ -151,8 +162,14 @@ impl LayerContext<'_> {
 
     /// Looks up another live member that runs the same layer.
     fn listener(&self, name: &str) -> Result<MemberId, Refused> {
-        let found = self.cx.table.find(name).filter(|id| self.is_listener()(*id, &self.cx.table[*id]));
-        found.ok_or_else(|| Refused::NotThere { name: name.to_owned() })
+        let found = self
+            .cx
+            .table
+            .find(name)
+            .filter(|id| self.is_listener()(*id, &self.cx.table[*id]));
+        found.ok_or_else(|| Refused::NotThere {
+            name: name.to_owned(),
+        })
     }
 
     /// Sends one packet to one member, with no guarantee of delivery.
@@ -169,10 +186,17 @@ impl LayerContext<'_> {
             slot.sends = (input, 0);
         }
         if slot.sends.1 == SENDS_MAX {
-            return Err(Refused::TooMany { what: "packets for one input", limit: SENDS_MAX });
+            return Err(Refused::TooMany {
+                what: "packets for one input",
+                limit: SENDS_MAX,
+            });
         }
         slot.sends.1 += 1;
-        self.cx.send_to_member(id, self.cx.table[id].reached_at(), &[frame(self.number, message)]);
+        self.cx.send_to_member(
+            id,
+            self.cx.table[id].reached_at(),
+            &[frame(self.number, message)],
+        );
         Ok(())
     }
 
@@ -184,16 +208,29 @@ impl LayerContext<'_> {
         self.cancel_timer(timer);
         let slot = self.layers.slot(self.number).ok_or(Refused::Over)?;
         if slot.timers.len() == TIMERS_MAX {
-            return Err(Refused::TooMany { what: "timers", limit: TIMERS_MAX });
+            return Err(Refused::TooMany {
+                what: "timers",
+                limit: TIMERS_MAX,
+            });
         }
-        let key = self.cx.timers.set(self.cx.now + after, Timer::Layer { number: self.number, timer });
+        let key = self.cx.timers.set(
+            self.cx.now + after,
+            Timer::Layer {
+                number: self.number,
+                timer,
+            },
+        );
         slot.timers.insert(timer, key);
         Ok(())
     }
 
     /// Cancels a timer.
     pub fn cancel_timer(&mut self, timer: u64) {
-        if let Some(key) = self.layers.slot(self.number).and_then(|slot| slot.timers.remove(&timer)) {
+        if let Some(key) = self
+            .layers
+            .slot(self.number)
+            .and_then(|slot| slot.timers.remove(&timer))
+        {
             self.cx.timers.cancel(key);
         }
     }
@@ -206,13 +243,20 @@ impl LayerContext<'_> {
     pub fn keep(&mut self, record: &[u8]) -> Result<u64, Refused> {
         let slot = self.layers.slot(self.number).ok_or(Refused::Over)?;
         if slot.keeping.len() == KEEPING_MAX {
-            return Err(Refused::TooMany { what: "pending record writes", limit: KEEPING_MAX });
+            return Err(Refused::TooMany {
+                what: "pending record writes",
+                limit: KEEPING_MAX,
+            });
         }
         let token = slot.next_record;
         slot.next_record += 1;
         slot.keeping.insert(token);
         let bytes = Bytes::copy_from_slice(record);
-        self.cx.outputs.push_back(Output::Keep { layer: self.number, record: token, bytes });
+        self.cx.outputs.push_back(Output::Keep {
+            layer: self.number,
+            record: token,
+            bytes,
+        });
         Ok(token)
     }
 
@@ -224,7 +268,10 @@ impl LayerContext<'_> {
     /// Like [`Self::tell`], but does not copy the message.
     pub(crate) fn tell_owned(&mut self, what: Vec<u8>) {
         let what = what.into();
-        self.cx.outputs.push_back(Output::Told { layer: self.number, what });
+        self.cx.outputs.push_back(Output::Told {
+            layer: self.number,
+            what,
+        });
     }
 
     /// Opens a stream to a member and sends the first message. The stream's events are passed to
@@ -236,11 +283,22 @@ impl LayerContext<'_> {
         is_short(first)?;
         let id = self.listener(with)?;
         let to = self.cx.table[id].reached_at();
-        let talks = self.cx.streams.values().filter(|stream| stream.talks_of(self.number)).count();
+        let talks = self
+            .cx
+            .streams
+            .values()
+            .filter(|stream| stream.talks_of(self.number))
+            .count();
         if talks >= TALKS_MAX {
-            return Err(Refused::TooMany { what: "conversations", limit: TALKS_MAX });
+            return Err(Refused::TooMany {
+                what: "conversations",
+                limit: TALKS_MAX,
+            });
         }
-        let purpose = Purpose::Talk { layer: self.number, first: Bytes::copy_from_slice(first) };
+        let purpose = Purpose::Talk {
+            layer: self.number,
+            first: Bytes::copy_from_slice(first),
+        };
         Ok(self.cx.dial(to, Receiver::Member(id), purpose))
     }
 
@@ -250,7 +308,12 @@ impl LayerContext<'_> {
     /// Fails if the stream is not open or the message is too long.
     pub fn answer(&mut self, stream: StreamId, message: &[u8]) -> Result<(), Refused> {
         is_short(message)?;
-        if !self.cx.streams.get(&stream).is_some_and(|open| open.talks_of(self.number) && open.connected) {
+        if !self
+            .cx
+            .streams
+            .get(&stream)
+            .is_some_and(|open| open.talks_of(self.number) && open.connected)
+        {
             return Err(Refused::Over);
         }
         self.cx.say_on(stream, self.number, message);
@@ -259,7 +322,12 @@ impl LayerContext<'_> {
 
     /// Closes a stream after its last message has been sent. No further event follows.
     pub fn close(&mut self, stream: StreamId) {
-        if self.cx.streams.get(&stream).is_some_and(|open| open.talks_of(self.number)) {
+        if self
+            .cx
+            .streams
+            .get(&stream)
+            .is_some_and(|open| open.talks_of(self.number))
+        {
             self.cx.take_stream(stream);
             self.cx.close(stream);
         }
@@ -268,5 +336,12 @@ impl LayerContext<'_> {
 
 fn is_short(message: &[u8]) -> Result<(), Refused> {
     let size = message.len();
-    if size > SECTION_BYTES_MAX { Err(Refused::TooLong { size, room: SECTION_BYTES_MAX }) } else { Ok(()) }
+    if size > SECTION_BYTES_MAX {
+        Err(Refused::TooLong {
+            size,
+            room: SECTION_BYTES_MAX,
+        })
+    } else {
+        Ok(())
+    }
 }

@@ -29,7 +29,10 @@ impl LayerContext<'_> {
     /// Like [`LayerContext::open`], but the peer does not have to be a member. The layer must limit these streams
     /// itself.
     pub(crate) fn open_to(&mut self, addr: SocketAddr, first: &[u8]) -> StreamId {
-        let purpose = Purpose::Talk { layer: self.number, first: Bytes::copy_from_slice(first) };
+        let purpose = Purpose::Talk {
+            layer: self.number,
+            first: Bytes::copy_from_slice(first),
+        };
         self.cx.dial(addr, Receiver::Anyone, purpose)
     }
 
@@ -40,8 +43,13 @@ impl LayerContext<'_> {
         first: &[u8],
         idle_timeout: Duration,
     ) -> StreamId {
-        let purpose = Purpose::Talk { layer: self.number, first: Bytes::copy_from_slice(first) };
-        let stream = self.cx.dial_within(addr, Receiver::Anyone, purpose, idle_timeout);
+        let purpose = Purpose::Talk {
+            layer: self.number,
+            first: Bytes::copy_from_slice(first),
+        };
+        let stream = self
+            .cx
+            .dial_within(addr, Receiver::Anyone, purpose, idle_timeout);
         self.set_idle_timeout(stream, idle_timeout);
         stream
     }
@@ -55,12 +63,19 @@ impl LayerContext<'_> {
 
     /// Why a stream has just ended.
     pub(crate) fn fault_of(&self, stream: StreamId) -> StreamFault {
-        let last = self.cx.fleet.last_fault.filter(|(failed, _)| *failed == stream);
+        let last = self
+            .cx
+            .fleet
+            .last_fault
+            .filter(|(failed, _)| *failed == stream);
         last.map_or(StreamFault::Broken, |(_, fault)| fault)
     }
 
     pub(crate) fn is_connected(&self, stream: StreamId) -> bool {
-        self.cx.streams.get(&stream).is_some_and(|stream| stream.connected)
+        self.cx
+            .streams
+            .get(&stream)
+            .is_some_and(|stream| stream.connected)
     }
 
     pub(crate) fn is_open(&self, stream: StreamId) -> bool {
@@ -69,14 +84,26 @@ impl LayerContext<'_> {
 
     /// Transfers a stream to another layer. The peer must do the same before its next message.
     pub(crate) fn hand_over(&mut self, stream: StreamId, layer: u8) {
-        if let Some(talk) = self.cx.streams.get_mut(&stream).and_then(|it| it.talk.as_mut()) {
+        if let Some(talk) = self
+            .cx
+            .streams
+            .get_mut(&stream)
+            .and_then(|it| it.talk.as_mut())
+        {
             talk.layer = layer;
         }
     }
 
     /// Asks the node to join these members, skipping any that it is already trying to join.
     pub(crate) fn join(&mut self, mut peers: Vec<Peer>, history: History) {
-        peers.retain(|peer| !self.cx.fleet.joins.values().any(|targets| targets.contains(peer)));
+        peers.retain(|peer| {
+            !self
+                .cx
+                .fleet
+                .joins
+                .values()
+                .any(|targets| targets.contains(peer))
+        });
         if !peers.is_empty() && self.cx.fleet.joins.len() < JOINS_MAX {
             self.cx.fleet.last_join = self.cx.now;
             self.cx.fleet.errands.push(Errand::Join(peers, history));
@@ -97,11 +124,16 @@ impl LayerContext<'_> {
     /// The gateways that have failed or left, if the cell has no live gateway.
     pub(crate) fn lost_gateways(&self) -> Vec<Peer> {
         let entries = self.cx.table.iter().map(|(_, entry)| entry);
-        let gateways: Vec<_> =
-            entries.filter(|entry| entry.status.is_some() && is_gateway(&entry.meta)).collect();
+        let gateways: Vec<_> = entries
+            .filter(|entry| entry.status.is_some() && is_gateway(&entry.meta))
+            .collect();
         let is_cut_off = !gateways.iter().any(|entry| entry.is_live());
         let lost = gateways.into_iter().filter(|_| is_cut_off);
-        lost.map(|entry| Peer { name: entry.name.clone(), addr: entry.addr() }).collect()
+        lost.map(|entry| Peer {
+            name: entry.name.clone(),
+            addr: entry.addr(),
+        })
+        .collect()
     }
 
     /// Whether all earlier joins have ended or stalled.
@@ -141,7 +173,10 @@ impl LayerContext<'_> {
     /// Whether every other member has left or is leaving.
     pub(crate) fn have_all_others_left(&self) -> bool {
         let stays = |entry: &Entry| matches!(entry.status, Some(Status::Alive | Status::Failed));
-        self.cx.table.iter().all(|(id, entry)| id == self.cx.own || !stays(entry))
+        self.cx
+            .table
+            .iter()
+            .all(|(id, entry)| id == self.cx.own || !stays(entry))
     }
 
     /// Whether there is a member of this name, in any status.

@@ -33,7 +33,9 @@ impl LayerContext<'_> {
         read: Result<(&'a str, T), DecodeError>,
     ) -> Result<(&'a str, T), DecodeError> {
         match read {
-            Ok((by, _)) if self.is_impersonation(by) => Err(DecodeError::Malformed("another member sent it")),
+            Ok((by, _)) if self.is_impersonation(by) => {
+                Err(DecodeError::Malformed("another member sent it"))
+            }
             other => other,
         }
     }
@@ -42,7 +44,10 @@ impl LayerContext<'_> {
     /// role.
     pub(crate) fn role_on(&self, stream: StreamId) -> Option<Role> {
         self.cx.identities.as_ref()?;
-        let peer = self.cx.stream_state(stream).and_then(|state| state.peer.as_ref());
+        let peer = self
+            .cx
+            .stream_state(stream)
+            .and_then(|state| state.peer.as_ref());
         Some(peer.map_or(Role::Member, |peer| peer.role))
     }
 
@@ -57,16 +62,27 @@ impl LayerContext<'_> {
 
     /// Returns the current role of a member whose admission has a valid signature.
     pub(crate) fn role_by(&self, name: &str, admission: &Admission) -> Option<Role> {
-        self.cx.identities.as_ref()?.directory.role(name, admission).ok()
+        self.cx
+            .identities
+            .as_ref()?
+            .directory
+            .role(name, admission)
+            .ok()
     }
 
     /// Returns whether the messages of a member whose admission has a valid signature still count.
     pub(crate) fn accepts_messages_of(&self, name: &str, admission: &Admission) -> bool {
-        self.cx.identities.as_ref().is_some_and(|it| it.directory.accepts_messages_of(name, admission))
+        self.cx
+            .identities
+            .as_ref()
+            .is_some_and(|it| it.directory.accepts_messages_of(name, admission))
     }
 
     pub(crate) fn own_identity(&self) -> Option<&Identity> {
-        self.cx.identities.as_ref().map(|identities| &identities.own)
+        self.cx
+            .identities
+            .as_ref()
+            .map(|identities| &identities.own)
     }
 
     /// Returns the directory if it has not been updated with this generation of the operator records. The caller must

@@ -26,7 +26,12 @@ impl LayerContext<'_> {
         self.cx.measure(measure, value);
     }
 
-    pub(crate) fn notice(&mut self, level: Level, kind: &'static str, text: impl FnOnce() -> String) {
+    pub(crate) fn notice(
+        &mut self,
+        level: Level,
+        kind: &'static str,
+        text: impl FnOnce() -> String,
+    ) {
         self.cx.notice(level, Subsystem::Serf, kind, None, text);
     }
 
@@ -52,13 +57,21 @@ impl LayerContext<'_> {
 
     /// The other live members that have the same layer.
     pub(crate) fn peers(&self) -> impl Iterator<Item = &Entry> {
-        let others = self.cx.table.iter().filter(|(id, _)| *id != self.cx.own).map(|(_, entry)| entry);
+        let others = self
+            .cx
+            .table
+            .iter()
+            .filter(|(id, _)| *id != self.cx.own)
+            .map(|(_, entry)| entry);
         others.filter(|entry| entry.is_live() && has_layer(entry, self.number))
     }
 
     /// Whether a member with this name is alive or suspect.
     pub(crate) fn is_live(&self, name: &str) -> bool {
-        self.cx.table.find(name).is_some_and(|id| self.cx.table[id].is_live())
+        self.cx
+            .table
+            .find(name)
+            .is_some_and(|id| self.cx.table[id].is_live())
     }
 
     /// Whether a live member with this name is marked unreachable.
@@ -73,25 +86,40 @@ impl LayerContext<'_> {
 
     /// Whether a member with this name has failed, and has not been reaped yet.
     pub(crate) fn is_failed(&self, name: &str) -> bool {
-        self.cx.table.find(name).is_some_and(|id| self.cx.table[id].status == Some(Status::Failed))
+        self.cx
+            .table
+            .find(name)
+            .is_some_and(|id| self.cx.table[id].status == Some(Status::Failed))
     }
 
     /// When each failed member with the same layer was declared failed.
     pub(crate) fn peer_failures(&self) -> Vec<Time> {
         let failed = self.cx.table.failed().iter().map(|id| &self.cx.table[*id]);
-        failed.filter(|entry| has_layer(entry, self.number)).map(Entry::gone_since).collect()
+        failed
+            .filter(|entry| has_layer(entry, self.number))
+            .map(Entry::gone_since)
+            .collect()
     }
 
     /// All members that applications see, in any status.
     pub(crate) fn all_members(&self) -> Vec<Member> {
-        let all = self.cx.table.iter().filter(|(_, entry)| entry.status.is_some());
+        let all = self
+            .cx
+            .table
+            .iter()
+            .filter(|(_, entry)| entry.status.is_some());
         all.map(|(_, entry)| entry.view()).collect()
     }
 
     /// Returns whether a member is known to run without this layer. Its capabilities may be unknown, since Serf members
     /// do not always forward them.
     pub(crate) fn lacks_layer(&self, name: &str) -> bool {
-        let abilities = self.cx.table.find(name).map(|id| self.cx.table[id].abilities).unwrap_or_default();
+        let abilities = self
+            .cx
+            .table
+            .find(name)
+            .map(|id| self.cx.table[id].abilities)
+            .unwrap_or_default();
         abilities != Capabilities::NONE && !abilities.has(Capabilities::layer(self.number))
     }
 

@@ -50,7 +50,11 @@ pub(super) struct Slot {
 
 impl Slot {
     fn is_silent(&self) -> bool {
-        self.spreading.is_empty() && !self.layer.as_ref().is_some_and(|layer| layer.wants_piggyback())
+        self.spreading.is_empty()
+            && !self
+                .layer
+                .as_ref()
+                .is_some_and(|layer| layer.wants_piggyback())
     }
 }
 
@@ -66,7 +70,11 @@ impl Layers {
             next_record: 0,
             sends: (0, 0),
         };
-        Self { slots: layers.into_iter().map(slot).collect(), packets: 0, has_typed_errors: false }
+        Self {
+            slots: layers.into_iter().map(slot).collect(),
+            packets: 0,
+            has_typed_errors: false,
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -79,11 +87,15 @@ impl Layers {
 
     /// Returns the layer of this type, if it runs here.
     pub(crate) fn find<L: Layer>(&self) -> Option<&L> {
-        self.slots.iter().find_map(|slot| (slot.layer.as_deref()? as &dyn std::any::Any).downcast_ref())
+        self.slots
+            .iter()
+            .find_map(|slot| (slot.layer.as_deref()? as &dyn std::any::Any).downcast_ref())
     }
 
     pub(crate) fn raft_log(&self) -> Option<super::RaftLog> {
-        self.slots.iter().find_map(|slot| slot.layer.as_ref()?.raft_log())
+        self.slots
+            .iter()
+            .find_map(|slot| slot.layer.as_ref()?.raft_log())
     }
 
     fn numbers(&self) -> Vec<u8> {
@@ -97,13 +109,20 @@ impl Layers {
 
     /// The lowest transmit count of any queued message.
     pub(crate) fn fewest_transmits(&self) -> Option<u32> {
-        self.slots.iter().filter_map(|slot| slot.spreading.fewest_transmits()).min()
+        self.slots
+            .iter()
+            .filter_map(|slot| slot.spreading.fewest_transmits())
+            .min()
     }
 
     /// The highest number of queued messages, pending timers and unwritten records in any one layer.
     pub(crate) fn held(&self) -> [usize; 3] {
         let most = |count: fn(&Slot) -> usize| self.slots.iter().map(count).max().unwrap_or(0);
-        [most(|slot| slot.spreading.len()), most(|slot| slot.timers.len()), most(|slot| slot.keeping.len())]
+        [
+            most(|slot| slot.spreading.len()),
+            most(|slot| slot.timers.len()),
+            most(|slot| slot.keeping.len()),
+        ]
     }
 
     // ---- dispatch ----
@@ -117,14 +136,26 @@ impl Layers {
         run: impl FnOnce(&mut dyn Layer, &mut LayerContext<'_>) -> R,
     ) -> Option<R> {
         let mut layer = self.slot(number)?.layer.take()?;
-        let result = run(&mut *layer, &mut LayerContext { cx, layers: self, number });
+        let result = run(
+            &mut *layer,
+            &mut LayerContext {
+                cx,
+                layers: self,
+                number,
+            },
+        );
         if let Some(slot) = self.slot(number) {
             slot.layer = Some(layer);
         }
         Some(result)
     }
 
-    pub(crate) fn message_arrived(&mut self, cx: &mut Context, from: SocketAddr, heard: LayerMessage<'_>) {
+    pub(crate) fn message_arrived(
+        &mut self,
+        cx: &mut Context,
+        from: SocketAddr,
+        heard: LayerMessage<'_>,
+    ) {
         let LayerMessage { layer, message } = heard;
         match self.call(cx, layer, |layer, cx| layer.on_message(cx, from, message)) {
             Some(Heard::News) => {
@@ -133,24 +164,32 @@ impl Layers {
             }
             Some(Heard::Again) => cx.counters.layer_messages_again += 1,
             Some(Heard::ForUsAlone) => cx.counters.layer_messages += 1,
-            Some(Heard::Malformed) => cx.drop_message(Subsystem::Memberlist, "layer_message", || {
-                format!("layer {layer} cannot read a message from {from}")
-            }),
+            Some(Heard::Malformed) => {
+                cx.drop_message(Subsystem::Memberlist, "layer_message", || {
+                    format!("layer {layer} cannot read a message from {from}")
+                })
+            }
             None => cx.drop_message(Subsystem::Memberlist, "layer_unknown", || {
-                format!("dropped a message from {from} for layer {layer}, which this node does not run")
+                format!(
+                    "dropped a message from {from} for layer {layer}, which this node does not run"
+                )
             }),
         }
     }
 
     pub(crate) fn timer_fired(&mut self, cx: &mut Context, number: u8, timer: u64) {
-        if self.slot(number).is_some_and(|slot| slot.timers.remove(&timer).is_some()) {
+        if self
+            .slot(number)
+            .is_some_and(|slot| slot.timers.remove(&timer).is_some())
+        {
             self.call(cx, number, |layer, cx| layer.timer(cx, timer));
         }
     }
 
     /// Removes a record from a layer's pending writes, and returns whether it was pending.
     pub(crate) fn finish_record(&mut self, number: u8, record: u64) -> bool {
-        self.slot(number).is_some_and(|slot| slot.keeping.remove(&record))
+        self.slot(number)
+            .is_some_and(|slot| slot.keeping.remove(&record))
     }
 
     pub(crate) fn talk(&mut self, cx: &mut Context, number: u8, stream: StreamId, what: Talk<'_>) {
@@ -187,7 +226,10 @@ impl Layers {
         let own = cx.own;
         for slot in self.slots.iter_mut().filter(|slot| !slot.is_silent()) {
             let number = slot.number;
-            let listening = receivers.iter().filter(|id| has_layer(&cx.table[**id], number)).count();
+            let listening = receivers
+                .iter()
+                .filter(|id| has_layer(&cx.table[**id], number))
+                .count();
             let missing = cx.config.gossip_nodes.saturating_sub(listening);
             let others = cx.table.choose(&mut cx.rng, missing, |id, entry| {
                 id != own && entry.is_live() && has_layer(entry, number) && !receivers.contains(&id)
@@ -223,15 +265,24 @@ impl Layers {
             if !has_layer(&cx.table[to], number) {
                 continue;
             }
-            let Some(slot) = self.slot(number) else { continue };
-            room -= slot.spreading.take(PART_BYTES, room, limit, COMPOUND_PARTS_MAX, out);
-            let wants_to_speak = slot.layer.as_ref().is_some_and(|layer| layer.wants_piggyback());
+            let Some(slot) = self.slot(number) else {
+                continue;
+            };
+            room -= slot
+                .spreading
+                .take(PART_BYTES, room, limit, COMPOUND_PARTS_MAX, out);
+            let wants_to_speak = slot
+                .layer
+                .as_ref()
+                .is_some_and(|layer| layer.wants_piggyback());
             let free = room.saturating_sub(PART_BYTES + HEADER_BYTES);
             if !wants_to_speak || free == 0 || out.len() >= COMPOUND_PARTS_MAX {
                 continue;
             }
             let member = cx.table[to].view();
-            let said = self.call(cx, number, |layer, cx| layer.piggyback(cx, &member, free)).flatten();
+            let said = self
+                .call(cx, number, |layer, cx| layer.piggyback(cx, &member, free))
+                .flatten();
             if let Some(said) = said.filter(|said| said.len() <= free) {
                 let framed = frame(number, &said);
                 room -= PART_BYTES + framed.len();
@@ -243,7 +294,9 @@ impl Layers {
     /// Queues a message for all members with this layer.
     pub(super) fn queue(&mut self, cx: &mut Context, number: u8, message: &[u8]) {
         let message = cx.shared(None, &frame(number, message));
-        let Some(slot) = self.slot(number) else { return };
+        let Some(slot) = self.slot(number) else {
+            return;
+        };
         slot.spreading.queue(message, None, None);
         cx.counters.broadcasts_pruned += slot.spreading.prune(SPREADING_MAX) as u64;
         cx.spread_at_once();
@@ -253,16 +306,33 @@ impl Layers {
 
     /// The first messages of all layers in a state exchange.
     pub(crate) fn open_sections(&mut self, cx: &mut Context) -> Vec<(u8, Bytes)> {
-        self.numbers().into_iter().filter_map(|number| self.section(cx, number, None)).collect()
+        self.numbers()
+            .into_iter()
+            .filter_map(|number| self.section(cx, number, None))
+            .collect()
     }
 
     /// The layers' replies to the peer's messages.
-    pub(crate) fn answer_sections(&mut self, cx: &mut Context, heard: &[(u8, Bytes)]) -> Vec<(u8, Bytes)> {
-        heard.iter().filter_map(|(number, said)| self.section(cx, *number, Some(said))).collect()
+    pub(crate) fn answer_sections(
+        &mut self,
+        cx: &mut Context,
+        heard: &[(u8, Bytes)],
+    ) -> Vec<(u8, Bytes)> {
+        heard
+            .iter()
+            .filter_map(|(number, said)| self.section(cx, *number, Some(said)))
+            .collect()
     }
 
-    fn section(&mut self, cx: &mut Context, number: u8, heard: Option<&[u8]>) -> Option<(u8, Bytes)> {
-        let said = self.call(cx, number, |layer, cx| layer.exchange(cx, heard)).flatten()?;
+    fn section(
+        &mut self,
+        cx: &mut Context,
+        number: u8,
+        heard: Option<&[u8]>,
+    ) -> Option<(u8, Bytes)> {
+        let said = self
+            .call(cx, number, |layer, cx| layer.exchange(cx, heard))
+            .flatten()?;
         if said.len() > SECTION_BYTES_MAX {
             cx.drop_message(Subsystem::Memberlist, "layer_section", || {
                 let size = said.len();

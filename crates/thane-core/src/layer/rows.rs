@@ -45,7 +45,10 @@ impl Changes {
     }
 
     pub(crate) fn remove(&mut self, from: &[u8], until: &[u8]) {
-        Writer::rpc(&mut self.0).bool(false).bytes(from).bytes(until);
+        Writer::rpc(&mut self.0)
+            .bool(false)
+            .bytes(from)
+            .bytes(until);
     }
 
     pub(crate) fn remove_one(&mut self, key: &[u8]) {
@@ -92,12 +95,18 @@ pub fn changes(record: &Bytes) -> Result<Vec<Change>, DecodeError> {
     let mut changes = Vec::new();
     while !r.is_empty() {
         let is_put = r.bool("change")?;
-        let [first, second]: [Bytes; 2] =
-            [r.bytes("key")?, r.bytes("value")?].map(|bytes| record.slice_ref(bytes.unwrap_or_default()));
+        let [first, second]: [Bytes; 2] = [r.bytes("key")?, r.bytes("value")?]
+            .map(|bytes| record.slice_ref(bytes.unwrap_or_default()));
         changes.push(if is_put {
-            Change::Put { key: first, value: second }
+            Change::Put {
+                key: first,
+                value: second,
+            }
         } else {
-            Change::Remove { from: first, until: second }
+            Change::Remove {
+                from: first,
+                until: second,
+            }
         });
     }
     Ok(changes)
@@ -115,8 +124,14 @@ mod tests {
         written.remove_all(b"e\xff");
         let record = Bytes::copy_from_slice(written.record());
         let expected: [Change; 2] = [
-            Change::Put { key: "key".into(), value: "value".into() },
-            Change::Remove { from: Bytes::from_static(b"e\xff"), until: "f".into() },
+            Change::Put {
+                key: "key".into(),
+                value: "value".into(),
+            },
+            Change::Remove {
+                from: Bytes::from_static(b"e\xff"),
+                until: "f".into(),
+            },
         ];
         assert_eq!(changes(&record).unwrap(), expected);
         assert!(changes(&record.slice(..record.len() - 1)).is_err());

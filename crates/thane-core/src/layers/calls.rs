@@ -207,13 +207,26 @@ impl Calls {
     ) -> Result<(), Refused> {
         let by = cx.own_name();
         let said = |proof| {
-            wire::encode(&Message::Call { id, service, by: by.to_string(), body: body.clone(), proof })
+            wire::encode(&Message::Call {
+                id,
+                service,
+                by: by.to_string(),
+                body: body.clone(),
+                proof,
+            })
         };
         self.look_later(cx);
         let key = (member, line);
         if let Some(stream) = self.lines.get(&key) {
-            if self.waiting.get(stream).is_some_and(|calls| calls.len() >= WAITING_MAX) {
-                return Err(Refused::TooMany { what: "calls", limit: WAITING_MAX });
+            if self
+                .waiting
+                .get(stream)
+                .is_some_and(|calls| calls.len() >= WAITING_MAX)
+            {
+                return Err(Refused::TooMany {
+                    what: "calls",
+                    limit: WAITING_MAX,
+                });
             }
             match cx.answer(*stream, &said(Bytes::new())) {
                 Ok(()) => {
@@ -227,8 +240,11 @@ impl Calls {
             }
         }
         // The proof is valid for the rest of the conversation.
-        let proof =
-            if OWN_SERVICES.contains(&service) { callers::prove_to(cx, &key.0) } else { Bytes::new() };
+        let proof = if OWN_SERVICES.contains(&service) {
+            callers::prove_to(cx, &key.0)
+        } else {
+            Bytes::new()
+        };
         let stream: StreamId = cx.open(&key.0, &said(proof))?;
         self.lines.insert(key, stream);
         self.waiting.entry(stream).or_default().insert(id);
@@ -268,7 +284,11 @@ impl Calls {
         self.heard.remove(&stream);
         self.lines.retain(|_, open: &mut StreamId| *open != stream);
         for id in self.waiting.remove(&stream).unwrap_or_default() {
-            cx.tell_owned(wire::encode(&Notification::Ended { id, status, body: Bytes::new() }));
+            cx.tell_owned(wire::encode(&Notification::Ended {
+                id,
+                status,
+                body: Bytes::new(),
+            }));
         }
     }
 }
@@ -276,7 +296,13 @@ impl Calls {
 /// Encodes a keep-alive call, which every member immediately rejects as an unknown service.
 fn ping(by: &str) -> Vec<u8> {
     let [body, proof] = [Bytes::new(), Bytes::new()];
-    wire::encode(&Message::Call { id: PING_ID, service: PING_SERVICE, by: by.to_owned(), body, proof })
+    wire::encode(&Message::Call {
+        id: PING_ID,
+        service: PING_SERVICE,
+        by: by.to_owned(),
+        body,
+        proof,
+    })
 }
 
 impl command::Command for Command {
@@ -285,12 +311,23 @@ impl command::Command for Command {
 
     fn execute(self, calls: &mut Calls, cx: &mut LayerContext<'_>) -> Result<(), crate::Error> {
         match self {
-            Self::Call { member, line, service, id, body } => {
+            Self::Call {
+                member,
+                line,
+                service,
+                id,
+                body,
+            } => {
                 calls
                     .call(cx, (member, line), (id, service), &body)
                     .map_err(|refused| crate::Error::unavailable(refused.to_string()))?;
             }
-            Self::Answer { stream, id, status, body } => {
+            Self::Answer {
+                stream,
+                id,
+                status,
+                body,
+            } => {
                 let stream = StreamId(stream);
                 // A caller that has closed the stream retries its request.
                 _ = cx.answer(stream, &wire::encode(&Message::Answer { id, status, body }));
@@ -312,7 +349,11 @@ impl Layer for Calls {
     }
 
     fn voters(&mut self, cx: &mut LayerContext<'_>) -> Vec<String> {
-        if self.defers_to_voters { callers::voters(cx) } else { Vec::new() }
+        if self.defers_to_voters {
+            callers::voters(cx)
+        } else {
+            Vec::new()
+        }
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
@@ -329,9 +370,14 @@ impl Layer for Calls {
 
     fn timer(&mut self, cx: &mut LayerContext<'_>, _timer: u64) {
         self.looks = false;
-        let is_in_use = |stream: &StreamId| self.waiting.get(stream).is_some_and(|ids| !ids.is_empty());
-        let unused: Vec<StreamId> =
-            self.quiet.iter().filter(|stream: &&StreamId| !is_in_use(stream)).copied().collect();
+        let is_in_use =
+            |stream: &StreamId| self.waiting.get(stream).is_some_and(|ids| !ids.is_empty());
+        let unused: Vec<StreamId> = self
+            .quiet
+            .iter()
+            .filter(|stream: &&StreamId| !is_in_use(stream))
+            .copied()
+            .collect();
         for stream in unused {
             cx.close(stream);
             self.over(cx, stream, Status::Broken);
@@ -365,13 +411,26 @@ impl Layer for Calls {
             Some(Message::Call { id, service, .. })
                 if OWN_SERVICES.contains(&service) && !cx.config().topics =>
             {
-                let refused = Message::Answer { id, status: Status::NoService, body: Bytes::new() };
+                let refused = Message::Answer {
+                    id,
+                    status: Status::NoService,
+                    body: Bytes::new(),
+                };
                 _ = cx.answer(stream, &wire::encode(&refused));
             }
-            Some(Message::Call { id, service, by, body, proof }) => {
+            Some(Message::Call {
+                id,
+                service,
+                by,
+                body,
+                proof,
+            }) => {
                 if let Err(why) = self.check(cx, stream, service, (&by, &proof)) {
-                    let refused =
-                        Message::Answer { id, status: Status::NoService, body: why.to_string().into() };
+                    let refused = Message::Answer {
+                        id,
+                        status: Status::NoService,
+                        body: why.to_string().into(),
+                    };
                     _ = cx.answer(stream, &wire::encode(&refused));
                     // Only the first call on a stream carries a proof, so the caller must open a new stream. Its first
                     // call may have arrived before this member had learned of the caller.
@@ -379,17 +438,29 @@ impl Layer for Calls {
                     self.heard.remove(&stream);
                     return cx.drop_message("call_not_proven", || format!("refused a call: {why}"));
                 }
-                let called = Notification::Called { stream: stream.0, id, service, by, body };
+                let called = Notification::Called {
+                    stream: stream.0,
+                    id,
+                    service,
+                    by,
+                    body,
+                };
                 cx.tell_with_role(&called, cx.role_on(stream));
             }
             Some(Message::Answer { id, status, body }) => {
                 self.silent.remove(&stream);
-                if self.waiting.get_mut(&stream).is_some_and(|ids: &mut BTreeSet<u64>| ids.remove(&id)) {
+                if self
+                    .waiting
+                    .get_mut(&stream)
+                    .is_some_and(|ids: &mut BTreeSet<u64>| ids.remove(&id))
+                {
                     cx.tell_owned(wire::encode(&Notification::Ended { id, status, body }));
                 }
             }
             None => {
-                cx.drop_message("call", || "dropped a malformed call message from a member".to_owned());
+                cx.drop_message("call", || {
+                    "dropped a malformed call message from a member".to_owned()
+                });
                 cx.close(stream);
                 self.over(cx, stream, Status::Broken);
             }
@@ -402,8 +473,13 @@ mod tests {
     use super::*;
     use crate::util::drawn::{Drawn, hash_of};
 
-    const STATUSES: [Status; 5] =
-        [Status::Answered, Status::Busy, Status::NoService, Status::Broken, Status::Unreached];
+    const STATUSES: [Status; 5] = [
+        Status::Answered,
+        Status::Busy,
+        Status::NoService,
+        Status::Broken,
+        Status::Unreached,
+    ];
 
     #[test]
     fn the_bytes_stay_as_they_are() {
@@ -416,9 +492,20 @@ mod tests {
             let id = drawn.number();
             let status = drawn.one_of(&STATUSES);
             if drawn.flag() {
-                Command::Call { member, line, service, id, body }
+                Command::Call {
+                    member,
+                    line,
+                    service,
+                    id,
+                    body,
+                }
             } else {
-                Command::Answer { stream, id, status, body }
+                Command::Answer {
+                    stream,
+                    id,
+                    status,
+                    body,
+                }
             }
         };
         let commands = hash_of(draw, Command::encode, wire::decode);
@@ -430,13 +517,26 @@ mod tests {
             let id = drawn.number();
             let status = drawn.one_of(&STATUSES);
             if drawn.flag() {
-                Notification::Called { stream, id, service, by, body }
+                Notification::Called {
+                    stream,
+                    id,
+                    service,
+                    by,
+                    body,
+                }
             } else {
                 Notification::Ended { id, status, body }
             }
         };
-        let encoded = hash_of(draw, |notification| wire::encode(notification).into(), Notification::decode);
-        assert_eq!([commands, encoded], [0xdfe6_1886_ee3d_d1be, 0xeddf_5df0_1d53_37a6]);
+        let encoded = hash_of(
+            draw,
+            |notification| wire::encode(notification).into(),
+            Notification::decode,
+        );
+        assert_eq!(
+            [commands, encoded],
+            [0xdfe6_1886_ee3d_d1be, 0xeddf_5df0_1d53_37a6]
+        );
     }
 
     #[test]
@@ -449,10 +549,16 @@ mod tests {
             body: body.clone(),
             proof,
         };
-        let answer = Message::Answer { id: 1, status: Status::Answered, body: body.clone() };
+        let answer = Message::Answer {
+            id: 1,
+            status: Status::Answered,
+            body: body.clone(),
+        };
         for said in [call("ada", Bytes::new()), answer] {
             let bytes = Bytes::from(wire::encode(&said));
-            assert!((0..bytes.len()).all(|cut| wire::decode::<Message>(&bytes.slice(..cut)).is_err()));
+            assert!(
+                (0..bytes.len()).all(|cut| wire::decode::<Message>(&bytes.slice(..cut)).is_err())
+            );
             assert_eq!(wire::decode(&bytes), Ok(said));
         }
         let proven = call("ada", Bytes::from_static(b"proof"));

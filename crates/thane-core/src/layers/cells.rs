@@ -163,8 +163,13 @@ impl Links {
 }
 
 /// Calls the shared store.
-fn store<R: Default>(cx: &mut LayerContext<'_>, run: impl FnOnce(&mut Kv, &mut LayerContext<'_>) -> R) -> R {
-    let ran = cx.call(kv::SHARED_NUMBER, |layer, cx| Some(run((layer as &mut dyn Any).downcast_mut()?, cx)));
+fn store<R: Default>(
+    cx: &mut LayerContext<'_>,
+    run: impl FnOnce(&mut Kv, &mut LayerContext<'_>) -> R,
+) -> R {
+    let ran = cx.call(kv::SHARED_NUMBER, |layer, cx| {
+        Some(run((layer as &mut dyn Any).downcast_mut()?, cx))
+    });
     ran.flatten().unwrap_or_default()
 }
 
@@ -212,11 +217,27 @@ impl Layer for Cells {
             Command::Call { id, request } => {
                 self.call(cx, Caller::Application(id), request, Delivery::default());
             }
-            Command::Stream { id, request, is_repeatable } => {
-                self.call(cx, Caller::Application(id), request, Delivery::in_parts(is_repeatable));
+            Command::Stream {
+                id,
+                request,
+                is_repeatable,
+            } => {
+                self.call(
+                    cx,
+                    Caller::Application(id),
+                    request,
+                    Delivery::in_parts(is_repeatable),
+                );
             }
-            Command::StreamForLocks { id, request, is_repeatable } => {
-                let delivery = Delivery { needs_locks_role: true, ..Delivery::in_parts(is_repeatable) };
+            Command::StreamForLocks {
+                id,
+                request,
+                is_repeatable,
+            } => {
+                let delivery = Delivery {
+                    needs_locks_role: true,
+                    ..Delivery::in_parts(is_repeatable)
+                };
                 self.call(cx, Caller::Application(id), request, delivery);
             }
             Command::Cancel { id } => self.cancel(cx, Caller::Application(id)),

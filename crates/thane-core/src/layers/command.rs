@@ -14,7 +14,11 @@ pub(crate) trait Command: Wire {
     type Layer: Layer;
     type Answer: Wire;
 
-    fn execute(self, layer: &mut Self::Layer, cx: &mut LayerContext<'_>) -> Result<Self::Answer, Error>;
+    fn execute(
+        self,
+        layer: &mut Self::Layer,
+        cx: &mut LayerContext<'_>,
+    ) -> Result<Self::Answer, Error>;
 }
 
 /// Executes a command on the layer registered under its number.
@@ -28,7 +32,9 @@ pub(crate) fn execute<C: Command>(
         return command.execute(own, cx).map_err(CommandError::Typed);
     }
     // An application may have wrapped the layer in its own type, which exposes only the public interface.
-    let answer = layer.command(cx, &wire::encode(&command)).map_err(CommandError::Layer)?;
+    let answer = layer
+        .command(cx, &wire::encode(&command))
+        .map_err(CommandError::Layer)?;
     wire::decode(&answer).map_err(|error| CommandError::Layer(error.to_string()))
 }
 
@@ -51,7 +57,7 @@ pub(crate) fn execute_encoded<C: Command>(
     cx: &mut LayerContext<'_>,
     command: &[u8],
 ) -> Result<Bytes, Error> {
-    let command: C =
-        wire::decode(&Bytes::copy_from_slice(command)).map_err(|error| Error::invalid(error.to_string()))?;
+    let command: C = wire::decode(&Bytes::copy_from_slice(command))
+        .map_err(|error| Error::invalid(error.to_string()))?;
     Ok(wire::encode(&command.execute(layer, cx)?).into())
 }

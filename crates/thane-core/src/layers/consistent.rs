@@ -107,7 +107,11 @@ impl Applied {
     }
 
     fn with(outcome: Outcome) -> Self {
-        Self { outcome, changed: Vec::new(), has_new_sessions: false }
+        Self {
+            outcome,
+            changed: Vec::new(),
+            has_new_sessions: false,
+        }
     }
 }
 
@@ -119,11 +123,21 @@ impl ConsistentStore {
     }
 
     fn execute(&mut self, revision: u64, time: u64, command: Command) -> Applied {
-        debug_assert!(revision > self.revision, "revision {revision} must be higher than {}", self.revision);
+        debug_assert!(
+            revision > self.revision,
+            "revision {revision} must be higher than {}",
+            self.revision
+        );
         let before = std::mem::replace(&mut self.revision, revision);
         match command {
             Command::Lead { epoch } => {
-                self.epochs.begin(Epoch { id: epoch, first: revision }, before);
+                self.epochs.begin(
+                    Epoch {
+                        id: epoch,
+                        first: revision,
+                    },
+                    before,
+                );
                 Applied::with(Outcome::Done(Vec::new()))
             }
             Command::Open { id, session } => self.open(id, &session, time),
@@ -140,12 +154,18 @@ impl ConsistentStore {
                 _ => Applied::with(Outcome::Done(Vec::new())),
             },
             Command::EndDelay { key, since } => {
-                let is_over = self.delays.get(&key).is_some_and(|delay| delay.since == since);
+                let is_over = self
+                    .delays
+                    .get(&key)
+                    .is_some_and(|delay| delay.since == since);
                 if is_over {
                     self.delays.remove(&key);
                 }
                 let changed = if is_over { vec![key] } else { Vec::new() };
-                Applied { changed, ..Applied::with(Outcome::Done(Vec::new())) }
+                Applied {
+                    changed,
+                    ..Applied::with(Outcome::Done(Vec::new()))
+                }
             }
             Command::Transact(steps) => self.transact(revision, time, steps),
         }
@@ -173,7 +193,10 @@ impl ConsistentStore {
 
     /// Returns this replica's position in the command history.
     pub fn position(&self) -> Position {
-        Position { epoch: self.epochs.last(), revision: self.revision }
+        Position {
+            epoch: self.epochs.last(),
+            revision: self.revision,
+        }
     }
 
     /// Returns whether this replica has seen every command that a replica at `position` has seen. Commands can be
@@ -200,7 +223,9 @@ impl ConsistentStore {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),
         };
-        self.pairs.starting_at(begin).take_while(move |pair| pair.key.starts_with(prefix))
+        self.pairs
+            .starting_at(begin)
+            .take_while(move |pair| pair.key.starts_with(prefix))
     }
 
     /// All sessions.
@@ -240,7 +265,8 @@ impl ConsistentStore {
 
     /// Replaces or removes a pair, and returns the previous pair.
     fn replace(&mut self, key: &Arc<str>, pair: Option<Pair>) -> Option<Pair> {
-        let holder = |pair: &Option<Pair>| pair.as_ref().and_then(|it| it.holder).map(|it| it.session);
+        let holder =
+            |pair: &Option<Pair>| pair.as_ref().and_then(|it| it.holder).map(|it| it.session);
         let taken = holder(&pair);
         self.bytes += pair.as_ref().map_or(0, Pair::bytes);
         let former = match pair {

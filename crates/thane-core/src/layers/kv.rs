@@ -133,7 +133,12 @@ impl Kv {
     /// Returns a copy of the replica's in-memory state.
     #[doc(hidden)]
     pub fn memory(&self) -> Memory {
-        let Replica { seen, identity, latest, .. } = &self.replica;
+        let Replica {
+            seen,
+            identity,
+            latest,
+            ..
+        } = &self.replica;
         Memory {
             contents: self.view.read().clone(),
             seen: seen.clone(),
@@ -149,7 +154,12 @@ impl Kv {
         let watches = std::mem::take(&mut contents.watches);
         *contents = memory.contents;
         contents.watches = watches;
-        let Replica { seen, identity, latest, .. } = &mut self.replica;
+        let Replica {
+            seen,
+            identity,
+            latest,
+            ..
+        } = &mut self.replica;
         *seen = memory.seen;
         *identity = memory.identity;
         *latest = memory.latest;
@@ -192,7 +202,9 @@ impl Kv {
         self.replica.delete_needless_resets(cx, contents);
         contents.epoch = self.replica.epoch;
         self.replica.persist(cx, contents);
-        self.replica.judge.review_comparisons(cx, self.replica.judged());
+        self.replica
+            .judge
+            .review_comparisons(cx, self.replica.judged());
         self.view.publish(contents, self.replica.judge.verdict());
         result
     }
@@ -205,12 +217,21 @@ impl Layer for Kv {
         self.replica.scope.terms().layer
     }
 
-    fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
-        self.with(cx, |replica, cx, contents| replica.on_packet(cx, contents, message))
+    fn on_message(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        _from: SocketAddr,
+        message: &[u8],
+    ) -> Heard {
+        self.with(cx, |replica, cx, contents| {
+            replica.on_packet(cx, contents, message)
+        })
     }
 
     fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
-        self.with(cx, |replica, cx, contents| replica.exchange(cx, contents, heard))
+        self.with(cx, |replica, cx, contents| {
+            replica.exchange(cx, contents, heard)
+        })
     }
 
     fn timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
@@ -236,8 +257,15 @@ impl Layer for Kv {
         answer.map_err(|error| error.to_string())
     }
 
-    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {
-        self.with(cx, |replica, cx, _| replica.on_persisted(cx, result.map_err(Error::internal)));
+    fn on_persisted(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        _record: u64,
+        result: Result<(), String>,
+    ) {
+        self.with(cx, |replica, cx, _| {
+            replica.on_persisted(cx, result.map_err(Error::internal))
+        });
         self.replica.wake_sessions(cx, &self.view.read());
     }
 
@@ -245,13 +273,17 @@ impl Layer for Kv {
         if matches!(event, Event::Joined(_)) {
             self.replica.members_joined(cx);
         }
-        self.replica.judge.member_changed(cx, self.replica.judged(), event);
-        self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
+        self.replica
+            .judge
+            .member_changed(cx, self.replica.judged(), event);
+        self.view
+            .publish(&mut self.view.change(), self.replica.judge.verdict());
     }
 
     fn search_changed(&mut self, cx: &mut LayerContext<'_>) {
         self.replica.judge.review(cx, self.replica.judged());
-        self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
+        self.view
+            .publish(&mut self.view.change(), self.replica.judge.verdict());
     }
 
     fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {

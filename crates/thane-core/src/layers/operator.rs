@@ -85,7 +85,12 @@ impl Layer for Operator {
         NUMBER
     }
 
-    fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
+    fn on_message(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        _from: SocketAddr,
+        message: &[u8],
+    ) -> Heard {
         self.with(cx, |replica, cx| replica.on_packet(cx, message))
     }
 
@@ -101,8 +106,15 @@ impl Layer for Operator {
         execute_judged::<OperatorCommand>(self, cx, command).map_err(|error| error.to_string())
     }
 
-    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {
-        self.with(cx, |replica, cx| replica.on_persisted(cx, result.map_err(Error::internal)));
+    fn on_persisted(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        _record: u64,
+        result: Result<(), String>,
+    ) {
+        self.with(cx, |replica, cx| {
+            replica.on_persisted(cx, result.map_err(Error::internal))
+        });
     }
 
     fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {

@@ -19,7 +19,9 @@ pub(crate) use self::freshness::{
 pub use self::journal::OnDisk;
 pub(crate) use self::journal::{Journal, Notices, RECORD_BYTES_MAX, VERSION_ROW};
 pub(crate) use self::message::{Message, MessagePart};
-pub(crate) use self::rumors::{Encoded, HOT_MAX, REQUEST_TIMEOUT, ROUND_PACKETS_MAX, Rumor, Rumors};
+pub(crate) use self::rumors::{
+    Encoded, HOT_MAX, REQUEST_TIMEOUT, ROUND_PACKETS_MAX, Rumor, Rumors,
+};
 pub(crate) use self::schedule::AntiEntropySchedule;
 
 /// The timers that each of these layers has.

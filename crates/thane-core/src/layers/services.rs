@@ -149,10 +149,16 @@ impl Services {
 }
 
 impl Replica {
-    fn publish_freshness(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, view: &View) {
+    fn publish_freshness(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        view: &View,
+    ) {
         let mut verdict = self.judge.verdict();
         if verdict != Verdict::Loading {
-            let is_incomplete = !self.judge.has_ever_matched && self.outage.lacks_former_services(cx);
+            let is_incomplete =
+                !self.judge.has_ever_matched && self.outage.lacks_former_services(cx);
             self.judge.is_incomplete = is_incomplete;
             self.judge.has_settled_losses = self.outage.has_settled_losses(cx);
             if is_incomplete {
@@ -182,7 +188,10 @@ impl Replica {
     }
 
     fn track_silence(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, event: &Event) {
-        if self.outage.member_changed(cx.now(), cx.config().probe_interval, event) {
+        if self
+            .outage
+            .member_changed(cx.now(), cx.config().probe_interval, event)
+        {
             self.review_outage(cx, contents);
         }
         if let Event::Joined(change)
@@ -205,12 +214,21 @@ impl Layer for Services {
         NUMBER
     }
 
-    fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
-        self.with(cx, |replica, cx, contents| replica.on_packet(cx, contents, message))
+    fn on_message(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        _from: SocketAddr,
+        message: &[u8],
+    ) -> Heard {
+        self.with(cx, |replica, cx, contents| {
+            replica.on_packet(cx, contents, message)
+        })
     }
 
     fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
-        self.with(cx, |replica, cx, contents| replica.exchange(cx, contents, heard))
+        self.with(cx, |replica, cx, contents| {
+            replica.exchange(cx, contents, heard)
+        })
     }
 
     fn timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
@@ -235,14 +253,22 @@ impl Layer for Services {
         execute_judged::<ServicesCommand>(self, cx, command).map_err(|error| error.to_string())
     }
 
-    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {
-        self.with(cx, |replica, cx, _| replica.on_persisted(cx, result.map_err(Error::internal)));
+    fn on_persisted(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        _record: u64,
+        result: Result<(), String>,
+    ) {
+        self.with(cx, |replica, cx, _| {
+            replica.on_persisted(cx, result.map_err(Error::internal))
+        });
     }
 
     fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
         self.replica.judge.member_changed(cx, CATALOG, event);
         if !self.replica.is_alive() {
-            self.replica.publish_freshness(cx, &mut self.view.change(), &self.view);
+            self.replica
+                .publish_freshness(cx, &mut self.view.change(), &self.view);
             // Records from a previous run may still be restored, so wait briefly before publishing this
             // member's records.
             _ = cx.set_timer(timer::BEGIN, BEGIN_AFTER);
@@ -262,7 +288,9 @@ impl Layer for Services {
                         replica.anti_entropy.member_joined(cx, name);
                     }
                 }
-                Event::Left(change) | Event::Reaped(change) => contents.member_gone(&change.member.name),
+                Event::Left(change) | Event::Reaped(change) => {
+                    contents.member_gone(&change.member.name)
+                }
                 _ => {}
             }
         });
@@ -270,10 +298,13 @@ impl Layer for Services {
 
     fn search_changed(&mut self, cx: &mut LayerContext<'_>) {
         self.replica.judge.review(cx, CATALOG);
-        self.replica.publish_freshness(cx, &mut self.view.change(), &self.view);
+        self.replica
+            .publish_freshness(cx, &mut self.view.change(), &self.view);
     }
 
     fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
-        self.with(cx, |replica, cx, contents| replica.on_stream(cx, contents, stream, &what));
+        self.with(cx, |replica, cx, contents| {
+            replica.on_stream(cx, contents, stream, &what)
+        });
     }
 }

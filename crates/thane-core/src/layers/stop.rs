@@ -29,7 +29,9 @@ pub const RULES: [&'static dyn Rule; 6] = [
 
 /// Returns the rule with this name.
 pub fn named(name: &str) -> Option<&'static dyn Rule> {
-    RULES.into_iter().find(|rule: &&dyn Rule| rule.name() == name)
+    RULES
+        .into_iter()
+        .find(|rule: &&dyn Rule| rule.name() == name)
 }
 
 /// How often a member has sent and received a message.
@@ -72,7 +74,14 @@ mod tests {
 
     #[test]
     fn each_rule_is_found_by_its_own_name() {
-        for name in ["saturation", "hops", "decay", "push-pull", "push-offer", "anti-entropy"] {
+        for name in [
+            "saturation",
+            "hops",
+            "decay",
+            "push-pull",
+            "push-offer",
+            "anti-entropy",
+        ] {
             assert_eq!(named(name).map(Rule::name), Some(name));
         }
         assert!(named("Saturation").is_none() && named("").is_none());

@@ -172,8 +172,15 @@ struct Topic {
 impl Topic {
     /// Returns the stopping rule for a batch of this size.
     fn rule(&self, size: usize) -> &'static dyn Rule {
-        let suits = if size > OFFERED_FROM { "push-pull" } else { "saturation" };
-        self.settings.stop.or_else(|| stop::named(suits)).unwrap_or(stop::RULES[0])
+        let suits = if size > OFFERED_FROM {
+            "push-pull"
+        } else {
+            "saturation"
+        };
+        self.settings
+            .stop
+            .or_else(|| stop::named(suits))
+            .unwrap_or(stop::RULES[0])
     }
 }
 
@@ -182,7 +189,10 @@ impl Topics {
         while self.life == 0 {
             self.life = cx.random();
         }
-        Sender { member: cx.own_name(), life: self.life }
+        Sender {
+            member: cx.own_name(),
+            life: self.life,
+        }
     }
 
     fn topic(&self, name: &str) -> Option<&Topic> {
@@ -207,7 +217,10 @@ impl Topics {
 
     /// Announces this member's key if any topic is signed, so that other members have it before the first message.
     fn claim_key(&mut self, cx: &mut LayerContext<'_>) {
-        let is_needed = self.by_id.values().any(|topic| topic.settings.token == Token::Ed25519);
+        let is_needed = self
+            .by_id
+            .values()
+            .any(|topic| topic.settings.token == Token::Ed25519);
         if is_needed && let Some(own_key) = &self.own_key {
             let claim = own_key.claim.clone();
             self.take_claim(cx, &claim, true);
@@ -216,7 +229,12 @@ impl Topics {
 
     /// Merges a key claim into the directory. If `is_to_believe` is set, the key is trusted even if it
     /// replaces another key.
-    fn take_claim(&mut self, cx: &mut LayerContext<'_>, claim: &Claim, is_to_believe: bool) -> Claimed {
+    fn take_claim(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        claim: &Claim,
+        is_to_believe: bool,
+    ) -> Claimed {
         let mut claimed = self.members.take(claim);
         if claimed == Claimed::Doubted
             && is_to_believe
@@ -250,7 +268,9 @@ impl Topics {
 
     /// Sets a timer for when the next message expires.
     fn trim_in(&mut self, cx: &mut LayerContext<'_>, time: Option<Duration>) {
-        let Some(time) = time.map(|time| time.clamp(TRIM_GAP, TRIM_GAP_MAX)) else { return };
+        let Some(time) = time.map(|time| time.clamp(TRIM_GAP, TRIM_GAP_MAX)) else {
+            return;
+        };
         let at = cx.now() + time;
         if self.trims_at.is_none_or(|set| at < set) && cx.set_timer(timer::TRIM, time).is_ok() {
             self.trims_at = Some(at);
@@ -268,7 +288,11 @@ impl Topics {
         }
         // Persist the clock, so that the age of messages is known after a restart.
         self.persistence.clock_is_due();
-        let next = self.by_id.values().filter_map(|topic| topic.log.expires_in(now)).min();
+        let next = self
+            .by_id
+            .values()
+            .filter_map(|topic| topic.log.expires_in(now))
+            .min();
         self.trim_in(cx, next);
     }
 
@@ -276,7 +300,9 @@ impl Topics {
     /// stay valid up to the current end of the log.
     fn begin_generation(&mut self, cx: &mut LayerContext<'_>) {
         let generation = self.generations.begin(cx.random(), self.clock(cx.now()));
-        self.by_id.values_mut().for_each(|topic| topic.log.is_written_in(generation));
+        self.by_id
+            .values_mut()
+            .for_each(|topic| topic.log.is_written_in(generation));
         self.persistence.own_changed();
     }
 
@@ -315,13 +341,23 @@ impl Layer for Topics {
     }
 
     fn raft_log(&self) -> Option<crate::layer::RaftLog> {
-        Some(crate::layer::RaftLog { id: self.log_id().unwrap_or(0), voters: self.card()?.voters })
+        Some(crate::layer::RaftLog {
+            id: self.log_id().unwrap_or(0),
+            voters: self.card()?.voters,
+        })
     }
 
-    fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
+    fn on_message(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        _from: SocketAddr,
+        message: &[u8],
+    ) -> Heard {
         let heard = match Packet::read(&Bytes::copy_from_slice(message)) {
             Err(_malformed) => Heard::Malformed,
-            Ok(Packet::Definition(definition)) if self.define(cx, &definition, false) => Heard::News,
+            Ok(Packet::Definition(definition)) if self.define(cx, &definition, false) => {
+                Heard::News
+            }
             Ok(Packet::Definition(_)) => Heard::Again,
             Ok(Packet::Claim(claim, endorsement)) => {
                 let is_endorsed_now = endorsement.is_some_and(|it| self.take_endorsement(cx, &it));
@@ -344,7 +380,10 @@ impl Layer for Topics {
     fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
         self.sweep(cx);
         let answer = match heard {
-            None => Some(SyncMessage { digests: Some(self.digests(cx)), ..SyncMessage::default() }),
+            None => Some(SyncMessage {
+                digests: Some(self.digests(cx)),
+                ..SyncMessage::default()
+            }),
             Some(heard) => self.turn(cx, &Bytes::copy_from_slice(heard)),
         };
         self.persist_and_notify(cx);
@@ -384,7 +423,12 @@ impl Layer for Topics {
         self.persist_and_notify(cx);
     }
 
-    fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {
+    fn on_persisted(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        _record: u64,
+        result: Result<(), String>,
+    ) {
         self.persisted(cx, result.map_err(Error::internal));
         self.persist_and_notify(cx);
     }

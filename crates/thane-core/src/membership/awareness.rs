@@ -12,7 +12,10 @@ pub(crate) struct Awareness {
 
 impl Awareness {
     pub(crate) fn new(max: u32) -> Self {
-        Self { score: 0, max: max.max(1) }
+        Self {
+            score: 0,
+            max: max.max(1),
+        }
     }
 
     /// Adds `delta` to the score, clamping the result to its range.
@@ -53,7 +56,10 @@ mod tests {
         for (delta, wanted) in steps {
             awareness.apply(delta);
             assert_eq!(awareness.score(), wanted, "after {delta}");
-            assert_eq!(awareness.scale(Duration::from_secs(1)), Duration::from_secs(u64::from(wanted) + 1));
+            assert_eq!(
+                awareness.scale(Duration::from_secs(1)),
+                Duration::from_secs(u64::from(wanted) + 1)
+            );
         }
     }
 }

@@ -122,7 +122,10 @@ impl VersionBytes {
         let mut bytes = [0; SERF_BYTES + 8];
         bytes[..SERF_BYTES].copy_from_slice(&versions);
         bytes[SERF_BYTES..].copy_from_slice(&abilities.0.to_le_bytes());
-        Self { bytes, len: SERF_BYTES + (64 - abilities.0.leading_zeros()).div_ceil(8) as usize }
+        Self {
+            bytes,
+            len: SERF_BYTES + (64 - abilities.0.leading_zeros()).div_ceil(8) as usize,
+        }
     }
 }
 
@@ -145,7 +148,11 @@ mod tests {
             let announced = VersionBytes::new(versions, Capabilities(bits));
             assert_eq!(announced[..6], versions);
             assert_eq!(Capabilities::announced(&announced), Capabilities(bits));
-            assert_ne!(announced[6..].last(), Some(&0), "trailing zero bytes are omitted");
+            assert_ne!(
+                announced[6..].last(),
+                Some(&0),
+                "trailing zero bytes are omitted"
+            );
         }
         assert_eq!(
             *VersionBytes::new(versions, Capabilities::NONE),

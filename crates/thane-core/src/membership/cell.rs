@@ -59,23 +59,36 @@ impl Cell {
     /// # Errors
     /// Fails if the name is not a valid DNS label or the count is out of range.
     pub fn assign(spec: &str, member: &str) -> Result<Self, CellError> {
-        let wrong = |rule| CellError { given: spec.to_owned(), rule };
+        let wrong = |rule| CellError {
+            given: spec.to_owned(),
+            rule,
+        };
         let name = match spec.split_once('/') {
             None if is_name(spec) => spec.to_owned(),
             None => return Err(wrong(NAME_RULE)),
             Some((stem, count)) => {
-                let count = count.parse().ok().filter(|count| (1..=CELLS_MAX as u64).contains(count));
-                let count = count.ok_or_else(|| wrong("must have a count from 1 to 1024 after its slash"))?;
+                let count = count
+                    .parse()
+                    .ok()
+                    .filter(|count| (1..=CELLS_MAX as u64).contains(count));
+                let count = count
+                    .ok_or_else(|| wrong("must have a count from 1 to 1024 after its slash"))?;
                 // Validate the longest possible name, so that all members accept the same specs.
                 if stem.is_empty() || !is_name(&format!("{stem}-{count}")) {
                     return Err(wrong(NAME_RULE));
                 }
                 let member = digest(member.as_bytes());
-                let number = (1..=count).max_by_key(|number| mix(member ^ mix(*number))).unwrap_or(1);
+                let number = (1..=count)
+                    .max_by_key(|number| mix(member ^ mix(*number)))
+                    .unwrap_or(1);
                 format!("{stem}-{number}")
             }
         };
-        Ok(Self { fleet: String::new(), name, is_gateway: false })
+        Ok(Self {
+            fleet: String::new(),
+            name,
+            is_gateway: false,
+        })
     }
 
     /// Adds the tags that announce this cell.
@@ -89,7 +102,10 @@ impl Cell {
     }
 
     pub(crate) fn id(&self) -> CellId<'_> {
-        CellId { fleet: self.fleet.as_bytes(), name: self.name.as_bytes() }
+        CellId {
+            fleet: self.fleet.as_bytes(),
+            name: self.name.as_bytes(),
+        }
     }
 
     /// Returns the cell announced in the encoded tags if it differs from this cell. Every cell admits members that
@@ -100,7 +116,8 @@ impl Cell {
 
     /// A short hash of the fleet and cell names, sent in each state exchange.
     pub(crate) fn fingerprint(&self) -> [u8; 4] {
-        (mix(mix(digest(self.fleet.as_bytes())) ^ digest(self.name.as_bytes())) as u32).to_le_bytes()
+        (mix(mix(digest(self.fleet.as_bytes())) ^ digest(self.name.as_bytes())) as u32)
+            .to_le_bytes()
     }
 }
 
@@ -116,8 +133,14 @@ impl<'a> CellId<'a> {
         let tag = tags::raw_value(meta, CELL_TAG).filter(|tag| !tag.is_empty())?;
         // Operators set this tag by hand on Serf members, and may omit the slash if the fleet has no name.
         Some(match tag.iter().position(|byte| *byte == b'/') {
-            Some(at) => Self { fleet: &tag[..at], name: &tag[at + 1..] },
-            None => Self { fleet: &[], name: tag },
+            Some(at) => Self {
+                fleet: &tag[..at],
+                name: &tag[at + 1..],
+            },
+            None => Self {
+                fleet: &[],
+                name: tag,
+            },
         })
     }
 }
@@ -125,7 +148,11 @@ impl<'a> CellId<'a> {
 impl fmt::Display for CellId<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "cell {}", self.name.escape_ascii())?;
-        if self.fleet.is_empty() { Ok(()) } else { write!(f, " of fleet {}", self.fleet.escape_ascii()) }
+        if self.fleet.is_empty() {
+            Ok(())
+        } else {
+            write!(f, " of fleet {}", self.fleet.escape_ascii())
+        }
     }
 }
 
@@ -135,7 +162,9 @@ pub(crate) fn is_gateway(meta: &[u8]) -> bool {
 
 pub(crate) fn is_name(text: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&text.len())
-        && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+        && text
+            .bytes()
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
 }
 
 #[cfg(test)]
@@ -149,7 +178,18 @@ mod tests {
     #[test]
     fn specs_that_make_no_label_are_refused() {
         let long = format!("{}/200", "a".repeat(60));
-        for spec in ["", "EU", "eu_1", "eu.1", "/3", "edge/", "edge/0", "edge/1025", "edge/2/3", &long] {
+        for spec in [
+            "",
+            "EU",
+            "eu_1",
+            "eu.1",
+            "/3",
+            "edge/",
+            "edge/0",
+            "edge/1025",
+            "edge/2/3",
+            &long,
+        ] {
             assert!(Cell::assign(spec, "a").is_err(), "{spec}");
         }
     }
@@ -157,22 +197,35 @@ mod tests {
     /// Changing the hash would move members between cells on upgrade.
     #[test]
     fn members_keep_their_cells_in_every_release() {
-        assert_eq!(["pump-4711", "web-1"].map(|it| assigned("edge/200", it)), ["edge-196", "edge-163"]);
+        assert_eq!(
+            ["pump-4711", "web-1"].map(|it| assigned("edge/200", it)),
+            ["edge-196", "edge-163"]
+        );
     }
 
     #[test]
     fn a_quarter_more_cells_move_a_fifth_of_the_members_and_only_to_new_cells() {
-        let cells = (0..5000).map(|it| ["e/200", "e/250"].map(|spec| assigned(spec, &format!("pump-{it}"))));
+        let cells = (0..5000)
+            .map(|it| ["e/200", "e/250"].map(|spec| assigned(spec, &format!("pump-{it}"))));
         let moved: Vec<_> = cells.filter(|[before, after]| before != after).collect();
         assert!((900..1100).contains(&moved.len()), "{}", moved.len());
-        assert!(moved.iter().all(|[_, after]| after[2..].parse::<u32>().unwrap() > 200));
+        assert!(
+            moved
+                .iter()
+                .all(|[_, after]| after[2..].parse::<u32>().unwrap() > 200)
+        );
     }
 
     #[test]
     fn only_another_tag_means_another_cell() {
         let own = Cell::assign("eu", "a").unwrap();
-        for (tag, is_other) in [("/eu", false), ("eu", false), ("", false), ("/us", true), ("test/eu", true)]
-        {
+        for (tag, is_other) in [
+            ("/eu", false),
+            ("eu", false),
+            ("", false),
+            ("/us", true),
+            ("test/eu", true),
+        ] {
             let meta = tags::encode(&[(CELL_TAG.to_owned(), tag.to_owned())].into());
             assert_eq!(own.other_in(&meta).is_some(), is_other, "{tag}");
         }

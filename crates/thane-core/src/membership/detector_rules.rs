@@ -84,22 +84,36 @@ impl Detector {
 
     /// SWIM plus Lifeguard's health score and its effect on probes.
     pub const fn lha_probe() -> Self {
-        Self { lha_probe: true, ..Self::swim() }
+        Self {
+            lha_probe: true,
+            ..Self::swim()
+        }
     }
 
     /// SWIM plus Lifeguard's shrinking suspicion timeouts.
     pub const fn lha_suspicion() -> Self {
-        Self { lha_suspicion: true, ..Self::swim() }
+        Self {
+            lha_suspicion: true,
+            ..Self::swim()
+        }
     }
 
     /// SWIM plus Lifeguard's Buddy System, which sends the accusation with the ping.
     pub const fn buddy() -> Self {
-        Self { buddy: true, ..Self::swim() }
+        Self {
+            buddy: true,
+            ..Self::swim()
+        }
     }
 
     /// All of Lifeguard and nothing else, as in memberlist and Serf.
     pub const fn lifeguard() -> Self {
-        Self { lha_probe: true, lha_suspicion: true, buddy: true, ..Self::swim() }
+        Self {
+            lha_probe: true,
+            lha_suspicion: true,
+            buddy: true,
+            ..Self::swim()
+        }
     }
 
     /// Lifeguard plus Thane's own rules.
@@ -116,12 +130,18 @@ impl Detector {
 
     /// Like [`Detector::thane`], but declares a silent host failed where the default only marks it unreachable.
     pub const fn eager() -> Self {
-        Self { silent_witnesses: true, ..Self::thane() }
+        Self {
+            silent_witnesses: true,
+            ..Self::thane()
+        }
     }
 
     /// Like [`Detector::thane`], but also reports members as failed if they are only intermittently reachable.
     pub const fn steady() -> Self {
-        Self { unsteady: true, ..Self::thane() }
+        Self {
+            unsteady: true,
+            ..Self::thane()
+        }
     }
 }
 
@@ -159,7 +179,9 @@ impl FromStr for Detector {
 
     fn from_str(name: &str) -> Result<Self, UnknownDetector> {
         let found = NAMED.into_iter().find(|(known, _)| *known == name);
-        found.map(|(_, detector)| detector).ok_or_else(|| UnknownDetector(name.to_owned()))
+        found
+            .map(|(_, detector)| detector)
+            .ok_or_else(|| UnknownDetector(name.to_owned()))
     }
 }
 

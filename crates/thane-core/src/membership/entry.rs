@@ -80,8 +80,15 @@ pub(crate) struct Answered {
 const _: () = assert!(size_of::<Option<Answered>>() <= 16);
 
 impl Answered {
-    pub(crate) fn new(at: Time, rtt: Option<Duration>, way: AnswerWay, before: Option<&Self>) -> Self {
-        let rtt_us = rtt.map_or(u32::MAX, |rtt| u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX));
+    pub(crate) fn new(
+        at: Time,
+        rtt: Option<Duration>,
+        way: AnswerWay,
+        before: Option<&Self>,
+    ) -> Self {
+        let rtt_us = rtt.map_or(u32::MAX, |rtt| {
+            u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX)
+        });
         let before = before.map_or(0, |before| before.relayed_in_a_row);
         let relayed_in_a_row = match way {
             AnswerWay::Direct => 0,
@@ -89,7 +96,12 @@ impl Answered {
             // TCP proves nothing about the direct path of packets.
             AnswerWay::Tcp | AnswerWay::TcpOnly => before,
         };
-        Self { at, rtt_us, way, relayed_in_a_row }
+        Self {
+            at,
+            rtt_us,
+            way,
+            relayed_in_a_row,
+        }
     }
 
     /// The round-trip time of this particular response, if it arrived directly.
@@ -117,7 +129,9 @@ struct Joining {
 impl Joining {
     /// Returns the compact form of the evidence, if it can be represented that way.
     fn of(evidence: &Evidence, since: Time) -> Option<Self> {
-        let Cause::Announced { incarnation, via } = &evidence.cause else { return None };
+        let Cause::Announced { incarnation, via } = &evidence.cause else {
+            return None;
+        };
         let (in_exchange, addr) = match via {
             Path::Packet(SocketAddr::V4(addr)) => (false, addr),
             Path::PushPull(SocketAddr::V4(addr)) => (true, addr),
@@ -139,12 +153,19 @@ impl Joining {
 
     fn evidence(self, since: Time) -> Evidence {
         let addr = SocketAddr::V4(SocketAddrV4::new(self.from, self.port));
-        let via = if self.in_exchange { Path::PushPull(addr) } else { Path::Packet(addr) };
+        let via = if self.in_exchange {
+            Path::PushPull(addr)
+        } else {
+            Path::Packet(addr)
+        };
         Evidence {
             at: since,
             state: State::Alive,
             incarnation: self.incarnation,
-            cause: Cause::Announced { incarnation: self.incarnation, via },
+            cause: Cause::Announced {
+                incarnation: self.incarnation,
+                via,
+            },
             health: self.health.into(),
             rtt: None,
         }
@@ -240,7 +261,9 @@ impl Entry {
     }
 
     pub(crate) fn avoids(&self, addr: SocketAddr) -> bool {
-        self.rare.as_ref().is_some_and(|rare| rare.silent_at == Some(addr))
+        self.rare
+            .as_ref()
+            .is_some_and(|rare| rare.silent_at == Some(addr))
     }
 
     pub(crate) fn is_live(&self) -> bool {
@@ -273,7 +296,9 @@ impl Entry {
 
     /// When the member became leaving, failed or left, or time zero if it never did.
     pub(crate) fn gone_since(&self) -> Time {
-        self.rare.as_ref().map_or(Time::ZERO, |rare| rare.gone_since)
+        self.rare
+            .as_ref()
+            .map_or(Time::ZERO, |rare| rare.gone_since)
     }
 
     pub(crate) fn set_gone_since(&mut self, at: Time) {
@@ -347,7 +372,11 @@ impl Entry {
     }
 
     pub(crate) fn add_evidence(&mut self, evidence: Evidence) {
-        let is_first = self.first.is_none() && self.rare.as_ref().is_none_or(|rare| rare.evidence.is_empty());
+        let is_first = self.first.is_none()
+            && self
+                .rare
+                .as_ref()
+                .is_none_or(|rare| rare.evidence.is_empty());
         if is_first && let Some(short) = Joining::of(&evidence, self.state_since) {
             self.first = Some(short);
             return;
@@ -424,7 +453,14 @@ mod tests {
 
     fn announced(at: Time, incarnation: u32, via: Path) -> Evidence {
         let cause = Cause::Announced { incarnation, via };
-        Evidence { at, state: State::Alive, incarnation, cause, health: 2, rtt: None }
+        Evidence {
+            at,
+            state: State::Alive,
+            incarnation,
+            cause,
+            health: 2,
+            rtt: None,
+        }
     }
 
     #[test]
@@ -439,12 +475,20 @@ mod tests {
         };
         let four: SocketAddr = "10.0.0.9:7946".parse().unwrap();
         let six: SocketAddr = "[fd00::9]:7946".parse().unwrap();
-        for via in [Path::Packet(four), Path::PushPull(four), Path::Packet(six), Path::Local] {
+        for via in [
+            Path::Packet(four),
+            Path::PushPull(four),
+            Path::Packet(six),
+            Path::Local,
+        ] {
             let mut entry = Entry::new(identify(None, None, &heard), at(0));
             entry.set_state(State::Alive, at(1));
             let mut given = vec![announced(at(1), 7, via)];
             entry.add_evidence(given[0].clone());
-            let short = matches!(via, Path::Packet(SocketAddr::V4(_)) | Path::PushPull(SocketAddr::V4(_)));
+            let short = matches!(
+                via,
+                Path::Packet(SocketAddr::V4(_)) | Path::PushPull(SocketAddr::V4(_))
+            );
             assert_eq!(entry.rare.is_none(), short, "{via:?}");
             assert_eq!(entry.evidence(), given);
             // A later incarnation or state must not alter the recorded evidence.

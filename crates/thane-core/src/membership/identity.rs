@@ -43,7 +43,11 @@ struct Numbered {
 
 impl Numbered {
     fn new(number: u32) -> Self {
-        Self { number, alive_record: OnceLock::new(), alive_message: OnceLock::new() }
+        Self {
+            number,
+            alive_record: OnceLock::new(),
+            alive_message: OnceLock::new(),
+        }
     }
 }
 
@@ -117,8 +121,14 @@ impl Identity {
     }
 
     /// Returns the member's alive record for state exchanges, if it can be cached. `encode` fills the cache.
-    pub(crate) fn alive_record(&self, incarnation: u32, encode: impl FnOnce(&mut Vec<u8>)) -> Option<&[u8]> {
-        let record = ready(&self.numbered.as_ref()?.alive_record, incarnation, || encoded(encode).into());
+    pub(crate) fn alive_record(
+        &self,
+        incarnation: u32,
+        encode: impl FnOnce(&mut Vec<u8>),
+    ) -> Option<&[u8]> {
+        let record = ready(&self.numbered.as_ref()?.alive_record, incarnation, || {
+            encoded(encode).into()
+        });
         record.map(|record| &**record)
     }
 
@@ -137,8 +147,13 @@ fn digest_of(heard: &Announced<'_>) -> u64 {
     let ip = heard.ip.to_canonical();
     let versions = VersionBytes::new(heard.versions, heard.abilities);
     let (addr, addr_len) = ip_bytes(ip);
-    let parts: [&[u8]; 5] =
-        [heard.name.as_bytes(), &addr[..addr_len], &heard.port.to_le_bytes(), heard.meta, &versions];
+    let parts: [&[u8]; 5] = [
+        heard.name.as_bytes(),
+        &addr[..addr_len],
+        &heard.port.to_le_bytes(),
+        heard.meta,
+        &versions,
+    ];
     parts.iter().fold(0, |sum, part| mix(sum ^ digest(part)))
 }
 
@@ -155,6 +170,9 @@ mod tests {
 
     #[test]
     fn a_member_without_tags_announces_an_empty_set() {
-        assert_eq!(thane_wire::tags::encode(&thane_wire::tags::Tags::new()), NO_TAGS);
+        assert_eq!(
+            thane_wire::tags::encode(&thane_wire::tags::Tags::new()),
+            NO_TAGS
+        );
     }
 }

@@ -37,7 +37,12 @@ impl Interner {
         let by_name = NameIndex::new(seed);
         let identities = Vec::new();
         let messages = Vec::new();
-        Self(Arc::new(Mutex::new(Shared { by_name, identities, messages, states: SharedStates::default() })))
+        Self(Arc::new(Mutex::new(Shared {
+            by_name,
+            identities,
+            messages,
+            states: SharedStates::default(),
+        })))
     }
 
     /// Returns an interned copy of the message, usually one that another node has already queued.
@@ -56,7 +61,9 @@ impl Interner {
     /// Returns the interned name, if any node knows the member.
     pub(crate) fn name(&self, name: &str) -> Option<Arc<str>> {
         let shared = self.lock();
-        let found = shared.by_name.find(name, |id| &shared.identities[id.0 as usize].name)?;
+        let found = shared
+            .by_name
+            .find(name, |id| &shared.identities[id.0 as usize].name)?;
         Some(shared.identities[found.0 as usize].name.clone())
     }
 
@@ -72,7 +79,11 @@ impl Interner {
 
     fn identity(&self, heard: &Announced<'_>) -> Arc<Identity> {
         let mut shared = self.lock();
-        let Shared { by_name, identities, .. } = &mut *shared;
+        let Shared {
+            by_name,
+            identities,
+            ..
+        } = &mut *shared;
         let found = by_name.find(heard.name, |id| &identities[id.0 as usize].name);
         if let Some(id) = found {
             let known = &mut identities[id.0 as usize];
@@ -81,7 +92,8 @@ impl Interner {
             }
             return known.clone();
         }
-        let number = Some(identities.len() as u32).filter(|number| (*number as usize) < MEMBERS_MAX);
+        let number =
+            Some(identities.len() as u32).filter(|number| (*number as usize) < MEMBERS_MAX);
         let identity = Arc::new(Identity::of(heard, heard.name.into(), number));
         if let Some(number) = number {
             let id = MemberId(number);
@@ -133,19 +145,29 @@ mod tests {
         let other = identify(Some(&interner), None, &heard("b", 7946, b"x"));
         assert_ne!(one, other);
         let moved = identify(Some(&interner), Some(&one), &heard("a", 7947, b"x"));
-        assert_eq!((moved.port, one.port), (7947, 7946), "existing references keep the old identity");
+        assert_eq!(
+            (moved.port, one.port),
+            (7947, 7946),
+            "existing references keep the old identity"
+        );
         assert!(Arc::ptr_eq(&moved.name, &one.name));
-        assert!(Arc::ptr_eq(&one, &identify(Some(&interner), Some(&one), &heard("a", 7946, b"x"))));
+        assert!(Arc::ptr_eq(
+            &one,
+            &identify(Some(&interner), Some(&one), &heard("a", 7946, b"x"))
+        ));
     }
 
     #[test]
     fn the_same_message_is_kept_once() {
         let interner = Interner::new(Seed::from(1));
-        let [one, same, other] =
-            [&b"a message"[..], b"a message", b"another"].map(|bytes| interner.message(None, bytes));
+        let [one, same, other] = [&b"a message"[..], b"a message", b"another"]
+            .map(|bytes| interner.message(None, bytes));
         assert!(Arc::ptr_eq(&one, &same) && **other == *b"another");
         let about = interner.message(Some(&"a".into()), b"a message");
-        assert!(**about == **one && about != one, "the same bytes, but as a statement");
+        assert!(
+            **about == **one && about != one,
+            "the same bytes, but as a statement"
+        );
     }
 
     #[test]
@@ -153,16 +175,27 @@ mod tests {
         let one = identify(None, None, &heard("a", 7946, b""));
         let other = identify(None, None, &heard("a", 7946, b""));
         assert!(one == other && !Arc::ptr_eq(&one, &other));
-        assert!(Arc::ptr_eq(&one, &identify(None, Some(&one), &heard("a", 7946, b""))));
+        assert!(Arc::ptr_eq(
+            &one,
+            &identify(None, Some(&one), &heard("a", 7946, b""))
+        ));
     }
 
     #[test]
     fn cached_encodings_apply_to_only_one_incarnation() {
         let interner = Interner::new(Seed::from(1));
         let shared = identify(Some(&interner), None, &heard("a", 7946, b""));
-        let record = |incarnation: u8| shared.alive_record(incarnation.into(), |out| out.push(incarnation));
-        assert_eq!((record(3), record(4), record(3)), (Some(&[3][..]), None, Some(&[3][..])));
+        let record =
+            |incarnation: u8| shared.alive_record(incarnation.into(), |out| out.push(incarnation));
+        assert_eq!(
+            (record(3), record(4), record(3)),
+            (Some(&[3][..]), None, Some(&[3][..]))
+        );
         let alone = identify(None, None, &heard("a", 7946, b""));
-        assert_eq!(alone.alive_record(3, |out| out.push(3)), None, "without an interner, nothing is cached");
+        assert_eq!(
+            alone.alive_record(3, |out| out.push(3)),
+            None,
+            "without an interner, nothing is cached"
+        );
     }
 }

@@ -38,7 +38,9 @@ impl Network {
     /// Returns whether a string is a valid network name.
     pub fn is_name(text: &str) -> bool {
         (1..=NETWORK_NAME_BYTES_MAX).contains(&text.len())
-            && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+            && text
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
     }
 }
 
@@ -47,8 +49,10 @@ impl Network {
 pub fn announced_tags(tags: &Tags, networks: &[Network]) -> Tags {
     let mut tags = tags.clone();
     if !networks.is_empty() {
-        let entries: Vec<String> =
-            networks.iter().map(|network| format!("{}={}", network.name, network.addr)).collect();
+        let entries: Vec<String> = networks
+            .iter()
+            .map(|network| format!("{}={}", network.name, network.addr))
+            .collect();
         tags.insert(NETWORKS_TAG.to_owned(), entries.join(","));
     }
     tags
@@ -61,7 +65,12 @@ pub(crate) fn route<'a>(own: &'a [Network], meta: &[u8]) -> Option<(&'a str, Soc
         return None;
     }
     let theirs = str::from_utf8(tags::raw_value(meta, NETWORKS_TAG)?).ok()?;
-    let theirs = || theirs.split(',').take(NETWORKS_MAX).filter_map(|entry| entry.split_once('='));
+    let theirs = || {
+        theirs
+            .split(',')
+            .take(NETWORKS_MAX)
+            .filter_map(|entry| entry.split_once('='))
+    };
     own.iter().find_map(|network| {
         let (_name, addr) = theirs().find(|(name, _addr)| *name == network.name)?;
         let addr: SocketAddr = addr.parse().ok()?;
@@ -76,7 +85,10 @@ pub fn shared_network(from: &[u8], to: &[u8]) -> Option<(String, SocketAddr)> {
     let own = str::from_utf8(tags::raw_value(from, NETWORKS_TAG)?).ok()?;
     let own = own.split(',').take(NETWORKS_MAX).filter_map(|entry| {
         let (name, addr) = entry.split_once('=')?;
-        Some(Network { name: name.to_owned(), addr: addr.parse().ok()? })
+        Some(Network {
+            name: name.to_owned(),
+            addr: addr.parse().ok()?,
+        })
     });
     let own: Vec<Network> = own.collect();
     route(&own, to).map(|(name, addr)| (name.to_owned(), addr))
@@ -94,8 +106,10 @@ mod tests {
     use super::*;
 
     fn networks(list: &[(&str, &str)]) -> Vec<Network> {
-        let network =
-            |(name, addr): &(&str, &str)| Network { name: (*name).to_owned(), addr: addr.parse().unwrap() };
+        let network = |(name, addr): &(&str, &str)| Network {
+            name: (*name).to_owned(),
+            addr: addr.parse().unwrap(),
+        };
         list.iter().map(network).collect()
     }
 
@@ -107,18 +121,27 @@ mod tests {
     fn a_member_is_reached_on_the_first_of_our_networks_that_it_is_on() {
         let own = networks(&[("lan", "10.0.0.1:1"), ("wan", "203.0.113.1:1")]);
         for (theirs, expected) in [
-            ("wan=203.0.113.2:7,lan=10.0.0.2:7", Some(("lan", "10.0.0.2:7"))),
+            (
+                "wan=203.0.113.2:7,lan=10.0.0.2:7",
+                Some(("lan", "10.0.0.2:7")),
+            ),
             ("wan=203.0.113.2:7", Some(("wan", "203.0.113.2:7"))),
             ("lan=[fd00::2]:7", Some(("lan", "[fd00::2]:7"))),
             ("lan=[::ffff:10.0.0.2]:7", Some(("lan", "10.0.0.2:7"))),
             ("LAN=10.0.0.2:7", None),
             ("storage=10.9.0.2:7", None),
             // An unspecified address is unusable, so the next network is used.
-            ("lan=0.0.0.0:7,wan=203.0.113.2:7", Some(("wan", "203.0.113.2:7"))),
+            (
+                "lan=0.0.0.0:7,wan=203.0.113.2:7",
+                Some(("wan", "203.0.113.2:7")),
+            ),
             ("lan=10.0.0.2:0", None),
             ("lan=224.0.0.1:7", None),
             ("lan=255.255.255.255:7", None),
-            ("lan=[::ffff:0.0.0.0]:7,wan=203.0.113.2:7", Some(("wan", "203.0.113.2:7"))),
+            (
+                "lan=[::ffff:0.0.0.0]:7,wan=203.0.113.2:7",
+                Some(("wan", "203.0.113.2:7")),
+            ),
             ("lan=[::ffff:224.0.0.1]:7", None),
             ("lan=[::ffff:255.255.255.255]:7", None),
             ("lan=web-1:7", None),
@@ -130,10 +153,18 @@ mod tests {
             assert_eq!(route(&own, &meta(theirs)), expected, "{theirs}");
             assert_eq!(route(&[], &meta(theirs)), None, "{theirs}");
         }
-        assert_eq!(route(&own, b"web"), None, "protocol 2 metadata has only a role");
+        assert_eq!(
+            route(&own, b"web"),
+            None,
+            "protocol 2 metadata has only a role"
+        );
         assert_eq!(route(&own, &[]), None);
         let many = "x=10.0.0.9:7,".repeat(NETWORKS_MAX) + "lan=10.0.0.2:7";
-        assert_eq!(route(&own, &meta(&many)), None, "networks beyond the limit are ignored");
+        assert_eq!(
+            route(&own, &meta(&many)),
+            None,
+            "networks beyond the limit are ignored"
+        );
     }
 
     #[test]
@@ -149,17 +180,29 @@ mod tests {
         }
         let other = meta("six=[fd00::2]:7,lan=10.0.0.2:7");
         let found = shared_network(&encoded, &other);
-        assert_eq!(found, Some(("lan".to_owned(), "10.0.0.2:7".parse().unwrap())));
+        assert_eq!(
+            found,
+            Some(("lan".to_owned(), "10.0.0.2:7".parse().unwrap()))
+        );
         assert_eq!(shared_network(&[], &other), None);
         assert_eq!(shared_network(&encoded, &meta("dmz=10.0.0.2:7")), None);
-        assert_eq!(announced_tags(&tags, &[]), tags, "a tag that was set manually is kept");
+        assert_eq!(
+            announced_tags(&tags, &[]),
+            tags,
+            "a tag that was set manually is kept"
+        );
     }
 
     #[test]
     fn names_are_short_and_plain() {
-        for (name, good) in
-            [("lan", true), ("eu-west_1.b", true), ("", false), ("a b", false), ("a=b", false), ("ü", false)]
-        {
+        for (name, good) in [
+            ("lan", true),
+            ("eu-west_1.b", true),
+            ("", false),
+            ("a b", false),
+            ("a=b", false),
+            ("ü", false),
+        ] {
             assert_eq!(Network::is_name(name), good, "{name}");
         }
         assert!(!Network::is_name(&"x".repeat(NETWORK_NAME_BYTES_MAX + 1)));

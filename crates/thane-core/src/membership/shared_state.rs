@@ -87,7 +87,11 @@ impl SharedStates {
         is_same: impl Fn(&Roll) -> bool,
         make: impl FnOnce() -> Option<Roll>,
     ) -> Option<Arc<Roll>> {
-        if let Some(known) = self.rolls.iter().find(|roll| roll.digest == digest && is_same(roll)) {
+        if let Some(known) = self
+            .rolls
+            .iter()
+            .find(|roll| roll.digest == digest && is_same(roll))
+        {
             return Some(known.clone());
         }
         let roll = Arc::new(make()?);
@@ -97,18 +101,25 @@ impl SharedStates {
 
     pub(crate) fn message(&self, roll: &Arc<Roll>, form: &Form) -> Option<Bytes> {
         let mut messages = self.messages.iter();
-        let known = messages.find(|message| Arc::ptr_eq(&message.roll, roll) && message.form == *form)?;
+        let known =
+            messages.find(|message| Arc::ptr_eq(&message.roll, roll) && message.form == *form)?;
         Some(known.bytes.clone())
     }
 
     pub(crate) fn add(&mut self, roll: Arc<Roll>, form: Form, bytes: Bytes) {
-        keep(&mut self.messages, Arc::new(SharedMessage { form, roll, bytes }));
+        keep(
+            &mut self.messages,
+            Arc::new(SharedMessage { form, roll, bytes }),
+        );
     }
 
     /// Returns the message whose buffer starts with `bytes`, comparing pointers rather than contents.
     pub(crate) fn find(&self, bytes: &[u8]) -> Option<Arc<SharedMessage>> {
         // While a message is cached, no other allocation can have its address.
-        self.messages.iter().find(|message| message.has_at(0, bytes)).cloned()
+        self.messages
+            .iter()
+            .find(|message| message.has_at(0, bytes))
+            .cloned()
     }
 }
 

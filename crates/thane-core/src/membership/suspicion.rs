@@ -42,14 +42,26 @@ impl SuspicionTerms {
     pub(crate) fn new(mult: u32, max_mult: u32, interval: Duration, n: usize) -> Self {
         let k = mult.saturating_sub(2);
         // Expect no confirmations if there are too few other members to provide them.
-        let k = if n.saturating_sub(2) < k as usize { 0 } else { k };
+        let k = if n.saturating_sub(2) < k as usize {
+            0
+        } else {
+            k
+        };
         let min = suspicion_timeout(mult, n, interval);
-        Self { k, min, max: min * max_mult }
+        Self {
+            k,
+            min,
+            max: min * max_mult,
+        }
     }
 
     /// Switches to SWIM's fixed timeout, which is the minimum regardless of the number of accusers.
     pub(crate) fn fixed(self) -> Self {
-        Self { k: 0, max: self.min, ..self }
+        Self {
+            k: 0,
+            max: self.min,
+            ..self
+        }
     }
 
     /// The timeout if no confirmations arrive.
@@ -67,7 +79,16 @@ impl Suspicion {
         timer: TimerKey,
     ) -> Self {
         let SuspicionTerms { k, min, max } = terms;
-        Self { serial, accusers: vec![accuser], k, min, max, since: now, excused: Duration::ZERO, timer }
+        Self {
+            serial,
+            accusers: vec![accuser],
+            k,
+            min,
+            max,
+            since: now,
+            excused: Duration::ZERO,
+            timer,
+        }
     }
 
     /// Adds an accuser. Returns false if that does not shorten the timeout, because there are already enough accusers
@@ -114,8 +135,18 @@ impl Suspicion {
     }
 
     pub(crate) fn check_invariants(&self) {
-        assert!(self.confirmations() <= self.k, "{} confirmations of {}", self.confirmations(), self.k);
-        assert!(self.min <= self.max, "shortest {:?} over longest {:?}", self.min, self.max);
+        assert!(
+            self.confirmations() <= self.k,
+            "{} confirmations of {}",
+            self.confirmations(),
+            self.k
+        );
+        assert!(
+            self.min <= self.max,
+            "shortest {:?} over longest {:?}",
+            self.min,
+            self.max
+        );
     }
 }
 
@@ -128,7 +159,11 @@ mod tests {
 
     fn suspicion(k: u32) -> Suspicion {
         let timer = Timers::default().set(Time::ZERO, Timer::ProbeTick);
-        let terms = SuspicionTerms { k, min: MS(500), max: MS(2000) };
+        let terms = SuspicionTerms {
+            k,
+            min: MS(500),
+            max: MS(2000),
+        };
         Suspicion::new(0, "me".into(), terms, Time::ZERO, timer)
     }
 
@@ -139,15 +174,37 @@ mod tests {
         let cases: [Case<'_>; 6] = [
             ("nobody", &[], 2000),
             ("one", &[("me", false), ("foo", true)], 1250),
-            ("repetitions", &[("me", false), ("foo", true), ("foo", false), ("foo", false)], 1250),
+            (
+                "repetitions",
+                &[("me", false), ("foo", true), ("foo", false), ("foo", false)],
+                1250,
+            ),
             ("two", &[("me", false), ("foo", true), ("bar", true)], 811),
-            ("three", &[("me", false), ("foo", true), ("bar", true), ("baz", true)], 500),
-            ("enough", &[("me", false), ("foo", true), ("bar", true), ("baz", true), ("zoo", false)], 500),
+            (
+                "three",
+                &[("me", false), ("foo", true), ("bar", true), ("baz", true)],
+                500,
+            ),
+            (
+                "enough",
+                &[
+                    ("me", false),
+                    ("foo", true),
+                    ("bar", true),
+                    ("baz", true),
+                    ("zoo", false),
+                ],
+                500,
+            ),
         ];
         for (case, accusers, wanted_ms) in cases {
             let mut suspicion = suspicion(3);
             for (accuser, news) in accusers {
-                assert_eq!(suspicion.confirm(&Arc::from(*accuser)), *news, "{case}: {accuser}");
+                assert_eq!(
+                    suspicion.confirm(&Arc::from(*accuser)),
+                    *news,
+                    "{case}: {accuser}"
+                );
                 suspicion.check_invariants();
             }
             assert_eq!(suspicion.ends(), Time::ZERO + MS(wanted_ms), "{case}");
@@ -170,13 +227,25 @@ mod tests {
         suspicion.confirm(&"foo".into());
         suspicion.excuse(MS(1000));
         assert_eq!(suspicion.ends(), Time::ZERO + MS(1250 + 11_000));
-        assert_eq!(suspicion.total(), MS(1250), "the reported timeout excludes the pause");
+        assert_eq!(
+            suspicion.total(),
+            MS(1250),
+            "the reported timeout excludes the pause"
+        );
     }
 
     /// memberlist: `state.go`, suspectNode.
     #[test]
     fn small_clusters_expect_no_confirmations() {
-        for (mult, n, k) in [(4, 3, 0), (4, 4, 2), (5, 4, 0), (5, 5, 3), (1, 100, 0), (6, 5, 0), (6, 6, 4)] {
+        for (mult, n, k) in [
+            (4, 3, 0),
+            (4, 4, 2),
+            (5, 4, 0),
+            (5, 5, 3),
+            (1, 100, 0),
+            (6, 5, 0),
+            (6, 6, 4),
+        ] {
             let terms = SuspicionTerms::new(mult, 6, MS(1000), n);
             assert_eq!(terms.k, k, "mult {mult}, n {n}");
             let wanted = if k == 0 { terms.min } else { terms.min * 6 };

@@ -74,16 +74,23 @@ impl Table {
 
     /// Returns an entry without bumping the version, for changing fields that state exchanges do not carry.
     pub(crate) fn aside(&mut self, id: MemberId) -> &mut Entry {
-        self.place_mut(id).as_mut().expect("invariant: a member id in use refers to an entry")
+        self.place_mut(id)
+            .as_mut()
+            .expect("invariant: a member id in use refers to an entry")
     }
 
     /// Adds a member. As in memberlist, the detector considers it dead until its announcement has been accepted.
     pub(crate) fn add(&mut self, heard: &Announced<'_>, now: Time, rng: &mut Rng) -> MemberId {
-        debug_assert!(self.find(heard.name).is_none(), "{} is already in the table", heard.name);
+        debug_assert!(
+            self.find(heard.name).is_none(),
+            "{} is already in the table",
+            heard.name
+        );
         let identity = identify(self.interner.as_ref(), None, heard);
         let id = self.place(Entry::new(identity, now));
         let chunks = &self.chunks;
-        self.by_name.insert(heard.name, id, |id| name_in(chunks, id));
+        self.by_name
+            .insert(heard.name, id, |id| name_in(chunks, id));
         self.enter_ring(id, rng);
         id
     }
@@ -94,7 +101,8 @@ impl Table {
             only.reserve_exact(members.min(CHUNK_ENTRIES).saturating_sub(only.len()));
         }
         let chunks = &self.chunks;
-        self.by_name.expect(members.min(MEMBERS_MAX), |id| name_in(chunks, id));
+        self.by_name
+            .expect(members.min(MEMBERS_MAX), |id| name_in(chunks, id));
     }
 
     /// Updates a member's identity from an announcement.
@@ -112,7 +120,11 @@ impl Table {
             *self.slot_mut(id) = Some(entry);
             return id;
         }
-        if self.chunks.last().is_none_or(|chunk| chunk.len() == CHUNK_ENTRIES) {
+        if self
+            .chunks
+            .last()
+            .is_none_or(|chunk| chunk.len() == CHUNK_ENTRIES)
+        {
             self.chunks.push(Vec::new());
         }
         let last = self.chunks.len() - 1;
@@ -137,7 +149,11 @@ impl Table {
 
     /// Adds a member to the detector, as dead, at a random position in the ring.
     pub(crate) fn enter_ring(&mut self, id: MemberId, rng: &mut Rng) {
-        assert_eq!(self[id].state, State::Forgotten, "only a forgotten member enters the ring");
+        assert_eq!(
+            self[id].state,
+            State::Forgotten,
+            "only a forgotten member enters the ring"
+        );
         let last = self.ring.len();
         self.ring.push(id);
         let at = rng.below(last);
@@ -158,9 +174,14 @@ impl Table {
     /// almost every entry is a cache miss, and waiting for each in turn would dominate the cost.
     pub(crate) fn fetch<'a>(&self, names: impl Iterator<Item = &'a str>) {
         if self.len() >= FETCH_MEMBERS_MIN {
-            let entries = self.by_name.likely(names).into_iter().filter_map(|id| self.get(id));
+            let entries = self
+                .by_name
+                .likely(names)
+                .into_iter()
+                .filter_map(|id| self.get(id));
             // Touch the name too: lookups compare it, and it is a separate allocation.
-            let touch = |entry: &Entry| entry.incarnation ^ entry.name.bytes().next().map_or(0, u32::from);
+            let touch =
+                |entry: &Entry| entry.incarnation ^ entry.name.bytes().next().map_or(0, u32::from);
             std::hint::black_box(entries.fold(0, |sum, entry| sum ^ touch(entry)));
         }
     }
@@ -172,12 +193,16 @@ impl Table {
     /// Returns the entry for an ID that may no longer be in use.
     pub(crate) fn get(&self, id: MemberId) -> Option<&Entry> {
         let at = id.0 as usize;
-        self.chunks.get(at / CHUNK_ENTRIES)?.get(at % CHUNK_ENTRIES)?.as_ref()
+        self.chunks
+            .get(at / CHUNK_ENTRIES)?
+            .get(at % CHUNK_ENTRIES)?
+            .as_ref()
     }
 
     /// Returns the table's shared copy of a name, or allocates one for an unknown name.
     pub(crate) fn intern(&self, name: &str) -> Arc<str> {
-        self.find(name).map_or_else(|| Arc::from(name), |id| self[id].name.clone())
+        self.find(name)
+            .map_or_else(|| Arc::from(name), |id| self[id].name.clone())
     }
 
     /// All members, ordered by ID.
@@ -232,13 +257,19 @@ impl Table {
     pub(crate) fn set_state(&mut self, id: MemberId, state: State, now: Time) {
         assert_ne!(state, State::Forgotten);
         let entry = &mut self[id];
-        assert_ne!(entry.state, State::Forgotten, "{} is not in the ring", entry.name);
+        assert_ne!(
+            entry.state,
+            State::Forgotten,
+            "{} is not in the ring",
+            entry.name
+        );
         let was_live = entry.is_live();
         let was_suspect = entry.state == State::Suspect;
         entry.set_state(state, now);
         let is_live = entry.is_live();
         self.live = self.live + usize::from(is_live) - usize::from(was_live);
-        self.suspect = self.suspect + usize::from(state == State::Suspect) - usize::from(was_suspect);
+        self.suspect =
+            self.suspect + usize::from(state == State::Suspect) - usize::from(was_suspect);
     }
 
     /// Changes a member's status in Serf's view, and updates the lists.
@@ -259,14 +290,18 @@ impl Table {
             Some(Status::Alive) => self.status_alive += 1,
             Some(Status::Leaving) | None => {}
         }
-        self.with_status = self.with_status + usize::from(status.is_some()) - usize::from(before.is_some());
+        self.with_status =
+            self.with_status + usize::from(status.is_some()) - usize::from(before.is_some());
         let entry = &mut self[id];
         entry.status = status;
         if status.is_none() {
             entry.forget_measured();
         }
         // A failed member that is then reported as left keeps the time of its failure, as in Serf.
-        let going = matches!(status, Some(Status::Leaving | Status::Failed | Status::Left));
+        let going = matches!(
+            status,
+            Some(Status::Leaving | Status::Failed | Status::Left)
+        );
         if going && before != Some(Status::Failed) {
             entry.set_gone_since(now);
         }
@@ -274,7 +309,13 @@ impl Table {
 
     /// The detector forgets members that have been dead or left for longer than `window`, and shuffles its ring.
     /// `own` always stays.
-    pub(crate) fn forget_and_shuffle(&mut self, now: Time, window: Duration, own: MemberId, rng: &mut Rng) {
+    pub(crate) fn forget_and_shuffle(
+        &mut self,
+        now: Time,
+        window: Duration,
+        own: MemberId,
+        rng: &mut Rng,
+    ) {
         let mut ring = std::mem::take(&mut self.ring);
         ring.retain(|id| {
             let entry = &self[*id];
@@ -326,7 +367,12 @@ impl Table {
                 }
             }
         }
-        let mut all: Vec<MemberId> = self.ring.iter().copied().filter(|id| wanted(*id, &self[*id])).collect();
+        let mut all: Vec<MemberId> = self
+            .ring
+            .iter()
+            .copied()
+            .filter(|id| wanted(*id, &self[*id]))
+            .collect();
         for at in 0..k.min(all.len()) {
             let other = at + rng.below(all.len() - at);
             all.swap(at, other);
@@ -339,15 +385,36 @@ impl Table {
         let entries = || self.iter().map(|(_, entry)| entry);
         assert_eq!(self.len(), entries().count(), "members by name");
         assert!(
-            self.iter().all(|(id, entry)| self.find(&entry.name) == Some(id)),
+            self.iter()
+                .all(|(id, entry)| self.find(&entry.name) == Some(id)),
             "each name maps to its member"
         );
-        assert_eq!(self.live, entries().filter(|e| e.is_live()).count(), "live members");
-        assert_eq!(self.suspect, entries().filter(|e| e.state == State::Suspect).count(), "suspects");
-        assert_eq!(self.ring.len(), entries().filter(|e| e.state != State::Forgotten).count(), "ring");
-        assert_eq!(self.with_status, entries().filter(|e| e.status.is_some()).count(), "with status");
+        assert_eq!(
+            self.live,
+            entries().filter(|e| e.is_live()).count(),
+            "live members"
+        );
+        assert_eq!(
+            self.suspect,
+            entries().filter(|e| e.state == State::Suspect).count(),
+            "suspects"
+        );
+        assert_eq!(
+            self.ring.len(),
+            entries().filter(|e| e.state != State::Forgotten).count(),
+            "ring"
+        );
+        assert_eq!(
+            self.with_status,
+            entries().filter(|e| e.status.is_some()).count(),
+            "with status"
+        );
         for (list, status) in [(&self.failed, Status::Failed), (&self.left, Status::Left)] {
-            assert_eq!(list.len(), entries().filter(|e| e.status == Some(status)).count(), "{status} list");
+            assert_eq!(
+                list.len(),
+                entries().filter(|e| e.status == Some(status)).count(),
+                "{status} list"
+            );
             assert!(
                 list.iter().all(|id| self[*id].status == Some(status)),
                 "the {status} list has a member with another status"
@@ -361,7 +428,9 @@ impl Table {
 fn name_in(chunks: &[Vec<Option<Entry>>], id: MemberId) -> &str {
     let at = id.0 as usize;
     let entry = chunks[at / CHUNK_ENTRIES][at % CHUNK_ENTRIES].as_ref();
-    &entry.expect("invariant: the index refers only to existing members").name
+    &entry
+        .expect("invariant: the index refers only to existing members")
+        .name
 }
 
 /// Removes an element by moving the last element into its place, as Serf does.
@@ -375,12 +444,15 @@ impl Index<MemberId> for Table {
     type Output = Entry;
 
     fn index(&self, id: MemberId) -> &Entry {
-        self.get(id).expect("invariant: a member id in use refers to an entry")
+        self.get(id)
+            .expect("invariant: a member id in use refers to an entry")
     }
 }
 
 impl IndexMut<MemberId> for Table {
     fn index_mut(&mut self, id: MemberId) -> &mut Entry {
-        self.slot_mut(id).as_mut().expect("invariant: a member id in use refers to an entry")
+        self.slot_mut(id)
+            .as_mut()
+            .expect("invariant: a member id in use refers to an entry")
     }
 }

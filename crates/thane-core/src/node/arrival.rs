@@ -26,7 +26,11 @@ pub(super) struct Arrival {
 
 impl Arrival {
     pub(super) fn new(started: Time) -> Self {
-        Self { started, former_addr: None, is_unlisted: false }
+        Self {
+            started,
+            former_addr: None,
+            is_unlisted: false,
+        }
     }
 
     pub(super) fn former_addr(&self) -> Option<SocketAddr> {
@@ -53,17 +57,28 @@ impl Node {
     fn change_address(&mut self, addr: SocketAddr) {
         let mut config = self.cx.config.clone();
         let former = std::mem::replace(&mut config.advertise, addr);
-        for network in config.networks.iter_mut().filter(|network| network.addr == former) {
+        for network in config
+            .networks
+            .iter_mut()
+            .filter(|network| network.addr == former)
+        {
             network.addr = addr;
         }
         if let Some(error) = config.validate().err().into_iter().flatten().next() {
-            return self.cx.notice(Level::Error, Subsystem::Serf, "address_invalid", None, || {
-                format!("cannot advertise {addr} instead of {former}: {error}")
-            });
+            return self.cx.notice(
+                Level::Error,
+                Subsystem::Serf,
+                "address_invalid",
+                None,
+                || format!("cannot advertise {addr} instead of {former}: {error}"),
+            );
         }
         let own = &self.cx.table[self.cx.own];
-        let holder =
-            Holder::new(own.addr(), own.incarnation, (!own.meta.is_empty()).then_some(&own.meta[..]));
+        let holder = Holder::new(
+            own.addr(),
+            own.incarnation,
+            (!own.meta.is_empty()).then_some(&own.meta[..]),
+        );
         self.detector.own_meta = config.encode_meta(&config.tags).into();
         self.cx.config = config;
         self.cx.counters.address_changes += 1;

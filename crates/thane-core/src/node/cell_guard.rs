@@ -60,7 +60,10 @@ impl Node {
     }
 
     fn listed_in<'a>(&self, remote: &'a PushPull) -> impl Iterator<Item = Candidate<'a>> {
-        remote.nodes().flatten().filter_map(|record| Candidate::recorded(&record, self.cx.config.bind_port))
+        remote
+            .nodes()
+            .flatten()
+            .filter_map(|record| Candidate::recorded(&record, self.cx.config.bind_port))
     }
 
     fn is_us(&self, member: &Candidate<'_>) -> bool {
@@ -70,19 +73,27 @@ impl Node {
     /// Returns a veto if the list contains a live member of another cell.
     pub(super) fn objection_to(&self, remote: &PushPull) -> Option<Veto> {
         let own = self.cx.config.cell.as_ref()?;
-        let (name, theirs) = self.others_in(remote).find_map(|it| Some((it.name, own.other_in(it.meta)?)))?;
+        let (name, theirs) = self
+            .others_in(remote)
+            .find_map(|it| Some((it.name, own.other_in(it.meta)?)))?;
         let own_name = &self.cx.config.name;
         let ours = own.id();
-        Some(Veto::new(format!("{name} is in {theirs} and {own_name} is in {ours}; cells never merge")))
+        Some(Veto::new(format!(
+            "{name} is in {theirs} and {own_name} is in {ours}; cells never merge"
+        )))
     }
 
     /// Checks whether a list may be merged. A routine exchange within the cell is merged without the members of other
     /// cells, because Serf members list any node that has joined them.
     pub(super) fn guard_cell(&mut self, remote: &PushPull, join: bool) -> Result<(), Veto> {
-        let Some(veto) = self.objection_to(remote) else { return Ok(()) };
+        let Some(veto) = self.objection_to(remote) else {
+            return Ok(());
+        };
         let is_shared = |it: Candidate<'_>| {
             let entry = self.cx.table.find(it.name).map(|id| &self.cx.table[id]);
-            entry.is_some_and(|entry| entry.is_live() && entry.addr() == it.addr && entry.meta == it.meta)
+            entry.is_some_and(|entry| {
+                entry.is_live() && entry.addr() == it.addr && entry.meta == it.meta
+            })
         };
         if !join && self.others_in(remote).any(is_shared) {
             return Ok(());
@@ -93,7 +104,12 @@ impl Node {
     }
 
     /// Responds to a survey or to a list from another cell. Returns false for an ordinary exchange.
-    pub(super) fn answer_for_cell(&mut self, id: StreamId, peer: SocketAddr, remote: &PushPull) -> bool {
+    pub(super) fn answer_for_cell(
+        &mut self,
+        id: StreamId,
+        peer: SocketAddr,
+        remote: &PushPull,
+    ) -> bool {
         if self.cx.config.cell.is_none() {
             return false;
         }
@@ -108,9 +124,13 @@ impl Node {
                 // An error reply would show up in the peer's log.
                 None => PushPull::encode(false, 0, &[], &[], &mut reply),
             }
-            self.cx.notice(Level::Warn, Subsystem::Memberlist, "other_cell", None, || {
-                format!("refused the members of {peer}: {veto}")
-            });
+            self.cx.notice(
+                Level::Warn,
+                Subsystem::Memberlist,
+                "other_cell",
+                None,
+                || format!("refused the members of {peer}: {veto}"),
+            );
         } else {
             return false;
         }
@@ -124,34 +144,61 @@ impl Node {
         let mut record = Vec::new();
         let mut message = Vec::new();
         let own = &self.cx.table[self.cx.own];
-        encode_record(own.identity(), self.cx.proof_of(&own.name), incarnation, state, &mut record);
+        encode_record(
+            own.identity(),
+            self.cx.proof_of(&own.name),
+            incarnation,
+            state,
+            &mut record,
+        );
         PushPull::encode(false, 1, &record, &[], &mut message);
         message
     }
 
     /// Handles the reply to a survey. Members of another cell of the fleet are introduced to the layers.
-    pub(super) fn surveyed(&mut self, peer: SocketAddr, remote: &PushPull, joins: bool) -> Result<(), Veto> {
-        let (Some(veto), Some(own)) = (self.objection_to(remote), self.cx.config.cell.clone()) else {
+    pub(super) fn surveyed(
+        &mut self,
+        peer: SocketAddr,
+        remote: &PushPull,
+        joins: bool,
+    ) -> Result<(), Veto> {
+        let (Some(veto), Some(own)) = (self.objection_to(remote), self.cx.config.cell.clone())
+        else {
             return Ok(());
         };
-        let is_of_fleet =
-            |it: &Candidate<'_>| own.other_in(it.meta).is_some_and(|theirs| theirs.fleet == own.id().fleet);
+        let is_of_fleet = |it: &Candidate<'_>| {
+            own.other_in(it.meta)
+                .is_some_and(|theirs| theirs.fleet == own.id().fleet)
+        };
         let mut listed: Vec<_> = self.others_in(remote).collect();
-        let has_layer = |versions| Capabilities::announced(versions).has(Capabilities::layer(cell::LAYER));
+        let has_layer =
+            |versions| Capabilities::announced(versions).has(Capabilities::layer(cell::LAYER));
         if let [member] = &listed[..]
-            && remote.nodes().flatten().all(|record| has_layer(record.versions))
+            && remote
+                .nodes()
+                .flatten()
+                .all(|record| has_layer(record.versions))
         {
             self.moved_away(member, Path::PushPull(member.addr));
             if is_of_fleet(member) {
                 self.cx.fleet.has_met_other_cell = true;
-                self.layers.call(&mut self.cx, cell::LAYER, |it, cx| it.other_cell_met(cx, peer));
+                self.layers.call(&mut self.cx, cell::LAYER, |it, cx| {
+                    it.other_cell_met(cx, peer)
+                });
             }
         } else if joins {
             // A list from a Serf member does not show which of the listed members run Thane.
             listed.retain(is_of_fleet);
             self.cx.rng.shuffle(&mut listed);
             for member in listed.iter().take(REFERRALS_MAX) {
-                self.cx.dial(member.addr, Receiver::Anyone, Purpose::Survey { joins: false, op: None });
+                self.cx.dial(
+                    member.addr,
+                    Receiver::Anyone,
+                    Purpose::Survey {
+                        joins: false,
+                        op: None,
+                    },
+                );
             }
         }
         Err(veto)
@@ -160,7 +207,11 @@ impl Node {
     /// Checks that a contact joined by the cells layer still has a cell. It may have moved to a cluster without cells.
     pub(super) fn check_contact(&self, remote: &PushPull, op: Option<OpId>) -> Result<(), Veto> {
         let is_contact = op.is_some_and(|op| self.cx.fleet.joins.contains_key(&op));
-        if is_contact && self.others_in(remote).any(|it| CellId::announced(it.meta).is_none()) {
+        if is_contact
+            && self
+                .others_in(remote)
+                .any(|it| CellId::announced(it.meta).is_none())
+        {
             return Err(Veto::new("it no longer belongs to a cell"));
         }
         Ok(())
@@ -169,7 +220,9 @@ impl Node {
     /// Whether a state exchange that begins with a digest comes from another cell.
     pub(super) fn is_from_other_cell(&self, turn: &Turn) -> bool {
         self.cx.config.cell.as_ref().is_some_and(|own| {
-            turn.sections.iter().any(|(layer, theirs)| *layer == cell::LAYER && **theirs != own.fingerprint())
+            turn.sections
+                .iter()
+                .any(|(layer, theirs)| *layer == cell::LAYER && **theirs != own.fingerprint())
         })
     }
 
@@ -177,9 +230,15 @@ impl Node {
 
     /// Rejects an announcement from a member of another cell. Returns whether it was rejected.
     pub(super) fn refuses_for_cell(&mut self, alive: &Alive<'_>, via: Path) -> bool {
-        let Some(own) = &self.cx.config.cell else { return false };
-        let Some(theirs) = own.other_in(alive.meta.unwrap_or_default()) else { return false };
-        let Some(member) = Candidate::announced(alive, self.cx.config.bind_port) else { return false };
+        let Some(own) = &self.cx.config.cell else {
+            return false;
+        };
+        let Some(theirs) = own.other_in(alive.meta.unwrap_or_default()) else {
+            return false;
+        };
+        let Some(member) = Candidate::announced(alive, self.cx.config.bind_port) else {
+            return false;
+        };
         if self.is_us(&member) {
             // This node made the announcement in a previous run, when it was in another cell. It refutes the
             // announcement as usual.
@@ -187,16 +246,32 @@ impl Node {
         }
         if !self.moved_away(&member, via) {
             self.cx.counters.cell_merges_refused += 1;
-            self.cx.notice(Level::Warn, Subsystem::Memberlist, "other_cell", None, || {
-                format!("refused to admit {} at {}: it is in {theirs}", member.name, member.addr)
-            });
+            self.cx.notice(
+                Level::Warn,
+                Subsystem::Memberlist,
+                "other_cell",
+                None,
+                || {
+                    format!(
+                        "refused to admit {} at {}: it is in {theirs}",
+                        member.name, member.addr
+                    )
+                },
+            );
         }
         true
     }
 
     /// Marks a member as left if it has moved to another cell without leaving. Returns false if it is not in this cell.
     fn moved_away(&mut self, member: &Candidate<'_>, via: Path) -> bool {
-        let Some(id) = self.cx.table.find(member.name).filter(|id| *id != self.cx.own) else { return false };
+        let Some(id) = self
+            .cx
+            .table
+            .find(member.name)
+            .filter(|id| *id != self.cx.own)
+        else {
+            return false;
+        };
         let entry = &self.cx.table[id];
         if entry.addr() != member.addr {
             return false;
@@ -206,8 +281,13 @@ impl Node {
             return true;
         }
         if entry.is_live() {
-            let leave = Dead { incarnation: entry.incarnation, node: member.name, from: member.name };
-            self.detector.dead(&mut self.cx, &leave, Cause::SaidGoodbye { via }, via);
+            let leave = Dead {
+                incarnation: entry.incarnation,
+                node: member.name,
+                from: member.name,
+            };
+            self.detector
+                .dead(&mut self.cx, &leave, Cause::SaidGoodbye { via }, via);
         } else if entry.status == Some(Status::Failed) {
             self.cx.member_left(id, Cause::SaidGoodbye { via });
         }
@@ -228,22 +308,36 @@ impl Node {
         from: SocketAddr,
         messages: &[Result<Message<'_>, DecodeError>],
     ) -> bool {
-        let own = self.cx.config.cell.as_ref().filter(|_| self.cx.now < self.cx.fleet.quarantine_until);
+        let own = self
+            .cx
+            .config
+            .cell
+            .as_ref()
+            .filter(|_| self.cx.now < self.cx.fleet.quarantine_until);
         let Some(own) = own else { return false };
         let is_of_cell = |message: &Message<'_>| {
             matches!(message, Message::Alive(alive) if alive.node != self.cx.config.name
                 && CellId::announced(alive.meta.unwrap_or_default()) == Some(own.id()))
         };
-        let is_ack = |message: &Message<'_>| matches!(message, Message::Ack(_) | Message::ShortAck(_));
+        let is_ack =
+            |message: &Message<'_>| matches!(message, Message::Ack(_) | Message::ShortAck(_));
         if messages.iter().flatten().all(is_ack)
             || messages.iter().flatten().any(is_of_cell)
-            || self.cx.table.iter().any(|(_, entry)| entry.reached_at() == from)
+            || self
+                .cx
+                .table
+                .iter()
+                .any(|(_, entry)| entry.reached_at() == from)
         {
             return false;
         }
         self.cx.counters.cell_packets_quarantined += 1;
         self.cx.fleet.last_stranger = Some(from);
-        if messages.iter().flatten().any(|message| matches!(message, Message::ShortPing(_))) {
+        if messages
+            .iter()
+            .flatten()
+            .any(|message| matches!(message, Message::ShortPing(_)))
+        {
             let entry = &self.cx.table[self.cx.own];
             let (addr, addr_len) = ip_bytes(entry.ip);
             let mut message = Vec::new();
@@ -257,7 +351,8 @@ impl Node {
                 versions: &entry.versions,
             };
             alive.encode(&mut message);
-            self.cx.send(from, Receiver::Sender, Checksum::Omit, &[message]);
+            self.cx
+                .send(from, Receiver::Sender, Checksum::Omit, &[message]);
         }
         true
     }

@@ -87,7 +87,10 @@ pub(in crate::node) struct FailureDetector {
 
 impl FailureDetector {
     pub(in crate::node) fn new(own_meta: Bytes) -> Self {
-        Self { own_meta, ..Self::default() }
+        Self {
+            own_meta,
+            ..Self::default()
+        }
     }
 
     /// Returns the sizes of the tables that peers can fill: relayed pings, checks, watched members, trials, pings to
@@ -98,13 +101,16 @@ impl FailureDetector {
         let relayed = self.relayed_pings.len();
         let looks = self.looks.len();
         let reminded = self.reminded.len();
-        [relayed, looks, watched, trials, elsewhere, doubted, reminded]
+        [
+            relayed, looks, watched, trials, elsewhere, doubted, reminded,
+        ]
     }
 
     /// Returns whether this node took over its address so recently that members of another cluster may still gossip to
     /// the previous owner.
     pub(in crate::node) fn is_taken_for_another(&self, now: Time) -> bool {
-        self.taken_for_another.is_some_and(|last| now.since(last) < FORMER_OWNER)
+        self.taken_for_another
+            .is_some_and(|last| now.since(last) < FORMER_OWNER)
     }
 
     /// Checks that the detector's state is consistent, and that it matches this node's entry.
@@ -114,7 +120,10 @@ impl FailureDetector {
             self.sent_leave,
             "the local node is left if and only if it has sent its leave message"
         );
-        assert_eq!(own.incarnation, self.own_incarnation, "the table holds the last incarnation issued");
+        assert_eq!(
+            own.incarnation, self.own_incarnation,
+            "the table holds the last incarnation issued"
+        );
         if let Some(probe) = &self.prober.current {
             probe.check_invariants();
         }

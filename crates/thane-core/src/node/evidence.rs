@@ -17,19 +17,31 @@ const RELAYED_IN_A_ROW_MIN: u8 = 8;
 impl Node {
     /// Returns a member's most recent state changes, oldest first. At most eight are kept.
     pub fn evidence(&self, name: &str) -> Vec<Evidence> {
-        self.cx.table.find(name).map(|id| self.cx.table[id].evidence()).unwrap_or_default()
+        self.cx
+            .table
+            .find(name)
+            .map(|id| self.cx.table[id].evidence())
+            .unwrap_or_default()
     }
 
     /// Returns a member's most recent response to a probe by this node, if any.
     pub fn last_answer(&self, name: &str) -> Option<LastAnswer> {
         let answered = self.cx.table[self.cx.table.find(name)?].answered()?;
-        Some(LastAnswer { at: answered.at, rtt: answered.rtt(), way: answered.way })
+        Some(LastAnswer {
+            at: answered.at,
+            rtt: answered.rtt(),
+            way: answered.way,
+        })
     }
 
     /// Whether a member's recent responses to probes all arrived through other members, or late. Packets between the two
     /// hosts are then probably dropped in at least one direction.
     pub fn is_reached_only_indirectly(&self, name: &str) -> bool {
-        let answered = self.cx.table.find(name).and_then(|id| self.cx.table[id].answered());
+        let answered = self
+            .cx
+            .table
+            .find(name)
+            .and_then(|id| self.cx.table[id].answered());
         answered.is_some_and(|answered| answered.relayed_in_a_row >= RELAYED_IN_A_ROW_MIN)
     }
 
@@ -42,13 +54,24 @@ impl Node {
 
     /// Records the source of a join. A state exchange does not name its sender, so the list must have only one member.
     pub(super) fn note_join_source(&mut self, peer: SocketAddr, remote: &PushPull) {
-        let sender =
-            remote.nodes().flatten().next().filter(|_| remote.header.join && remote.header.nodes == 1);
-        let Some(sender) = sender.and_then(|record| Candidate::recorded(&record, self.cx.config.bind_port))
+        let sender = remote
+            .nodes()
+            .flatten()
+            .next()
+            .filter(|_| remote.header.join && remote.header.nodes == 1);
+        let Some(sender) =
+            sender.and_then(|record| Candidate::recorded(&record, self.cx.config.bind_port))
         else {
             return;
         };
-        let Some(id) = self.cx.table.find(sender.name).filter(|id| *id != self.cx.own) else { return };
+        let Some(id) = self
+            .cx
+            .table
+            .find(sender.name)
+            .filter(|id| *id != self.cx.own)
+        else {
+            return;
+        };
         let entry = &self.cx.table[id];
         let is_announced = [entry.addr().ip(), entry.reached_at().ip()].contains(&peer.ip());
         // On loopback, the system uses the same source address for every member.
@@ -66,8 +89,14 @@ impl Node {
 
     /// Returns a suspect's accusers, earliest first. The list is empty if the member is not suspect.
     pub fn accusers(&self, name: &str) -> Vec<Arc<str>> {
-        let suspicion = self.cx.table.find(name).and_then(|id| self.cx.table[id].suspicion());
-        suspicion.map(|suspicion| suspicion.accusers().to_vec()).unwrap_or_default()
+        let suspicion = self
+            .cx
+            .table
+            .find(name)
+            .and_then(|id| self.cx.table[id].suspicion());
+        suspicion
+            .map(|suspicion| suspicion.accusers().to_vec())
+            .unwrap_or_default()
     }
 
     /// Returns the result of the last digest comparison with another member. Returns `None` if there has been none,

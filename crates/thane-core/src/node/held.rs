@@ -24,7 +24,12 @@ impl Node {
     /// them. Repeated calls have no effect.
     pub fn handle_sends_held(&mut self, now: Time) {
         let since = self.cx.now;
-        self.cx.held.get_or_insert(Held { since, excused: Duration::ZERO, gossip: false, push_pull: false });
+        self.cx.held.get_or_insert(Held {
+            since,
+            excused: Duration::ZERO,
+            gossip: false,
+            push_pull: false,
+        });
         self.advance(now);
         // Members being checked cannot be pinged, and may not have received the last ping.
         self.detector.abandon_looks(&mut self.cx);

@@ -78,8 +78,16 @@ impl Node {
                 "the identity belongs to {name:?}, but this member is {own:?}"
             )));
         }
-        if mode == Mode::Off || !self.cx.config.abilities.has(Capabilities::layer(record::LAYER)) {
-            return Err(Error::invalid("identities need operator keys, and the mode optional or required"));
+        if mode == Mode::Off
+            || !self
+                .cx
+                .config
+                .abilities
+                .has(Capabilities::layer(record::LAYER))
+        {
+            return Err(Error::invalid(
+                "identities need operator keys, and the mode optional or required",
+            ));
         }
         if self.cx.identities.is_some() || self.cx.table.len() > 1 || !self.cx.streams.is_empty() {
             return Err(Error::conflict(
@@ -87,12 +95,20 @@ impl Node {
             ));
         }
         let token = identity.credential().record.clone();
-        self.cx.identities =
-            Some(Box::new(Identities::new(identity, mode == Mode::Required, self.cx.config.compression)?));
+        self.cx.identities = Some(Box::new(Identities::new(
+            identity,
+            mode == Mode::Required,
+            self.cx.config.compression,
+        )?));
         self.cx.config.abilities = self.cx.config.abilities | Capabilities::IDENTITY;
         self.merge_records(&[]);
         // After a change of the operator key, peers supply the record that was signed again.
-        if self.cx.identities.as_mut().is_some_and(|identities| identities.directory.offer(&token).is_ok()) {
+        if self
+            .cx
+            .identities
+            .as_mut()
+            .is_some_and(|identities| identities.directory.offer(&token).is_ok())
+        {
             self.share_token(&token.id);
         }
         self.announce_again();
@@ -103,7 +119,9 @@ impl Node {
     /// Switches between the modes optional and required.
     pub(crate) fn set_identity_mode(&mut self, mode: Mode) -> Result<(), Error> {
         let Some(identities) = self.cx.identities.as_mut().filter(|_| mode != Mode::Off) else {
-            return Err(Error::invalid("turning identities on or off needs a restart"));
+            return Err(Error::invalid(
+                "turning identities on or off needs a restart",
+            ));
         };
         let is_required = mode == Mode::Required;
         if std::mem::replace(&mut identities.is_required, is_required) == is_required {
@@ -119,16 +137,25 @@ impl Node {
                     self.cx.table[id].incarnation = proof.incarnation;
                 }
             }
-            let plain = self.cx.streams.keys().copied().filter(|id| !self.cx.is_secure(*id));
+            let plain = self
+                .cx
+                .streams
+                .keys()
+                .copied()
+                .filter(|id| !self.cx.is_secure(*id));
             self.close_streams(plain.collect(), "this node now requires identities");
             // Earlier releases may have dropped the signature on its way to some members.
             self.announce_again();
             self.greet_all();
             self.layers.tell_identities_required(&mut self.cx);
         }
-        self.cx.notice(Level::Info, Subsystem::Memberlist, "identity_mode", None, || {
-            format!("identities are now {mode}")
-        });
+        self.cx.notice(
+            Level::Info,
+            Subsystem::Memberlist,
+            "identity_mode",
+            None,
+            || format!("identities are now {mode}"),
+        );
         Ok(())
     }
 
@@ -150,15 +177,25 @@ impl Node {
     // ---- packets ----
 
     /// Handles a datagram that the driver has decrypted.
-    pub(crate) fn secure_packet_arrived(&mut self, from: SocketAddr, keys: StreamId, packet: Bytes) {
-        let Some(identities) = &mut self.cx.identities else { return };
+    pub(crate) fn secure_packet_arrived(
+        &mut self,
+        from: SocketAddr,
+        keys: StreamId,
+        packet: Bytes,
+    ) {
+        let Some(identities) = &mut self.cx.identities else {
+            return;
+        };
         let Some(pair) = identities.keys.get_mut(keys) else {
             return self.bad_packet_arrived(from, PacketFault::UnknownKey);
         };
         pair.seen_at = Some(from);
         // A member drops its keys for a peer that it no longer admits.
         identities.refusals.unresolved = None;
-        identities.sender = Some(Sender { peer: pair.peer.clone(), keys: Some(keys) });
+        identities.sender = Some(Sender {
+            peer: pair.peer.clone(),
+            keys: Some(keys),
+        });
         self.cx.counters.packets_received += 1;
         self.cx.counters.packet_bytes_received += (packet.len() + DATAGRAM_OVERHEAD) as u64;
         let opened = identities.uncompressed.open_packet(packet);
@@ -168,23 +205,35 @@ impl Node {
 
     /// Handles a datagram that the driver could not decrypt.
     pub(crate) fn bad_packet_arrived(&mut self, from: SocketAddr, fault: PacketFault) {
-        let Some(Identities { counters, .. }) = self.cx.identities.as_deref_mut() else { return };
+        let Some(Identities { counters, .. }) = self.cx.identities.as_deref_mut() else {
+            return;
+        };
         // Networks duplicate packets, and members restart, so only a forgery deserves a warning.
         let (counter, level, kind, problem) = match fault {
-            PacketFault::UnknownKey => {
-                (&mut counters.packets_unknown_key, Level::Debug, "packet_unknown_key", "its key is unknown")
-            }
-            PacketFault::Replayed => {
-                (&mut counters.packets_replayed, Level::Debug, "packet_replayed", "it has arrived before")
-            }
-            PacketFault::Forged => {
-                (&mut counters.packets_forged, Level::Warn, "packet_forged", "it failed authentication")
-            }
+            PacketFault::UnknownKey => (
+                &mut counters.packets_unknown_key,
+                Level::Debug,
+                "packet_unknown_key",
+                "its key is unknown",
+            ),
+            PacketFault::Replayed => (
+                &mut counters.packets_replayed,
+                Level::Debug,
+                "packet_replayed",
+                "it has arrived before",
+            ),
+            PacketFault::Forged => (
+                &mut counters.packets_forged,
+                Level::Warn,
+                "packet_forged",
+                "it failed authentication",
+            ),
         };
         *counter += 1;
-        self.cx.notice(level, Subsystem::Memberlist, kind, None, || {
-            format!("dropped a packet from {from}: {problem}")
-        });
+        self.cx
+            .notice(level, Subsystem::Memberlist, kind, None, || {
+                format!("dropped a packet from {from}: {problem}")
+            });
         if fault == PacketFault::UnknownKey {
             self.replace_unknown_keys(from);
         }
@@ -195,7 +244,8 @@ impl Node {
         if !self.cx.requires_identities() {
             return false;
         }
-        self.cx.count_identity(|counters| &mut counters.plain_packets_refused);
+        self.cx
+            .count_identity(|counters| &mut counters.plain_packets_refused);
         self.cx.notice(Level::Warn, Subsystem::Memberlist, "plain_packet_refused", None, || {
             format!("dropped a packet from {from}: identities are required, and it is not authenticated")
         });
@@ -206,12 +256,18 @@ impl Node {
 
     /// Passes records to the layer that verifies, stores and spreads them. The layer then updates the directory.
     fn merge_records(&mut self, records: &[Record]) {
-        self.layers.call(&mut self.cx, record::LAYER, |layer, cx| layer.merge_operator_records(cx, records));
+        self.layers.call(&mut self.cx, record::LAYER, |layer, cx| {
+            layer.merge_operator_records(cx, records)
+        });
     }
 
     /// Spreads the record of a token that a credential has introduced.
     fn share_token(&mut self, id: &PublicKey) {
-        let token = self.cx.identities.as_ref().and_then(|identities| identities.directory.token(id));
+        let token = self
+            .cx
+            .identities
+            .as_ref()
+            .and_then(|identities| identities.directory.token(id));
         let record = token.map(|token| token.record.clone());
         self.merge_records(record.as_slice());
     }
@@ -226,38 +282,68 @@ impl Node {
 
     /// Applies a change of the directory to all streams, keys and members.
     fn review_identities(&mut self) {
-        let Some(identities) = &mut self.cx.identities else { return };
+        let Some(identities) = &mut self.cx.identities else {
+            return;
+        };
         let revision = identities.directory.revision();
         if std::mem::replace(&mut self.gatekeeper.reviewed, revision) == revision {
             return;
         }
         identities.revision += 1;
         identities.refusals.own_ban = identities.own_refusal().filter(|reason| is_ban(*reason));
-        let Identities { directory, streams, keys, proofs, .. } = &**identities;
+        let Identities {
+            directory,
+            streams,
+            keys,
+            proofs,
+            ..
+        } = &**identities;
         // A peer whose role has changed gets the new role with its next handshake.
-        let is_outdated = |peer: &Peer| directory.role(&peer.name, &peer.admission) != Ok(peer.role);
-        let streams = streams.iter().filter(|(_, state)| state.peer.as_deref().is_some_and(is_outdated));
+        let is_outdated =
+            |peer: &Peer| directory.role(&peer.name, &peer.admission) != Ok(peer.role);
+        let streams = streams
+            .iter()
+            .filter(|(_, state)| state.peer.as_deref().is_some_and(is_outdated));
         let streams: Vec<_> = streams.map(|(id, _)| *id).collect();
-        let keys: Vec<_> = keys.iter().filter(|pair| is_outdated(&pair.peer)).map(|pair| pair.id).collect();
-        let banned =
-            proofs.iter().filter_map(|(name, it)| Some((name.clone(), directory.ban(name, &it.admission)?)));
+        let keys: Vec<_> = keys
+            .iter()
+            .filter(|pair| is_outdated(&pair.peer))
+            .map(|pair| pair.id)
+            .collect();
+        let banned = proofs
+            .iter()
+            .filter_map(|(name, it)| Some((name.clone(), directory.ban(name, &it.admission)?)));
         let banned: Vec<_> = banned.collect();
         self.close_streams(streams, "the operator has changed or revoked its identity");
         for id in keys {
             self.cx.drop_keys(id);
         }
         for (name, reason) in banned {
-            let Some(id) = self.cx.table.find(&name) else { continue };
+            let Some(id) = self.cx.table.find(&name) else {
+                continue;
+            };
             if id == self.cx.own {
-                self.cx.notice(Level::Error, Subsystem::Memberlist, "identity_revoked", None, || {
-                    format!("other members no longer admit this node: {reason}")
-                });
-            } else if self.cx.table[id].status.is_some_and(|status| status != Status::Left) {
-                self.cx.count_identity(|counters| &mut counters.members_expelled);
+                self.cx.notice(
+                    Level::Error,
+                    Subsystem::Memberlist,
+                    "identity_revoked",
+                    None,
+                    || format!("other members no longer admit this node: {reason}"),
+                );
+            } else if self.cx.table[id]
+                .status
+                .is_some_and(|status| status != Status::Left)
+            {
+                self.cx
+                    .count_identity(|counters| &mut counters.members_expelled);
                 let member = Some(name.clone());
-                self.cx.notice(Level::Warn, Subsystem::Memberlist, "member_expelled", member, || {
-                    format!("removing {name} from the cluster: {reason}")
-                });
+                self.cx.notice(
+                    Level::Warn,
+                    Subsystem::Memberlist,
+                    "member_expelled",
+                    member,
+                    || format!("removing {name} from the cluster: {reason}"),
+                );
                 self.detector.expel(&mut self.cx, id, Cause::Revoked);
             }
         }

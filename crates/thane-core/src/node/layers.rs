@@ -12,8 +12,15 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the layer does not exist or rejects the command.
-    pub fn command_layer(&mut self, now: Time, layer: u8, command: &[u8]) -> Result<Bytes, CommandError> {
-        self.ask_layer(now, layer, |target, cx| target.command(cx, command).map_err(CommandError::Layer))
+    pub fn command_layer(
+        &mut self,
+        now: Time,
+        layer: u8,
+        command: &[u8],
+    ) -> Result<Bytes, CommandError> {
+        self.ask_layer(now, layer, |target, cx| {
+            target.command(cx, command).map_err(CommandError::Layer)
+        })
     }
 
     /// Makes the built-in layers report [`CommandError::Typed`], which has a kind, instead of [`CommandError::Layer`].
@@ -53,7 +60,9 @@ impl Node {
     pub fn handle_kept(&mut self, now: Time, layer: u8, record: u64, result: Result<(), String>) {
         self.advance(now);
         if self.layers.finish_record(layer, record) {
-            self.layers.call(&mut self.cx, layer, |layer, cx| layer.on_persisted(cx, record, result));
+            self.layers.call(&mut self.cx, layer, |layer, cx| {
+                layer.on_persisted(cx, record, result)
+            });
         }
         self.settle();
     }

@@ -41,14 +41,34 @@ impl Node {
         let (event_times, event_bytes) = self.serf.user_events.buffer().held();
         let [remembered, asked, unanswered] = self.serf.queries.held();
         let [spreading, timers, keeping] = self.layers.held();
-        let [relayed, looks, watched, trials, elsewhere, doubted, reminded] = self.detector.held();
+        let [
+            relayed,
+            looks,
+            watched,
+            trials,
+            elsewhere,
+            doubted,
+            reminded,
+        ] = self.detector.held();
         let (lost, lost_asked) = self.serf.lost.held();
         let of_identities = self.cx.identities.as_ref().map(|identities| {
             [
                 ("datagram keys", identities.keys.len(), KEYS_MAX),
-                ("handshakes for keys", identities.waiting.len(), HANDSHAKES_MAX),
-                ("addresses with a known transport", identities.hints.len(), HINTS_MAX),
-                ("announcements without their token", self.gatekeeper.held(), HELD_MAX),
+                (
+                    "handshakes for keys",
+                    identities.waiting.len(),
+                    HANDSHAKES_MAX,
+                ),
+                (
+                    "addresses with a known transport",
+                    identities.hints.len(),
+                    HINTS_MAX,
+                ),
+                (
+                    "announcements without their token",
+                    self.gatekeeper.held(),
+                    HELD_MAX,
+                ),
             ]
         });
         [
@@ -57,27 +77,63 @@ impl Node {
             ("queued intents", self.cx.intents.len(), surge),
             ("queued user events", self.cx.events.len(), surge),
             ("queued queries", self.cx.queries.len(), surge),
-            ("inbound streams", self.inbound_streams(), INBOUND_STREAMS_MAX),
+            (
+                "inbound streams",
+                self.inbound_streams(),
+                INBOUND_STREAMS_MAX,
+            ),
             ("tunnels", self.cx.tunnels.open.len(), TUNNELS_MAX),
             ("pings relayed for others", relayed, RELAYED_PINGS_MAX),
             ("looks", looks, LOOKS_MAX),
             ("observers", self.observers().len(), OBSERVERS_MAX),
-            ("verifications", self.detector.verifications.len(), VERIFICATIONS_MAX + OBSERVERS),
+            (
+                "verifications",
+                self.detector.verifications.len(),
+                VERIFICATIONS_MAX + OBSERVERS,
+            ),
             ("unreachable marks", self.cx.marks.len(), MEMBERS_MAX),
             ("members watched", watched, WATCHED_MAX),
             ("trials", trials, TRIALS_MAX),
-            ("members asked at another address", elsewhere, ASKED_ELSEWHERE_MAX),
+            (
+                "members asked at another address",
+                elsewhere,
+                ASKED_ELSEWHERE_MAX,
+            ),
             ("members whose address is doubted", doubted, DOUBTED_MAX),
-            ("connections of looks", self.cx.look_streams(), LOOK_STREAMS_MAX),
-            ("members to be pruned", self.cx.awaiting_prune.len(), MEMBERS_MAX),
+            (
+                "connections of looks",
+                self.cx.look_streams(),
+                LOOK_STREAMS_MAX,
+            ),
+            (
+                "members to be pruned",
+                self.cx.awaiting_prune.len(),
+                MEMBERS_MAX,
+            ),
             ("members reminded", reminded, REMINDED_MAX),
-            ("remembered intents", self.cx.recent_intents.len(), RECENT_INTENTS_MAX),
-            ("remembered times of user events", event_times, self.cx.config.event_buffer_size),
-            ("bytes of remembered user events", event_bytes, EVENT_BUFFER_BYTES_MAX),
+            (
+                "remembered intents",
+                self.cx.recent_intents.len(),
+                RECENT_INTENTS_MAX,
+            ),
+            (
+                "remembered times of user events",
+                event_times,
+                self.cx.config.event_buffer_size,
+            ),
+            (
+                "bytes of remembered user events",
+                event_bytes,
+                EVENT_BUFFER_BYTES_MAX,
+            ),
             ("remembered queries", remembered, QUERIES_REMEMBERED_MAX),
             ("queries under way", asked, ASKED_MAX),
             ("unanswered queries", unanswered, UNANSWERED_MAX),
-            ("key rings to be written", self.serf.persisting.len(), PERSISTING_MAX),
+            (
+                "key rings to be written",
+                self.serf.persisting.len(),
+                PERSISTING_MAX,
+            ),
             ("messages of one layer", spreading, SPREADING_MAX),
             ("timers of one layer", timers, TIMERS_MAX),
             ("records of one layer to be written", keeping, KEEPING_MAX),

@@ -24,7 +24,11 @@ impl Node {
         }
     }
 
-    pub(super) fn packet_opened(&mut self, from: SocketAddr, opened: Result<OpenedPacket, PacketError>) {
+    pub(super) fn packet_opened(
+        &mut self,
+        from: SocketAddr,
+        opened: Result<OpenedPacket, PacketError>,
+    ) {
         match opened {
             Ok(opened) => {
                 self.cx.tunnels.last_datagram = self.cx.now;
@@ -39,16 +43,24 @@ impl Node {
         for error in &opened.dropped {
             self.cx.packet_dropped(from, error);
         }
-        let messages: Vec<_> = opened.messages.iter().map(|message| Message::decode(message)).collect();
+        let messages: Vec<_> = opened
+            .messages
+            .iter()
+            .map(|message| Message::decode(message))
+            .collect();
         if messages.len() > 1 {
-            self.cx.table.fetch(messages.iter().flatten().filter_map(whom));
+            self.cx
+                .table
+                .fetch(messages.iter().flatten().filter_map(whom));
         }
         self.cx.fleet.withholds_gossip = self.is_quarantined(from, &messages);
         let is_for_another = self.is_for_another(from, &messages)
             || self.cx.fleet.withholds_gossip
             || self.is_from_lost_member(&messages);
         if !is_for_another {
-            self.detector.reach.packet_arrived(&self.cx, from, &messages);
+            self.detector
+                .reach
+                .packet_arrived(&self.cx, from, &messages);
         }
         for message in messages {
             if !is_for_another || message.as_ref().is_ok_and(|message| !is_gossip(message)) {
@@ -64,14 +76,22 @@ impl Node {
     /// Returns whether a packet is meant for the previous owner of this node's address, in which case its gossip may
     /// belong to another cluster. Such a packet comes from an unknown sender, and either pings a different name, or
     /// contains no ping but follows other recent packets that pinged a different name.
-    fn is_for_another(&mut self, from: SocketAddr, messages: &[Result<Message<'_>, DecodeError>]) -> bool {
+    fn is_for_another(
+        &mut self,
+        from: SocketAddr,
+        messages: &[Result<Message<'_>, DecodeError>],
+    ) -> bool {
         let own = short_name(&self.cx.table[self.cx.own].name);
         let targets: Vec<_> = messages.iter().flatten().filter_map(names_target).collect();
         let names_another = targets.iter().any(|target| *target != own);
         let is_doubtful =
             names_another || targets.is_empty() && self.detector.is_taken_for_another(self.cx.now);
         if !is_doubtful
-            || self.cx.table.iter().any(|(_, entry)| entry.is_live() && entry.reached_at() == from)
+            || self
+                .cx
+                .table
+                .iter()
+                .any(|(_, entry)| entry.is_live() && entry.reached_at() == from)
         {
             return false;
         }
@@ -83,8 +103,7 @@ impl Node {
 
     /// Returns whether a packet responds to a ping of a reaped member. Its sender may be a namesake in another cluster.
     fn is_from_lost_member(&self, messages: &[Result<Message<'_>, DecodeError>]) -> bool {
-        let is_awaited =
-            |message: &Message<'_>| matches!(message, Message::Ack(ack) if self.serf.lost.awaits(ack.seq));
+        let is_awaited = |message: &Message<'_>| matches!(message, Message::Ack(ack) if self.serf.lost.awaits(ack.seq));
         self.cx.guards_reconnects() && messages.iter().flatten().any(is_awaited)
     }
 
@@ -93,9 +112,10 @@ impl Node {
         let decoded = match message {
             Ok(decoded) => decoded,
             Err(error) => {
-                self.cx.drop_message(Subsystem::Memberlist, "message_dropped", || {
-                    format!("dropped a message from {from}: {error}")
-                });
+                self.cx
+                    .drop_message(Subsystem::Memberlist, "message_dropped", || {
+                        format!("dropped a message from {from}: {error}")
+                    });
                 return;
             }
         };
@@ -107,12 +127,14 @@ impl Node {
             // The relayed ack would carry gossip.
             Message::IndirectPing(_) if self.cx.fleet.withholds_gossip => {}
             Message::IndirectPing(request) => {
-                self.detector.indirect_ping_arrived(&mut self.cx, from, &request);
+                self.detector
+                    .indirect_ping_arrived(&mut self.cx, from, &request);
             }
             Message::Ack(ack) => self.ack_arrived(&ack),
             Message::Nack(nack) => self.detector.nack_arrived(from, nack.seq),
             Message::Alive(alive) => self.announced(&alive, via),
-            Message::Suspect(suspect) if self.detector.is_complaint(&mut self.cx, &suspect, &via) => {}
+            Message::Suspect(suspect)
+                if self.detector.is_complaint(&mut self.cx, &suspect, &via) => {}
             Message::Suspect(suspect) => {
                 let cause = Cause::Accused {
                     by: self.cx.table.intern(suspect.from),
@@ -134,27 +156,39 @@ impl Node {
                     Cause::SaidGoodbye { via }
                 } else {
                     let by = self.cx.table.intern(dead.from);
-                    Cause::DeclaredDead { by, incarnation: dead.incarnation, via }
+                    Cause::DeclaredDead {
+                        by,
+                        incarnation: dead.incarnation,
+                        via,
+                    }
                 };
                 self.detector.dead(&mut self.cx, &dead, cause, via);
             }
-            Message::Layer(LayerMessage { layer: SPOT_CHECK_LAYER, message })
-                if self.cx.sender().is_some() =>
-            {
+            Message::Layer(LayerMessage {
+                layer: SPOT_CHECK_LAYER,
+                message,
+            }) if self.cx.sender().is_some() => {
                 self.spot_check_arrived(from, message);
             }
             Message::Layer(message) => self.layers.message_arrived(&mut self.cx, from, message),
-            Message::ShortPing(ping) => FailureDetector::short_ping_arrived(&mut self.cx, from, ping),
+            Message::ShortPing(ping) => {
+                FailureDetector::short_ping_arrived(&mut self.cx, from, ping)
+            }
             Message::ShortAck(ack) => self.short_ack_arrived(ack),
-            Message::Heartbeat(heartbeat) => self.detector.heartbeat_arrived(&mut self.cx, heartbeat),
+            Message::Heartbeat(heartbeat) => {
+                self.detector.heartbeat_arrived(&mut self.cx, heartbeat)
+            }
             Message::Report(report) => self.detector.report_arrived(&mut self.cx, from, &report),
             Message::User(payload) => {
-                self.cx.measure(Measure::MessageReceived, payload.len() as f64);
+                self.cx
+                    .measure(Measure::MessageReceived, payload.len() as f64);
                 self.serf_message(payload, via);
             }
-            other => self.cx.drop_message(Subsystem::Memberlist, "message_dropped", || {
-                format!("dropped a message from {from}: {other:?} does not belong in a packet")
-            }),
+            other => self
+                .cx
+                .drop_message(Subsystem::Memberlist, "message_dropped", || {
+                    format!("dropped a message from {from}: {other:?} does not belong in a packet")
+                }),
         }
     }
 
@@ -163,7 +197,9 @@ impl Node {
         if self.refuses_for_cell(alive, via) {
             return;
         }
-        let Some(vouched) = self.vouch_for(alive, via) else { return };
+        let Some(vouched) = self.vouch_for(alive, via) else {
+            return;
+        };
         let announcement = self.detector.alive(&mut self.cx, alive, vouched, via);
         if announcement.is_first {
             self.joins_meet(alive.node, via);
@@ -182,7 +218,9 @@ impl Node {
         if self.detector.holder_answered(&mut self.cx, ack.seq) {
             self.contest_name();
         } else if !self.serf.lost.answered(&mut self.cx, ack.seq)
-            && !self.detector.look_answered(&mut self.cx, ack.seq, AnswerWay::Direct)
+            && !self
+                .detector
+                .look_answered(&mut self.cx, ack.seq, AnswerWay::Direct)
             && !self.detector.verification_acked(&mut self.cx, ack.seq)
             && !self.detector.trial_answered(&mut self.cx, ack.seq)
             && !self.detector.answered_elsewhere(&mut self.cx, ack.seq)
@@ -217,8 +255,13 @@ fn names_target(message: &Message<'_>) -> Option<u32> {
 
 /// The member whose entry this message will access.
 fn whom<'a>(message: &Message<'a>) -> Option<&'a str> {
-    let Message::User(payload) = message else { return message.about() };
-    if !matches!(payload.first(), Some(&(serf::kind::JOIN | serf::kind::LEAVE))) {
+    let Message::User(payload) = message else {
+        return message.about();
+    };
+    if !matches!(
+        payload.first(),
+        Some(&(serf::kind::JOIN | serf::kind::LEAVE))
+    ) {
         return None;
     }
     match SerfMessage::decode(payload) {

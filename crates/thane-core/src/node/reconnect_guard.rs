@@ -81,13 +81,20 @@ impl Node {
         let purpose = if !self.cx.guards_reconnects() || is_contact || payload == Some(REMEMBERED) {
             self.cx.join_purpose(op)
         } else {
-            Purpose::Inspect { required: self.requirement_for(peer, target), op }
+            Purpose::Inspect {
+                required: self.requirement_for(peer, target),
+                op,
+            }
         };
         self.cx.dial(peer, Receiver::Sender, purpose);
     }
 
     fn requirement_for(&self, peer: SocketAddr, target: &str) -> Requirement {
-        let is_live = self.cx.table.find(target).is_some_and(|id| self.cx.table[id].is_live());
+        let is_live = self
+            .cx
+            .table
+            .find(target)
+            .is_some_and(|id| self.cx.table[id].is_live());
         let listed = self.cx.table.iter().map(|(_, entry)| &entry.name);
         let knows_others = listed
             .chain(self.earlier_names())
@@ -115,7 +122,8 @@ impl Node {
             .difference_from(peer, remote, &seeds, required)
             .filter(|_| self.objection_to(remote).is_none());
         let Some(difference) = difference else {
-            self.cx.dial(peer, Receiver::Sender, self.cx.join_purpose(op));
+            self.cx
+                .dial(peer, Receiver::Sender, self.cx.join_purpose(op));
             return;
         };
         if let Some(op) = op.filter(|_| seeds.is_resolving) {
@@ -145,10 +153,15 @@ impl Node {
         let overlap = self.overlap_with(peer, remote);
         // A member that has just moved is a namesake for a moment, and a second reassigned address looks like a shared
         // member. A tie counts as a different cluster, because a reconnection is retried and a merge cannot be undone.
-        if let Some(namesake) =
-            overlap.namesakes.first().filter(|_| overlap.namesakes.len() >= overlap.shared)
+        if let Some(namesake) = overlap
+            .namesakes
+            .first()
+            .filter(|_| overlap.namesakes.len() >= overlap.shared)
         {
-            return Some(format!("it knows a different {}, at {}", namesake.name, namesake.addr));
+            return Some(format!(
+                "it knows a different {}, at {}",
+                namesake.name, namesake.addr
+            ));
         }
         if overlap.shared > 0 {
             return None;
@@ -162,30 +175,42 @@ impl Node {
             return Some(format!("it has other voters: {}", seeds.voters.join(", ")));
         }
         let has_no_seeds = seeds.addrs.is_empty() && !seeds.is_resolving;
-        let is_seed = self.resolved_seeds().any(|addr| self.cx.is_own_address(addr));
+        let is_seed = self
+            .resolved_seeds()
+            .any(|addr| self.cx.is_own_address(addr));
         let difference = match required {
             Requirement::NoNamesakes => return None,
-            Requirement::SharedMember if overlap.live == 0 || self.is_named_in(remote) => return None,
+            Requirement::SharedMember if overlap.live == 0 || self.is_named_in(remote) => {
+                return None;
+            }
             Requirement::SharedMember => "this node knows none of its other members",
-            Requirement::CommonSeeds { .. } if self.shares_seeds(peer, seeds, &overlap) => return None,
+            Requirement::CommonSeeds { .. } if self.shares_seeds(peer, seeds, &overlap) => {
+                return None;
+            }
             Requirement::CommonSeeds { has_live_seed }
                 if overlap.has_peer_left && (has_live_seed || is_seed) =>
             {
                 "it has left this one"
             }
             // The first member of a cluster often has no seeds, and may have restarted without its disk.
-            Requirement::CommonSeeds { has_live_seed: false }
-                if self.is_named_in(remote) || has_no_seeds && (overlap.live == 0 || overlap.knows_peer) =>
+            Requirement::CommonSeeds {
+                has_live_seed: false,
+            } if self.is_named_in(remote)
+                || has_no_seeds && (overlap.live == 0 || overlap.knows_peer) =>
             {
                 return None;
             }
-            Requirement::CommonSeeds { .. } if has_no_seeds && overlap.live == 0 && overlap.knows_peer => {
+            Requirement::CommonSeeds { .. }
+                if has_no_seeds && overlap.live == 0 && overlap.knows_peer =>
+            {
                 return None;
             }
             Requirement::CommonSeeds { .. } if has_no_seeds => {
                 "it reports no seeds, and shares no member with this node"
             }
-            Requirement::CommonSeeds { .. } => "it has other seeds, and shares no member with this node",
+            Requirement::CommonSeeds { .. } => {
+                "it has other seeds, and shares no member with this node"
+            }
         };
         Some(difference.to_owned())
     }
@@ -195,35 +220,62 @@ impl Node {
     /// A common address inside the peer's cluster is not enough by itself: the other cluster may have taken that address over
     /// from one of this node's seeds.
     fn shares_seeds(&self, peer: SocketAddr, seeds: &PeerSeeds, overlap: &Overlap<'_>) -> bool {
-        let theirs: BTreeSet<SocketAddr> = seeds.addrs.iter().filter_map(|addr| addr.parse().ok()).collect();
-        let (common, only_ours): (Vec<_>, Vec<_>) =
-            self.resolved_seeds().partition(|addr| theirs.contains(addr));
+        let theirs: BTreeSet<SocketAddr> = seeds
+            .addrs
+            .iter()
+            .filter_map(|addr| addr.parse().ok())
+            .collect();
+        let (common, only_ours): (Vec<_>, Vec<_>) = self
+            .resolved_seeds()
+            .partition(|addr| theirs.contains(addr));
         // Some lists name all seeds except the node itself.
         let has_all = !common.is_empty() && only_ours.iter().all(|addr| *addr == peer);
         // Another member had this address, so a longer list more likely belongs to another cluster.
-        let is_suspicious = !overlap.knows_peer && self.knew_address(peer) && theirs.len() > common.len();
-        has_all && !is_suspicious || common.iter().any(|addr| *addr != peer && !overlap.addrs.contains(addr))
+        let is_suspicious =
+            !overlap.knows_peer && self.knew_address(peer) && theirs.len() > common.len();
+        has_all && !is_suspicious
+            || common
+                .iter()
+                .any(|addr| *addr != peer && !overlap.addrs.contains(addr))
     }
 
     fn knew_address(&self, addr: SocketAddr) -> bool {
-        self.knew_member_at(addr) || self.cx.table.iter().any(|(_, entry)| entry.reached_at() == addr)
+        self.knew_member_at(addr)
+            || self
+                .cx
+                .table
+                .iter()
+                .any(|(_, entry)| entry.reached_at() == addr)
     }
 
     fn overlap_with<'a>(&self, peer: SocketAddr, remote: &'a PushPull) -> Overlap<'a> {
         let mut overlap = Overlap::default();
         let records = remote.nodes().flatten();
-        for member in records.filter_map(|record| Candidate::recorded(&record, self.cx.config.bind_port)) {
-            let route = networks::route(&self.cx.config.networks, member.meta).map(|(_network, addr)| addr);
+        for member in
+            records.filter_map(|record| Candidate::recorded(&record, self.cx.config.bind_port))
+        {
+            let route =
+                networks::route(&self.cx.config.networks, member.meta).map(|(_network, addr)| addr);
             let is_at = |addr: SocketAddr| addr == member.addr || Some(addr) == route;
             let is_live = matches!(member.state, State::Alive | State::Suspect);
-            overlap.addrs.extend(route.into_iter().chain([member.addr]).filter(|_| is_live));
+            overlap
+                .addrs
+                .extend(route.into_iter().chain([member.addr]).filter(|_| is_live));
             if is_at(peer) {
-                let status = self.cx.table.find(member.name).and_then(|id| self.cx.table[id].status);
+                let status = self
+                    .cx
+                    .table
+                    .find(member.name)
+                    .and_then(|id| self.cx.table[id].status);
                 overlap.knows_peer |= self.remembers(member.name, is_at);
                 overlap.has_peer_left |= status == Some(Status::Left);
                 continue;
             }
-            let is_live_here = self.cx.table.find(member.name).is_some_and(|id| self.cx.table[id].is_live());
+            let is_live_here = self
+                .cx
+                .table
+                .find(member.name)
+                .is_some_and(|id| self.cx.table[id].is_live());
             overlap.live += usize::from(is_live);
             if self.remembers(member.name, is_at) {
                 overlap.shared += 1;
@@ -237,8 +289,13 @@ impl Node {
     /// Whether a peer lists this node's name in any status. A state exchange has no address for a member that failed
     /// more than a few seconds ago.
     fn is_named_in(&self, remote: &PushPull) -> bool {
-        let Ok(SerfMessage::PushPull(state)) = SerfMessage::decode(&remote.user_state) else { return false };
-        state.status_ltimes.iter().any(|(name, _)| *name == self.cx.config.name)
+        let Ok(SerfMessage::PushPull(state)) = SerfMessage::decode(&remote.user_state) else {
+            return false;
+        };
+        state
+            .status_ltimes
+            .iter()
+            .any(|(name, _)| *name == self.cx.config.name)
     }
 
     /// Whether the last address that this node has for a member matches. For this node's own name, the address before
@@ -246,10 +303,20 @@ impl Node {
     fn remembers(&self, name: &str, matches: impl Fn(SocketAddr) -> bool) -> bool {
         match self.cx.table.find(name).map(|id| &self.cx.table[id]) {
             Some(entry) => {
-                let former = self.arrival.former_addr().filter(|_| name == self.cx.config.name);
-                [entry.addr(), entry.reached_at()].into_iter().chain(former).any(matches)
+                let former = self
+                    .arrival
+                    .former_addr()
+                    .filter(|_| name == self.cx.config.name);
+                [entry.addr(), entry.reached_at()]
+                    .into_iter()
+                    .chain(former)
+                    .any(matches)
             }
-            None => self.earlier_addr(name).into_iter().chain(self.serf.lost.addr_of(name)).any(matches),
+            None => self
+                .earlier_addr(name)
+                .into_iter()
+                .chain(self.serf.lost.addr_of(name))
+                .any(matches),
         }
     }
 
@@ -258,9 +325,10 @@ impl Node {
     /// Whether this node remembers the sender of a TCP ping.
     pub(super) fn remembers_sender(&self, peer: SocketAddr, ping: &Ping<'_>) -> bool {
         // A member with several networks sends no address.
-        let source =
-            ip_from_bytes(ping.source_addr).map(|ip| SocketAddr::new(ip.to_canonical(), ping.source_port));
-        let matches = |addr: SocketAddr| source.map_or(addr.ip() == peer.ip(), |source| addr == source);
+        let source = ip_from_bytes(ping.source_addr)
+            .map(|ip| SocketAddr::new(ip.to_canonical(), ping.source_port));
+        let matches =
+            |addr: SocketAddr| source.map_or(addr.ip() == peer.ip(), |source| addr == source);
         self.cx.guards_reconnects()
             && ping.source_node != self.cx.config.name
             && self.remembers(ping.source_node, matches)
@@ -268,14 +336,24 @@ impl Node {
 
     /// Whether a state exchange is an inspection, which must not count as contact with a cluster.
     pub(super) fn is_inspection(&self, remote: &PushPull) -> bool {
-        self.cx.guards_reconnects() && remote.header.nodes == 0 && remote.user_state == empty_serf_state()
+        self.cx.guards_reconnects()
+            && remote.header.nodes == 0
+            && remote.user_state == empty_serf_state()
     }
 
     /// Responds to a visit with this node's members and seeds.
     pub(super) fn answer_visit(&mut self, id: StreamId) {
         let current = self.refresh_seeds();
-        let addrs = current.iter().flatten().map(SocketAddr::to_string).collect();
-        let seeds = PeerSeeds { is_resolving: current.is_none(), addrs, voters: self.active_voters() };
+        let addrs = current
+            .iter()
+            .flatten()
+            .map(SocketAddr::to_string)
+            .collect();
+        let seeds = PeerSeeds {
+            is_resolving: current.is_none(),
+            addrs,
+            voters: self.active_voters(),
+        };
         let message = self.state_with(false, &trailer::encode(Trailer::Seeds, &seeds));
         self.cx.write_records(id, Role::Acceptor, &message);
     }

@@ -34,13 +34,17 @@ const HTTP_METHODS: &str = "GET HEAD POST PUT DELETE OPTIONS PATCH CONNECT PRI "
 
 impl Node {
     pub(super) fn stream_connected(&mut self, id: StreamId) {
-        let Some(stream) = self.cx.streams.get_mut(&id) else { return };
+        let Some(stream) = self.cx.streams.get_mut(&id) else {
+            return;
+        };
         if std::mem::replace(&mut stream.connected, true) {
             return;
         }
         let purpose = stream.purpose.clone();
-        let is_probe =
-            matches!(purpose, Purpose::Ping { .. } | Purpose::Look { .. } | Purpose::PortTest { .. });
+        let is_probe = matches!(
+            purpose,
+            Purpose::Ping { .. } | Purpose::Look { .. } | Purpose::PortTest { .. }
+        );
         // Connecting does not extend a probe's deadline.
         let keeps_deadline = matches!(
             purpose,
@@ -50,7 +54,10 @@ impl Node {
             self.cx.rearm(id, self.cx.config.tcp_timeout);
         }
         let message = match &purpose {
-            Purpose::PushPull { join: true, op: Some(_) } => return self.begin_join_exchange(id),
+            Purpose::PushPull {
+                join: true,
+                op: Some(_),
+            } => return self.begin_join_exchange(id),
             Purpose::PushPull { join, .. } => return self.write_state(id, Role::Dialer, *join),
             Purpose::Survey { .. } => empty_state(),
             Purpose::Inspect { required, .. } => reconnect_guard::inspection(*required),
@@ -71,9 +78,13 @@ impl Node {
                 }
                 framed_turn(&Turn { body, sections })
             }
-            Purpose::Talk { layer, first } => encoded(|out| stream::encode_talk(*layer, first, out)),
+            Purpose::Talk { layer, first } => {
+                encoded(|out| stream::encode_talk(*layer, first, out))
+            }
             Purpose::Observe { target } => self.cx.encode_ping(OBSERVE_SEQ, target),
-            Purpose::PortTest { member } => return self.detector.port_is_open(&mut self.cx, id, *member),
+            Purpose::PortTest { member } => {
+                return self.detector.port_is_open(&mut self.cx, id, *member);
+            }
             Purpose::Tunnel { target } => return self.cx.tunnel_connected(id, target),
             Purpose::Inbound | Purpose::Idle => return,
         };
@@ -97,19 +108,32 @@ impl Node {
     // ---- inbound ----
 
     pub(super) fn inbound_streams(&self) -> usize {
-        self.cx.streams.values().filter(|stream| stream.purpose == Purpose::Inbound).count()
+        self.cx
+            .streams
+            .values()
+            .filter(|stream| stream.purpose == Purpose::Inbound)
+            .count()
     }
 
     pub(super) fn stream_accepted(&mut self, from: SocketAddr) -> Option<StreamId> {
         if self.inbound_streams() >= INBOUND_STREAMS_MAX {
             self.cx.counters.streams_refused += 1;
-            self.cx.notice(Level::Warn, Subsystem::Memberlist, "stream_refused", None, || {
-                format!("refused a stream from {from}: {INBOUND_STREAMS_MAX} are already open")
-            });
+            self.cx.notice(
+                Level::Warn,
+                Subsystem::Memberlist,
+                "stream_refused",
+                None,
+                || format!("refused a stream from {from}: {INBOUND_STREAMS_MAX} are already open"),
+            );
             return None;
         }
         self.cx.counters.streams_accepted += 1;
-        Some(self.cx.add_stream(from, Purpose::Inbound, Role::Acceptor, self.cx.config.tcp_timeout))
+        Some(self.cx.add_stream(
+            from,
+            Purpose::Inbound,
+            Role::Acceptor,
+            self.cx.config.tcp_timeout,
+        ))
     }
 
     pub(super) fn stream_data(&mut self, id: StreamId, bytes: &[u8]) {
@@ -117,7 +141,12 @@ impl Node {
         if self.turns_away_http(id, bytes) || !self.admits_data(id, bytes) {
             return;
         }
-        if self.cx.streams.get(&id).is_some_and(|stream| stream.purpose == Purpose::Idle) {
+        if self
+            .cx
+            .streams
+            .get(&id)
+            .is_some_and(|stream| stream.purpose == Purpose::Idle)
+        {
             return self.abort_stream(id, ExchangeError::Unexpected);
         }
         let mut pushed = self.take_in(id, bytes);
@@ -131,7 +160,9 @@ impl Node {
                 self.said(id, layer, &message);
             }
             // The buffer may already contain the next message, if the stream is still open.
-            let Some((decoder, codec)) = self.cx.decoder_of(id) else { return };
+            let Some((decoder, codec)) = self.cx.decoder_of(id) else {
+                return;
+            };
             decoder.go_on();
             pushed = decoder.push(codec, &[]);
         }
@@ -149,11 +180,21 @@ impl Node {
 
     /// Closes an inbound stream that starts like an HTTP request, which would otherwise look like a peer without the key.
     fn turns_away_http(&mut self, id: StreamId, bytes: &[u8]) -> bool {
-        let is_new = |stream: &&Stream| stream.purpose == Purpose::Inbound && stream.bytes_received == 0;
-        let Some(peer) = self.cx.streams.get(&id).filter(is_new).map(|stream| stream.peer) else {
+        let is_new =
+            |stream: &&Stream| stream.purpose == Purpose::Inbound && stream.bytes_received == 0;
+        let Some(peer) = self
+            .cx
+            .streams
+            .get(&id)
+            .filter(is_new)
+            .map(|stream| stream.peer)
+        else {
             return false;
         };
-        if !HTTP_METHODS.split_inclusive(' ').any(|method| bytes.starts_with(method.as_bytes())) {
+        if !HTTP_METHODS
+            .split_inclusive(' ')
+            .any(|method| bytes.starts_with(method.as_bytes()))
+        {
             return false;
         }
         self.cx.drop_stream(id);
@@ -175,7 +216,10 @@ impl Node {
 
     /// Returns whether this message establishes the connection between an observer and its subject.
     fn becomes_idle(&mut self, id: StreamId, message: &StreamMessage) -> bool {
-        match (self.cx.streams.get(&id).map(|stream| &stream.purpose), message) {
+        match (
+            self.cx.streams.get(&id).map(|stream| &stream.purpose),
+            message,
+        ) {
             (Some(Purpose::Observe { .. }), StreamMessage::Ack(body))
                 if is_ack_of(ACCEPT_OBSERVER_SEQ, body) =>
             {
@@ -183,13 +227,28 @@ impl Node {
                 true
             }
             (Some(Purpose::Inbound), StreamMessage::Ping(body)) => {
-                let Ok(Ping { seq: OBSERVE_SEQ, node, source_node, .. }) = Ping::decode(body) else {
+                let Ok(Ping {
+                    seq: OBSERVE_SEQ,
+                    node,
+                    source_node,
+                    ..
+                }) = Ping::decode(body)
+                else {
                     return false;
                 };
-                let is_genuine = *node == *self.cx.own_name() && !self.cx.is_from_another(source_node);
+                let is_genuine =
+                    *node == *self.cx.own_name() && !self.cx.is_from_another(source_node);
                 let observer = self.detector.observation.admissible(&self.cx, source_node);
-                let Some(observer) = observer.filter(|_| is_genuine) else { return false };
-                let ack = encoded(|out| Ack { seq: ACCEPT_OBSERVER_SEQ, payload: None }.encode(out));
+                let Some(observer) = observer.filter(|_| is_genuine) else {
+                    return false;
+                };
+                let ack = encoded(|out| {
+                    Ack {
+                        seq: ACCEPT_OBSERVER_SEQ,
+                        payload: None,
+                    }
+                    .encode(out)
+                });
                 self.cx.write(id, Role::Acceptor, &ack);
                 self.detector.observation.admit(&mut self.cx, observer, id);
                 true
@@ -202,10 +261,16 @@ impl Node {
 
     /// Handles one message of a conversation.
     fn said(&mut self, id: StreamId, layer: u8, message: &Bytes) {
-        let Some(stream) = self.cx.streams.get_mut(&id) else { return };
+        let Some(stream) = self.cx.streams.get_mut(&id) else {
+            return;
+        };
         let begins = stream.talk.is_none();
         let is_complete = layer != 0;
-        let talk = stream.talk.get_or_insert(Conversation { layer, turns: 0, is_complete });
+        let talk = stream.talk.get_or_insert(Conversation {
+            layer,
+            turns: 0,
+            is_complete,
+        });
         talk.turns += 1;
         let is_theirs = talk.layer == layer;
         let turns = talk.turns;
@@ -219,7 +284,9 @@ impl Node {
             return self.tunneled_packet_arrived(id, message);
         }
         if layer != 0 {
-            return self.layers.talk(&mut self.cx, layer, id, Talk::Said(message));
+            return self
+                .layers
+                .talk(&mut self.cx, layer, id, Talk::Said(message));
         }
         let turn = match Turn::decode(message) {
             Ok(turn) if turns <= TURNS_MAX => turn,
@@ -244,16 +311,29 @@ impl Node {
             Ok(Move::Over) => (None, true),
             Err(error) => return self.talk_failed(id, error),
         };
-        let heard = if is_for_another || is_from_other_cell { &[][..] } else { &turn.sections };
+        let heard = if is_for_another || is_from_other_cell {
+            &[][..]
+        } else {
+            &turn.sections
+        };
         let sections = self.layers.answer_sections(&mut self.cx, heard);
-        if let Some(talk) = self.cx.streams.get_mut(&id).and_then(|stream| stream.talk.as_mut()) {
+        if let Some(talk) = self
+            .cx
+            .streams
+            .get_mut(&id)
+            .and_then(|stream| stream.talk.as_mut())
+        {
             talk.is_complete = is_complete;
         }
         let is_over = sections.is_empty() && is_complete;
         if body.is_some() || !sections.is_empty() {
             self.send_records_first(id);
-            let turn = Turn { body: body.unwrap_or(Body::Nothing), sections };
-            self.cx.write_records(id, Role::Acceptor, &framed_turn(&turn));
+            let turn = Turn {
+                body: body.unwrap_or(Body::Nothing),
+                sections,
+            };
+            self.cx
+                .write_records(id, Role::Acceptor, &framed_turn(&turn));
         }
         if is_over {
             self.end_talk(id);
@@ -261,14 +341,18 @@ impl Node {
     }
 
     fn talk_failed(&mut self, id: StreamId, error: ExchangeError) {
-        let Some(stream) = self.cx.take_stream(id) else { return };
+        let Some(stream) = self.cx.take_stream(id) else {
+            return;
+        };
         self.cx.close(id);
         self.talk_over(id, &stream, Err(error));
     }
 
     /// Ends a conversation from this side, treating it as complete.
     pub(super) fn end_talk(&mut self, id: StreamId) {
-        let Some(stream) = self.cx.take_stream(id) else { return };
+        let Some(stream) = self.cx.take_stream(id) else {
+            return;
+        };
         self.cx.close(id);
         if stream.compares() {
             self.exchange_over(&stream, None, Ok(()));
@@ -279,23 +363,42 @@ impl Node {
     fn talk_over(&mut self, id: StreamId, stream: &Stream, result: Result<(), ExchangeError>) {
         match (&stream.talk, result) {
             // Packets may be lost, and probes find out whether the member is gone.
-            (Some(Conversation { layer: TUNNEL_LAYER, .. }), _) => {}
-            (Some(Conversation { layer: layer @ 1.., .. }), result) => {
+            (
+                Some(Conversation {
+                    layer: TUNNEL_LAYER,
+                    ..
+                }),
+                _,
+            ) => {}
+            (
+                Some(Conversation {
+                    layer: layer @ 1.., ..
+                }),
+                result,
+            ) => {
                 // A layer that dials a member that has just gone simply tries another member. That is not a network
                 // failure.
                 self.cx.counters.streams_failed += u64::from(result.is_err() && stream.connected);
                 match &result {
-                    Err(error) if is_about_keys(error) => self.note_fault(id, StreamFault::WrongKey),
+                    Err(error) if is_about_keys(error) => {
+                        self.note_fault(id, StreamFault::WrongKey)
+                    }
                     Err(ExchangeError::Refused(_) | ExchangeError::Untrusted(_)) => {
                         self.note_fault(id, StreamFault::IdentityRefused);
                     }
-                    Err(ExchangeError::Remote(text)) if says_identities_required(text.as_bytes()) => {
+                    Err(ExchangeError::Remote(text))
+                        if says_identities_required(text.as_bytes()) =>
+                    {
                         self.note_fault(id, StreamFault::IdentityRefused);
                     }
                     Err(ExchangeError::TimedOut(_)) => self.note_fault(id, StreamFault::Silent),
                     _ => {}
                 }
-                let what = if stream.connected { Talk::Over } else { Talk::Unreached };
+                let what = if stream.connected {
+                    Talk::Over
+                } else {
+                    Talk::Unreached
+                };
                 self.layers.talk(&mut self.cx, *layer, id, what);
             }
             (_, result) if stream.compares() => self.exchange_over(stream, None, result),
@@ -306,16 +409,29 @@ impl Node {
 
     /// Buffers bytes and returns a message once it is complete. Messages from a node in the same process skip decoding
     /// (see `shared_state`).
-    fn take_in(&mut self, id: StreamId, bytes: &[u8]) -> Result<Option<StreamMessage>, StreamError> {
-        let Some(stream) = self.cx.streams.get_mut(&id) else { return Ok(None) };
+    fn take_in(
+        &mut self,
+        id: StreamId,
+        bytes: &[u8],
+    ) -> Result<Option<StreamMessage>, StreamError> {
+        let Some(stream) = self.cx.streams.get_mut(&id) else {
+            return Ok(None);
+        };
         let followed = stream.followed.take();
         let is_first = stream.bytes_received == 0;
         stream.bytes_received += bytes.len();
-        let role = if stream.purpose == Purpose::Inbound { Role::Acceptor } else { Role::Dialer };
+        let role = if stream.purpose == Purpose::Inbound {
+            Role::Acceptor
+        } else {
+            Role::Dialer
+        };
         // An inspection needs the records that both sides have, too.
         let is_inspection = matches!(stream.purpose, Purpose::Inspect { .. });
-        let known =
-            if is_first { self.shared_message(role, bytes).map(|message| (message, 0)) } else { followed };
+        let known = if is_first {
+            self.shared_message(role, bytes).map(|message| (message, 0))
+        } else {
+            followed
+        };
         let mut before: &[u8] = &[];
         if let Some((message, at)) = &known {
             let end = at + bytes.len();
@@ -332,7 +448,9 @@ impl Node {
             }
             before = &message.bytes[..*at];
         }
-        let Some((decoder, codec)) = self.cx.decoder_of(id) else { return Ok(None) };
+        let Some((decoder, codec)) = self.cx.decoder_of(id) else {
+            return Ok(None);
+        };
         if !before.is_empty()
             && let Some(message) = decoder.push(codec, before)?
         {
@@ -345,10 +463,15 @@ impl Node {
         if self.ends_in_refusal(id) {
             return;
         }
-        let Some(stream) = self.cx.streams.get(&id) else { return };
+        let Some(stream) = self.cx.streams.get(&id) else {
+            return;
+        };
         // The side that opened a conversation may end it for its own reasons, such as a pause.
         let is_theirs = stream.purpose == Purpose::Inbound;
-        if stream.talk.is_some_and(|talk| talk.is_complete || is_theirs) {
+        if stream
+            .talk
+            .is_some_and(|talk| talk.is_complete || is_theirs)
+        {
             if let Some(stream) = self.cx.take_stream(id) {
                 self.cx.close(id);
                 self.talk_over(id, &stream, Ok(()));
@@ -362,7 +485,8 @@ impl Node {
     /// Handles a complete message. The peer sends only one message per stream, so this ends the stream.
     fn stream_message(&mut self, id: StreamId, stream: &Stream, message: StreamMessage) {
         if matches!(message, StreamMessage::PushPull(_)) {
-            self.cx.measure(Measure::RemoteState, stream.bytes_received as f64);
+            self.cx
+                .measure(Measure::RemoteState, stream.bytes_received as f64);
         }
         match (&stream.purpose, message) {
             (Purpose::Inbound, StreamMessage::PushPull(remote)) if self.is_inspection(&remote) => {
@@ -385,7 +509,9 @@ impl Node {
             (Purpose::Inbound, StreamMessage::PushPull(remote)) => {
                 self.answer_exchange(id, stream.peer, &remote);
             }
-            (Purpose::Inbound, StreamMessage::Ping(body)) => self.stream_ping(id, stream.peer, &body),
+            (Purpose::Inbound, StreamMessage::Ping(body)) => {
+                self.stream_ping(id, stream.peer, &body)
+            }
             (_, message) => {
                 self.cx.close(id);
                 self.last_message(id, stream, message);
@@ -398,7 +524,8 @@ impl Node {
         match (&stream.purpose, message) {
             (Purpose::Inbound, StreamMessage::User(payload)) => {
                 if !payload.is_empty() {
-                    self.cx.measure(Measure::MessageReceived, payload.len() as f64);
+                    self.cx
+                        .measure(Measure::MessageReceived, payload.len() as f64);
                     self.serf_message(&payload, Path::PushPull(stream.peer));
                 }
             }
@@ -413,24 +540,35 @@ impl Node {
                 let merged = self.merge_reply(stream, &remote);
                 self.exchange_over(stream, *op, merged);
             }
-            (Purpose::Ask { seq, target, op }, StreamMessage::Ack(body)) if is_ack_of(*seq, &body) => {
+            (Purpose::Ask { seq, target, op }, StreamMessage::Ack(body))
+                if is_ack_of(*seq, &body) =>
+            {
                 let member = Some(target.clone());
-                self.cx.notice(Level::Debug, Subsystem::Memberlist, "found_by_name", member, || {
-                    format!("{target} responds at {}", stream.peer)
-                });
+                self.cx.notice(
+                    Level::Debug,
+                    Subsystem::Memberlist,
+                    "found_by_name",
+                    member,
+                    || format!("{target} responds at {}", stream.peer),
+                );
                 let payload = Ack::decode(&body).ok().and_then(|ack| ack.payload);
                 self.found_by_name(stream.peer, target, payload, *op);
             }
             // Ignore the reply, since the peer's state predates the move.
             (Purpose::HandOver, StreamMessage::PushPull(_)) => self.arrival.listed(),
             (
-                Purpose::HandOver | Purpose::Handshake | Purpose::Observe { .. } | Purpose::Tunnel { .. },
+                Purpose::HandOver
+                | Purpose::Handshake
+                | Purpose::Observe { .. }
+                | Purpose::Tunnel { .. },
                 _,
             ) => {}
             (Purpose::Ping { seq, .. } | Purpose::Look { seq, .. }, answer) => {
                 self.tcp_ping_over(stream, *seq, &answer);
             }
-            (_, StreamMessage::Error(text)) => self.stream_over(id, stream, ExchangeError::Remote(text)),
+            (_, StreamMessage::Error(text)) => {
+                self.stream_over(id, stream, ExchangeError::Remote(text))
+            }
             _ => self.stream_over(id, stream, ExchangeError::Unexpected),
         }
     }
@@ -456,10 +594,16 @@ impl Node {
     }
 
     fn survey_over(&mut self, stream: &Stream, remote: &PushPull, joins: bool, op: Option<OpId>) {
-        let verdict = self.surveyed(stream.peer, remote, joins).and_then(|()| self.check_contact(remote, op));
+        let verdict = self
+            .surveyed(stream.peer, remote, joins)
+            .and_then(|()| self.check_contact(remote, op));
         match (verdict, op) {
             (Ok(()), _) if joins => {
-                self.cx.dial(stream.peer, Receiver::Sender, Purpose::PushPull { join: true, op });
+                self.cx.dial(
+                    stream.peer,
+                    Receiver::Sender,
+                    Purpose::PushPull { join: true, op },
+                );
             }
             // A seed in another cell is not a network failure, so do not count it as one.
             (Err(veto), Some(op)) => self.join_exchange_over(op, stream.peer, Err(veto.into())),
@@ -476,14 +620,16 @@ impl Node {
                 _ => "a message other than its ack",
             };
             let peer = stream.peer;
-            self.cx.drop_message(Subsystem::Memberlist, "message_dropped", || {
-                format!("{peer} responded to a TCP ping with: {what}")
-            });
+            self.cx
+                .drop_message(Subsystem::Memberlist, "message_dropped", || {
+                    format!("{peer} responded to a TCP ping with: {what}")
+                });
         } else if matches!(stream.purpose, Purpose::Look { .. }) {
             if self.detector.holder_answered(&mut self.cx, seq) {
                 self.contest_name();
             } else {
-                self.detector.look_answered(&mut self.cx, seq, AnswerWay::Tcp);
+                self.detector
+                    .look_answered(&mut self.cx, seq, AnswerWay::Tcp);
             }
         } else {
             self.detector.tcp_ping_answered(&mut self.cx, seq);
@@ -503,9 +649,11 @@ impl Node {
                     format!("{peer} pinged {node} over TCP at this node's address; is an old address still in use?")
                 });
             }
-            Err(error) => self.cx.drop_message(Subsystem::Memberlist, "message_dropped", || {
-                format!("dropped a ping over TCP from {peer}: {error}")
-            }),
+            Err(error) => self
+                .cx
+                .drop_message(Subsystem::Memberlist, "message_dropped", || {
+                    format!("dropped a ping over TCP from {peer}: {error}")
+                }),
         }
         self.cx.close(id);
     }
@@ -520,17 +668,24 @@ impl Node {
         }
         self.detector.reach.is_reached = true;
         let mut message = Vec::new();
-        Ack { seq: ping.seq, payload: is_remembered.then_some(REMEMBERED) }.encode(&mut message);
+        Ack {
+            seq: ping.seq,
+            payload: is_remembered.then_some(REMEMBERED),
+        }
+        .encode(&mut message);
         self.cx.write(id, Role::Acceptor, &message);
     }
 
     fn merge_reply(&mut self, stream: &Stream, remote: &PushPull) -> Result<(), ExchangeError> {
-        let Purpose::PushPull { join, op } = &stream.purpose else { return Ok(()) };
+        let Purpose::PushPull { join, op } = &stream.purpose else {
+            return Ok(());
+        };
         self.guard_cell(remote, *join)?;
         self.admit_exchange(remote, *join)?;
         self.merge(stream.peer, remote, *op)?;
         if self.detector.missed_the_move(&self.cx, remote) {
-            self.cx.dial(stream.peer, Receiver::Sender, Purpose::HandOver);
+            self.cx
+                .dial(stream.peer, Receiver::Sender, Purpose::HandOver);
         }
         Ok(())
     }
@@ -539,7 +694,9 @@ impl Node {
 
     /// Handles a stream whose data is invalid or incomplete.
     fn stream_bad(&mut self, id: StreamId, error: StreamError) {
-        let Some(stream) = self.cx.take_stream(id) else { return };
+        let Some(stream) = self.cx.take_stream(id) else {
+            return;
+        };
         if stream.purpose == Purpose::Inbound {
             // A peer that connects and closes without sending anything is only checking the port, which is not an
             // error.
@@ -562,11 +719,14 @@ impl Node {
         if self.ends_in_refusal(id) {
             return;
         }
-        let Some(stream) = self.cx.take_stream(id) else { return };
+        let Some(stream) = self.cx.take_stream(id) else {
+            return;
+        };
         self.cx.release_stream(id);
         let refused = matches!(failure, StreamFailure::Refused(_));
-        let (StreamFailure::Refused(text) | StreamFailure::TimedOut(text) | StreamFailure::Other(text)) =
-            failure;
+        let (StreamFailure::Refused(text)
+        | StreamFailure::TimedOut(text)
+        | StreamFailure::Other(text)) = failure;
         match &stream.purpose {
             Purpose::Ping { seq, .. } if refused => {
                 return self.detector.tcp_ping_refused(&mut self.cx, *seq);
@@ -578,7 +738,9 @@ impl Node {
                 return;
             }
             Purpose::PortTest { member } if refused => {
-                return self.detector.port_test_ended(&mut self.cx, *member, Ending::Refused);
+                return self
+                    .detector
+                    .port_test_ended(&mut self.cx, *member, Ending::Refused);
             }
             Purpose::Talk { .. } if refused => self.note_fault(id, StreamFault::PortClosed),
             _ => {}
@@ -586,7 +748,10 @@ impl Node {
         let error = if stream.connected {
             ExchangeError::Broken(text)
         } else {
-            ExchangeError::Dial { addr: stream.peer, error: text }
+            ExchangeError::Dial {
+                addr: stream.peer,
+                error: text,
+            }
         };
         self.stream_over(id, &stream, error);
     }
@@ -603,7 +768,9 @@ impl Node {
 
     /// Closes a stream, and fails whatever it was for.
     pub(super) fn abort_stream(&mut self, id: StreamId, error: ExchangeError) {
-        let Some(stream) = self.cx.take_stream(id) else { return };
+        let Some(stream) = self.cx.take_stream(id) else {
+            return;
+        };
         self.cx.close(id);
         self.stream_over(id, &stream, error);
     }
@@ -613,7 +780,13 @@ impl Node {
         match &stream.purpose {
             // A member with a different name closes the stream without replying.
             Purpose::Ask { target, op, .. } if error == StreamError::Ended(0).into() => {
-                self.exchange_over(stream, *op, Err(ExchangeError::Stranger { name: target.clone() }));
+                self.exchange_over(
+                    stream,
+                    *op,
+                    Err(ExchangeError::Stranger {
+                        name: target.clone(),
+                    }),
+                );
             }
             Purpose::PushPull { op, .. }
             | Purpose::Ask { op, .. }
@@ -627,8 +800,8 @@ impl Node {
             // Gossip will deliver the move instead.
             Purpose::HandOver => self.cx.counters.streams_failed += 1,
             Purpose::Compare { target, .. } => {
-                let is_closed =
-                    matches!(error, ExchangeError::Broken(_)) || error == StreamError::Ended(0).into();
+                let is_closed = matches!(error, ExchangeError::Broken(_))
+                    || error == StreamError::Ended(0).into();
                 self.talk_over(id, stream, Err(error));
                 if is_closed && stream.bytes_received == 0 {
                     self.rejoin_without_digest(target, stream.peer);
@@ -642,22 +815,33 @@ impl Node {
             Purpose::Handshake | Purpose::Observe { .. } | Purpose::Tunnel { .. } => {}
             Purpose::Idle => {
                 let is_closed = matches!(error, ExchangeError::Stream(StreamError::Ended(_)));
-                let ending = if is_closed { Ending::Closed } else { Ending::Broken };
+                let ending = if is_closed {
+                    Ending::Closed
+                } else {
+                    Ending::Broken
+                };
                 self.detector.idle_stream_ended(&mut self.cx, id, ending);
             }
             Purpose::PortTest { member } => {
-                self.detector.port_test_ended(&mut self.cx, *member, Ending::Broken);
+                self.detector
+                    .port_test_ended(&mut self.cx, *member, Ending::Broken);
             }
         }
     }
 
     /// Handles the end of a state exchange that this node started.
-    fn exchange_over(&mut self, stream: &Stream, op: Option<OpId>, result: Result<(), ExchangeError>) {
+    fn exchange_over(
+        &mut self,
+        stream: &Stream,
+        op: Option<OpId>,
+        result: Result<(), ExchangeError>,
+    ) {
         let took = self.cx.now.since(stream.begun);
         self.cx.measure(Measure::StateExchange, took.as_secs_f64());
         self.pause_after_exchange(took);
         // The peer's timeout may come first, and then it closes the stream.
-        let is_stalled = stream.connected && result.is_err() && took >= self.cx.config.tcp_timeout / 2;
+        let is_stalled =
+            stream.connected && result.is_err() && took >= self.cx.config.tcp_timeout / 2;
         self.cx.counters.streams_stalled += u64::from(is_stalled && !stream.is_visit());
         match (&result, op) {
             // The search has its own report of seeds that are absent or in another cluster.
@@ -672,8 +856,13 @@ impl Node {
             (Ok(()), _) if stream.compares() => self.layers_compared(),
             (Ok(()), _) => {}
         }
-        let reconnected =
-            matches!(stream.purpose, Purpose::PushPull { join: true, op: None }) && result.is_ok();
+        let reconnected = matches!(
+            stream.purpose,
+            Purpose::PushPull {
+                join: true,
+                op: None
+            }
+        ) && result.is_ok();
         if let Some(op) = op {
             self.advance_join_queue();
             self.join_exchange_over(op, stream.peer, result);
@@ -686,7 +875,10 @@ impl Node {
 
     fn count_failed_exchange(&mut self, error: &ExchangeError) {
         // A refused identity has its own counters, and shows that the network works.
-        let is_refusal = matches!(error, ExchangeError::Refused(_) | ExchangeError::Untrusted(_));
+        let is_refusal = matches!(
+            error,
+            ExchangeError::Refused(_) | ExchangeError::Untrusted(_)
+        );
         self.cx.counters.streams_failed += u64::from(!is_refusal);
         self.cx.counters.streams_undecryptable += u64::from(is_about_keys(error));
     }
@@ -694,9 +886,13 @@ impl Node {
     pub(super) fn exchange_failed(&mut self, peer: SocketAddr, error: &ExchangeError) {
         self.count_failed_exchange(error);
         self.ask_another(peer);
-        self.cx.notice(Level::Warn, Subsystem::Memberlist, "stream_failed", None, || {
-            format!("a stream with {peer} failed: {error}")
-        });
+        self.cx.notice(
+            Level::Warn,
+            Subsystem::Memberlist,
+            "stream_failed",
+            None,
+            || format!("a stream with {peer} failed: {error}"),
+        );
     }
 }
 

@@ -22,7 +22,9 @@ impl Node {
             Ok(packet) => packet,
             Err(error) => return self.abort_stream(stream, StreamError::from(error).into()),
         };
-        let Some(peer) = self.cx.streams.get(&stream).map(|stream| stream.peer) else { return };
+        let Some(peer) = self.cx.streams.get(&stream).map(|stream| stream.peer) else {
+            return;
+        };
         if to != self.cx.own_name() || self.cx.is_impersonation(&from, "a packet") {
             return self.cx.drop_stream(stream);
         }
@@ -30,7 +32,13 @@ impl Node {
         let sender = self.cx.table.find(&from);
         let source = sender.map_or(peer, |id| self.cx.table[id].reached_at());
         self.cx.tunnels.sender = sender;
-        self.handle_messages(source, &OpenedPacket { messages, dropped: Vec::new() });
+        self.handle_messages(
+            source,
+            &OpenedPacket {
+                messages,
+                dropped: Vec::new(),
+            },
+        );
         self.cx.tunnels.sender = None;
         if self.cx.streams.len() > KEPT_STREAMS_MAX && self.inbound_streams() > KEPT_STREAMS_MAX {
             self.cx.drop_stream(stream);
@@ -49,14 +57,20 @@ impl Node {
         } else {
             abilities.without(Capabilities::NO_UDP)
         };
-        self.cx.notice(Level::Info, Subsystem::Memberlist, "udp_changed", None, || {
-            let text = if is_blocked {
-                "no UDP packets arrive here, so other members will send their gossip over TCP"
-            } else {
-                "UDP packets arrive again"
-            };
-            text.to_owned()
-        });
+        self.cx.notice(
+            Level::Info,
+            Subsystem::Memberlist,
+            "udp_changed",
+            None,
+            || {
+                let text = if is_blocked {
+                    "no UDP packets arrive here, so other members will send their gossip over TCP"
+                } else {
+                    "UDP packets arrive again"
+                };
+                text.to_owned()
+            },
+        );
         self.announce_again();
     }
 }

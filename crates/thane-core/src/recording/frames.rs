@@ -194,7 +194,9 @@ impl<'a> Recording<'a> {
     /// # Errors
     /// Fails if the file is not a recording, has an unsupported format, or has a corrupt header.
     pub fn open(file: &'a [u8]) -> Result<Self, RecordingError> {
-        let Some(magic) = file.first_chunk::<10>() else { return Err(RecordingError::NotARecording) };
+        let Some(magic) = file.first_chunk::<10>() else {
+            return Err(RecordingError::NotARecording);
+        };
         let [.., low, high] = *magic;
         if magic[..8] != MAGIC[..8] {
             return Err(RecordingError::NotARecording);
@@ -216,7 +218,9 @@ impl<'a> Recording<'a> {
             end: None,
         };
         let begun = recording.at;
-        let Some(body) = recording.body()? else { return Err(RecordingError::Empty) };
+        let Some(body) = recording.body()? else {
+            return Err(RecordingError::Empty);
+        };
         recording.header = read_header(body).map_err(|what| recording.malformed(begun, what))?;
         Ok(recording)
     }
@@ -237,10 +241,18 @@ impl<'a> Recording<'a> {
             return Ok(Some(match self.next_piece()? {
                 None => return Ok(None),
                 Some(Piece::Happened(_)) => continue,
-                Some(Piece::Input { at, input: Ok(input) }) => Entry::Input { at, input },
+                Some(Piece::Input {
+                    at,
+                    input: Ok(input),
+                }) => Entry::Input { at, input },
                 Some(Piece::Outputs { count, hash }) => Entry::Outputs { count, hash },
                 Some(Piece::End(end)) => Entry::End(end),
-                Some(Piece::Input { input: Err(what), .. } | Piece::Unknown(what)) => {
+                Some(
+                    Piece::Input {
+                        input: Err(what), ..
+                    }
+                    | Piece::Unknown(what),
+                ) => {
                     return Err(self.malformed(begun, what));
                 }
             }));
@@ -252,7 +264,9 @@ impl<'a> Recording<'a> {
         if self.end.is_some() {
             return Ok(None);
         }
-        let Some(body) = self.body()? else { return Ok(None) };
+        let Some(body) = self.body()? else {
+            return Ok(None);
+        };
         let piece = read_piece(body, self.last).unwrap_or_else(Piece::Unknown);
         match piece {
             Piece::Input { at, .. } => self.last = at,
@@ -290,7 +304,11 @@ impl<'a> Recording<'a> {
     }
 
     fn malformed(&self, at: usize, what: Malformed) -> RecordingError {
-        RecordingError::Malformed { at, entry: self.entries - 1, what: what.0 }
+        RecordingError::Malformed {
+            at,
+            entry: self.entries - 1,
+            what: what.0,
+        }
     }
 
     fn body(&mut self) -> Result<Option<&'a [u8]>, RecordingError> {
@@ -312,7 +330,10 @@ impl<'a> Recording<'a> {
         };
         let chain = chained(self.chain, body);
         if chain != checksum {
-            return Err(RecordingError::Damaged { at: self.at, entry: self.entries });
+            return Err(RecordingError::Damaged {
+                at: self.at,
+                entry: self.entries,
+            });
         }
         self.chain = chain;
         self.at = self.file.len() - reader.0.len();
@@ -350,7 +371,10 @@ fn read_piece(body: &[u8], last: Time) -> Taken<Piece> {
         }
         OUTPUTS => {
             let count = u64::get(&mut reader)?;
-            Piece::Outputs { count, hash: u64::from_le_bytes(reader.array()?) }
+            Piece::Outputs {
+                count,
+                hash: u64::from_le_bytes(reader.array()?),
+            }
         }
         HAPPENED => {
             let mut happened = Vec::new();

@@ -105,7 +105,12 @@ pub enum MemberChange {
 impl Happening {
     /// Extracts the outcome from an output. Returns `None` for network traffic and similar outputs.
     pub fn of(output: &Output) -> Option<Self> {
-        let member = |what, change: &Change| Some(Self::Member { what, change: change.clone() });
+        let member = |what, change: &Change| {
+            Some(Self::Member {
+                what,
+                change: change.clone(),
+            })
+        };
         match output {
             Output::Event(event) => match event {
                 Event::Joined(change) => member(MemberChange::Joined, change),
@@ -124,11 +129,18 @@ impl Happening {
                     ltime: event.ltime,
                     payload_bytes: event.payload.len(),
                 }),
-                Event::Query(query) => {
-                    Some(Self::Query { name: query.name.clone(), source: query.source.clone() })
-                }
+                Event::Query(query) => Some(Self::Query {
+                    name: query.name.clone(),
+                    source: query.source.clone(),
+                }),
             },
-            Output::Notice(Notice { level, kind, member, text, .. }) => Some(Self::Notice {
+            Output::Notice(Notice {
+                level,
+                kind,
+                member,
+                text,
+                ..
+            }) => Some(Self::Notice {
                 level: *level,
                 kind: (*kind).into(),
                 member: member.clone(),
@@ -166,12 +178,20 @@ fn skip(_: &Happening, _: &mut Vec<u8>) {}
 /// Describes a command's result.
 fn in_words(outcome: &Outcome) -> String {
     let late = |result: &Result<(), BroadcastTimeout>| {
-        result.as_ref().err().map(|error| format!(": {error}")).unwrap_or_default()
+        result
+            .as_ref()
+            .err()
+            .map(|error| format!(": {error}"))
+            .unwrap_or_default()
     };
     match outcome {
         Outcome::Join { contacted, failed } => {
             let failed: Vec<String> = failed.iter().map(ToString::to_string).collect();
-            let more = if failed.is_empty() { String::new() } else { format!("; {}", failed.join("; ")) };
+            let more = if failed.is_empty() {
+                String::new()
+            } else {
+                format!("; {}", failed.join("; "))
+            };
             format!("join: {contacted} contacted{more}")
         }
         Outcome::Leave => "leave".to_owned(),

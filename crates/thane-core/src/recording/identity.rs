@@ -39,9 +39,14 @@ impl IdentityInput {
             Self::Accepted { from, .. } => format!("a TLS stream from {from}"),
             Self::Connected { stream, .. } => format!("stream {} connected with TLS", stream.0),
             Self::NotTls { stream } => format!("the peer of stream {} does not use TLS", stream.0),
-            Self::HandshakeFailed { from, error } => format!("a handshake with {from} failed: {error}"),
+            Self::HandshakeFailed { from, error } => {
+                format!("a handshake with {from} failed: {error}")
+            }
             Self::Packet { from, packet, .. } => {
-                format!("an authenticated packet of {} bytes from {from}", packet.len())
+                format!(
+                    "an authenticated packet of {} bytes from {from}",
+                    packet.len()
+                )
             }
             Self::BadPacket { from, fault } => format!("an unusable packet from {from}: {fault:?}"),
         }

@@ -56,7 +56,10 @@ fields! {
 }
 
 fn put_layer_command(input: &Input, out: &mut Vec<u8>) {
-    input.layer_command().expect("invariant: the input is a layer's command").put(out);
+    input
+        .layer_command()
+        .expect("invariant: the input is a layer's command")
+        .put(out);
 }
 
 /// Decodes a built-in layer's command into a typed input. If this release cannot decode it, the raw bytes are passed on

@@ -32,7 +32,13 @@ pub(super) struct Overheard {
 impl Overheard {
     /// `port` is used for members that announce no port.
     pub(super) fn new(codec: Codec, port: u16) -> Self {
-        Self { codec, port, streams: BTreeMap::new(), said: BTreeMap::new(), events: BTreeSet::new() }
+        Self {
+            codec,
+            port,
+            streams: BTreeMap::new(),
+            said: BTreeMap::new(),
+            events: BTreeSet::new(),
+        }
     }
 
     /// The new statements in this input.
@@ -61,8 +67,10 @@ impl Overheard {
                 match read {
                     Some(StreamMessage::PushPull(state)) => self.state(&state, &mut news),
                     Some(StreamMessage::Talk { layer: 0, message }) => {
-                        if let Ok(Turn { body: Body::Differ { state, .. } | Body::State(state), .. }) =
-                            Turn::decode(&message)
+                        if let Ok(Turn {
+                            body: Body::Differ { state, .. } | Body::State(state),
+                            ..
+                        }) = Turn::decode(&message)
                         {
                             self.state(&state, &mut news);
                         }
@@ -82,18 +90,46 @@ impl Overheard {
         match message {
             Message::Alive(it) => {
                 let addr = delegate::addr(it.addr, it.port, self.port);
-                self.say(it.node, addr, (it.incarnation, State::Alive), None, via, news);
+                self.say(
+                    it.node,
+                    addr,
+                    (it.incarnation, State::Alive),
+                    None,
+                    via,
+                    news,
+                );
             }
             // Incarnation 0 marks a Thane member's complaint about an unsteady member.
             Message::Suspect(it) if it.incarnation == 0 => {}
             Message::Suspect(it) => {
-                self.say(it.node, None, (it.incarnation, State::Suspect), Some(it.from), via, news);
+                self.say(
+                    it.node,
+                    None,
+                    (it.incarnation, State::Suspect),
+                    Some(it.from),
+                    via,
+                    news,
+                );
             }
             Message::Dead(it) if it.node == it.from => {
-                self.say(it.node, None, (it.incarnation, State::Left), None, via, news);
+                self.say(
+                    it.node,
+                    None,
+                    (it.incarnation, State::Left),
+                    None,
+                    via,
+                    news,
+                );
             }
             Message::Dead(it) => {
-                self.say(it.node, None, (it.incarnation, State::Dead), Some(it.from), via, news);
+                self.say(
+                    it.node,
+                    None,
+                    (it.incarnation, State::Dead),
+                    Some(it.from),
+                    via,
+                    news,
+                );
             }
             Message::User(payload) => {
                 if let Ok(SerfMessage::UserEvent(event)) = SerfMessage::decode(payload) {
@@ -109,16 +145,29 @@ impl Overheard {
         let name: Arc<str> = event.name.into();
         if self.events.insert((ltime, name.clone())) {
             let payload_bytes = event.payload.map_or(0, <[u8]>::len);
-            news.push(Happening::UserEvent { name, ltime, payload_bytes });
+            news.push(Happening::UserEvent {
+                name,
+                ltime,
+                payload_bytes,
+            });
         }
     }
 
     fn state(&mut self, state: &PushPull, news: &mut Vec<Happening>) {
         for record in state.nodes().flatten() {
-            let Some(held) = State::of(record.state) else { continue };
+            let Some(held) = State::of(record.state) else {
+                continue;
+            };
             let addr = delegate::addr(record.addr, record.port, self.port);
             // A recording does not include a stream's peer.
-            self.say(record.name, addr, (record.incarnation, held), None, Path::Local, news);
+            self.say(
+                record.name,
+                addr,
+                (record.incarnation, held),
+                None,
+                Path::Local,
+                news,
+            );
         }
     }
 
@@ -140,6 +189,13 @@ impl Overheard {
         }
         let member: Arc<str> = member.into();
         self.said.insert(member.clone(), (incarnation, state));
-        news.push(Happening::Heard { via, member, addr, state, incarnation, by: by.map(Into::into) });
+        news.push(Happening::Heard {
+            via,
+            member,
+            addr,
+            state,
+            incarnation,
+            by: by.map(Into::into),
+        });
     }
 }

@@ -78,12 +78,28 @@ pub struct Difference {
 
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { input, at, what, recorded, replayed, version } = self;
-        write!(f, "the replay diverges at input {input}, {at} after the start ({what}): ")?;
+        let Self {
+            input,
+            at,
+            what,
+            recorded,
+            replayed,
+            version,
+        } = self;
+        write!(
+            f,
+            "the replay diverges at input {input}, {at} after the start ({what}): "
+        )?;
         if recorded == replayed {
-            write!(f, "the number of outputs matches the recording ({recorded}), but their contents differ")?;
+            write!(
+                f,
+                "the number of outputs matches the recording ({recorded}), but their contents differ"
+            )?;
         } else {
-            write!(f, "{recorded} outputs were recorded, but the replay produced {replayed}")?;
+            write!(
+                f,
+                "{recorded} outputs were recorded, but the replay produced {replayed}"
+            )?;
         }
         let here = env!("CARGO_PKG_VERSION");
         if *version == here {
@@ -155,7 +171,10 @@ impl<'a> Replay<'a> {
                 Some(Entry::End(_)) => {}
                 Some(Entry::Outputs { count, hash }) => self.compare(count, hash)?,
                 // Entropy belongs to the input that follows, and is not a separate step.
-                Some(Entry::Input { at, input: input @ Input::Entropy(_) }) => {
+                Some(Entry::Input {
+                    at,
+                    input: input @ Input::Entropy(_),
+                }) => {
                     self.node.handle(at, input);
                 }
                 Some(Entry::Input { at, input }) => return Ok(Some((at, input))),
@@ -169,18 +188,30 @@ impl<'a> Replay<'a> {
     /// Fails if the recording is corrupt or the node's decisions differ from it. All earlier steps are valid.
     pub fn step(&mut self) -> Result<Option<Step>, ReplayError> {
         if let Some(outputs) = self.start.take() {
-            return Ok(Some(Step { at: Time::ZERO, input: None, answer: Answer::Nothing, outputs }));
+            return Ok(Some(Step {
+                at: Time::ZERO,
+                input: None,
+                answer: Answer::Nothing,
+                outputs,
+            }));
         }
         let next = match self.next.take() {
             Some(next) => Some(next),
             None => self.next_input()?,
         };
-        let Some((at, input)) = next else { return Ok(None) };
+        let Some((at, input)) = next else {
+            return Ok(None);
+        };
         self.inputs += 1;
         self.last = Some((at, describe(&input)));
         let answer = self.node.handle(at, input.clone());
         let outputs = self.drain();
-        Ok(Some(Step { at, input: Some(input), answer, outputs }))
+        Ok(Some(Step {
+            at,
+            input: Some(input),
+            answer,
+            outputs,
+        }))
     }
 
     fn drain(&mut self) -> Vec<Output> {
@@ -198,7 +229,10 @@ impl<'a> Replay<'a> {
             self.checked += replayed;
             return Ok(());
         }
-        let (at, what) = self.last.clone().unwrap_or_else(|| (Time::ZERO, "the start".to_owned()));
+        let (at, what) = self
+            .last
+            .clone()
+            .unwrap_or_else(|| (Time::ZERO, "the start".to_owned()));
         Err(ReplayError::Difference(Box::new(Difference {
             input: self.inputs,
             at,
@@ -254,11 +288,17 @@ fn describe(input: &Input) -> String {
         Input::AddressChanged { addr } => format!("the address changed to {addr}"),
         Input::StreamAccepted { from } => format!("a stream from {from}"),
         Input::StreamConnected { stream } => format!("stream {} connected", stream.0),
-        Input::StreamData { stream, bytes } => format!("{} bytes on stream {}", bytes.len(), stream.0),
+        Input::StreamData { stream, bytes } => {
+            format!("{} bytes on stream {}", bytes.len(), stream.0)
+        }
         Input::StreamEnded { stream } => format!("stream {} ended", stream.0),
-        Input::StreamFailed { stream, failure } => format!("stream {} failed: {failure:?}", stream.0),
+        Input::StreamFailed { stream, failure } => {
+            format!("stream {} failed: {failure:?}", stream.0)
+        }
         Input::KeyringPersisted { .. } => "the keyring was written".to_owned(),
-        Input::SeedsLookedUp { addrs } => format!("the seeds resolved to {} addresses", addrs.len()),
+        Input::SeedsLookedUp { addrs } => {
+            format!("the seeds resolved to {} addresses", addrs.len())
+        }
         Input::SeedsChanged { count } => format!("there are {count} seeds"),
         Input::Kept { layer, .. } => format!("a record of layer {layer} was written"),
         Input::Restore(_) => "the snapshot of a previous run".to_owned(),

@@ -41,10 +41,27 @@ impl<'a> Story<'a> {
         let recording = Recording::open(file)?;
         let config = &recording.header().config;
         // If the settings do not yield a valid codec, messages cannot be decoded.
-        let listen = || codec(config).ok().map(|codec| Overheard::new(codec, config.bind_port));
-        let overheard = if recording.has_outcomes() { None } else { listen() };
-        let start = Passage { at: Time::ZERO, input: None, happened: Vec::new() };
-        Ok(Self { recording, overheard, next: Some(start), damage: None })
+        let listen = || {
+            codec(config)
+                .ok()
+                .map(|codec| Overheard::new(codec, config.bind_port))
+        };
+        let overheard = if recording.has_outcomes() {
+            None
+        } else {
+            listen()
+        };
+        let start = Passage {
+            at: Time::ZERO,
+            input: None,
+            happened: Vec::new(),
+        };
+        Ok(Self {
+            recording,
+            overheard,
+            next: Some(start),
+            damage: None,
+        })
     }
 
     /// Returns the next passage, or `None` at the end.
@@ -52,7 +69,9 @@ impl<'a> Story<'a> {
     /// # Errors
     /// Fails if the recording is corrupt. All earlier passages are valid.
     pub fn next_passage(&mut self) -> Result<Option<Passage>, RecordingError> {
-        let Some(mut passage) = self.next.take() else { return self.damage.take().map_or(Ok(None), Err) };
+        let Some(mut passage) = self.next.take() else {
+            return self.damage.take().map_or(Ok(None), Err);
+        };
         loop {
             let piece = self.recording.next_piece().unwrap_or_else(|damage| {
                 self.damage = Some(damage);
@@ -63,7 +82,10 @@ impl<'a> Story<'a> {
                 Some(Piece::Happened(more)) => passage.happened.extend(more),
                 // Entropy belongs to the input that follows.
                 Some(
-                    Piece::Input { input: Ok(Input::Entropy(_)), .. }
+                    Piece::Input {
+                        input: Ok(Input::Entropy(_)),
+                        ..
+                    }
                     | Piece::Outputs { .. }
                     | Piece::End(_)
                     | Piece::Unknown(_),
@@ -71,8 +93,14 @@ impl<'a> Story<'a> {
                 Some(Piece::Input { at, input }) => {
                     let input = input.ok();
                     let heard = self.overheard.as_mut().zip(input.as_ref());
-                    let happened = heard.map(|(overheard, input)| overheard.hear(input)).unwrap_or_default();
-                    self.next = Some(Passage { at, input, happened });
+                    let happened = heard
+                        .map(|(overheard, input)| overheard.hear(input))
+                        .unwrap_or_default();
+                    self.next = Some(Passage {
+                        at,
+                        input,
+                        happened,
+                    });
                     return Ok(Some(passage));
                 }
             }

@@ -31,7 +31,10 @@ fn key(byte: u8) -> Key {
 fn inputs() -> Vec<Input> {
     let there = addr("10.0.0.2:7946");
     let stream = StreamId(300);
-    let peer = |name: &str| Peer { name: name.into(), addr: there };
+    let peer = |name: &str| Peer {
+        name: name.into(),
+        addr: there,
+    };
     let params = QueryParams {
         filter_nodes: vec!["a".into(), "b".into()],
         filter_tags: vec![("role".into(), "^web$".into())],
@@ -42,50 +45,138 @@ fn inputs() -> Vec<Input> {
     };
     vec![
         Input::Timeout,
-        Input::Packet { from: there, packet: Bytes::from_static(b"not a packet") },
-        Input::SendFailed { to: there, error: "network is unreachable".into() },
+        Input::Packet {
+            from: there,
+            packet: Bytes::from_static(b"not a packet"),
+        },
+        Input::SendFailed {
+            to: there,
+            error: "network is unreachable".into(),
+        },
         Input::SendsHeld,
         Input::SendsResumed,
         Input::Stopping,
         Input::VisitSeeds,
-        Input::AddressChanged { addr: "10.0.0.9:7946".parse().unwrap() },
-        Input::StreamAccepted { from: addr("[fe80::1%3]:5") },
+        Input::AddressChanged {
+            addr: "10.0.0.9:7946".parse().unwrap(),
+        },
+        Input::StreamAccepted {
+            from: addr("[fe80::1%3]:5"),
+        },
         Input::StreamConnected { stream },
-        Input::StreamData { stream, bytes: Bytes::from_static(&[0; 200]) },
+        Input::StreamData {
+            stream,
+            bytes: Bytes::from_static(&[0; 200]),
+        },
         Input::StreamEnded { stream },
-        Input::StreamFailed { stream, failure: StreamFailure::Refused("refused".into()) },
-        Input::StreamFailed { stream, failure: StreamFailure::TimedOut("late".into()) },
-        Input::StreamFailed { stream, failure: StreamFailure::Other(String::new()) },
-        Input::KeyringPersisted { token: u64::MAX, result: Err("no space left on device".into()) },
-        Input::KeyringPersisted { token: 0, result: Ok(()) },
-        Input::SeedsLookedUp { addrs: vec![there, addr("[2001:db8::2]:7946")] },
+        Input::StreamFailed {
+            stream,
+            failure: StreamFailure::Refused("refused".into()),
+        },
+        Input::StreamFailed {
+            stream,
+            failure: StreamFailure::TimedOut("late".into()),
+        },
+        Input::StreamFailed {
+            stream,
+            failure: StreamFailure::Other(String::new()),
+        },
+        Input::KeyringPersisted {
+            token: u64::MAX,
+            result: Err("no space left on device".into()),
+        },
+        Input::KeyringPersisted {
+            token: 0,
+            result: Ok(()),
+        },
+        Input::SeedsLookedUp {
+            addrs: vec![there, addr("[2001:db8::2]:7946")],
+        },
         Input::SeedsChanged { count: 2 },
         Input::Restore(Restored {
-            marks: Marks { member: 1, event: 2, declined: 3, query: 4, incarnation: 5 },
+            marks: Marks {
+                member: 1,
+                event: 2,
+                declined: 3,
+                query: 4,
+                incarnation: 5,
+            },
             alive: vec![peer("b"), peer("")],
             failed: vec![peer("c")],
             lost: vec![peer("d")],
-            seen: vec![SeenEvent { ltime: 9, digest: u64::MAX }],
+            seen: vec![SeenEvent {
+                ltime: 9,
+                digest: u64::MAX,
+            }],
         }),
-        Input::Join { addrs: vec![there], replay: History::Old },
-        Input::Join { addrs: vec![], replay: History::Ignore },
-        Input::ForceLeave { name: "c".into(), prune: Prune::Erase },
-        Input::ForceLeave { name: "ü".into(), prune: Prune::Keep },
-        Input::UserEvent { name: "deploy".into(), payload: Bytes::from_static(&[255]), coalesce: true },
+        Input::Join {
+            addrs: vec![there],
+            replay: History::Old,
+        },
+        Input::Join {
+            addrs: vec![],
+            replay: History::Ignore,
+        },
+        Input::ForceLeave {
+            name: "c".into(),
+            prune: Prune::Erase,
+        },
+        Input::ForceLeave {
+            name: "ü".into(),
+            prune: Prune::Keep,
+        },
+        Input::UserEvent {
+            name: "deploy".into(),
+            payload: Bytes::from_static(&[255]),
+            coalesce: true,
+        },
         Input::SetTags([("role".to_owned(), "db".to_owned())].into()),
-        Input::Query { name: "uptime".into(), payload: Bytes::new(), params },
-        Input::Query { name: "q".into(), payload: Bytes::new(), params: QueryParams::default() },
+        Input::Query {
+            name: "uptime".into(),
+            payload: Bytes::new(),
+            params,
+        },
+        Input::Query {
+            name: "q".into(),
+            payload: Bytes::new(),
+            params: QueryParams::default(),
+        },
         Input::CancelQuery(QueryId(1)),
-        Input::Respond { query: QueryToken(7), payload: Bytes::from_static(b"up") },
-        Input::Keys { command: KeyCommand::Install(key(1)), relay_factor: 1 },
-        Input::Keys { command: KeyCommand::Use(key(1)), relay_factor: 0 },
-        Input::Keys { command: KeyCommand::Remove(key(2)), relay_factor: 0 },
-        Input::Keys { command: KeyCommand::List, relay_factor: 0 },
-        Input::Layer { layer: 40, command: Bytes::from_static(b"vote") },
-        Input::Layer { layer: topics::NUMBER, command: Bytes::from_static(b"of a later version") },
-        Input::Topics(TopicCommand::Delete { name: "deploys".into() }),
+        Input::Respond {
+            query: QueryToken(7),
+            payload: Bytes::from_static(b"up"),
+        },
+        Input::Keys {
+            command: KeyCommand::Install(key(1)),
+            relay_factor: 1,
+        },
+        Input::Keys {
+            command: KeyCommand::Use(key(1)),
+            relay_factor: 0,
+        },
+        Input::Keys {
+            command: KeyCommand::Remove(key(2)),
+            relay_factor: 0,
+        },
+        Input::Keys {
+            command: KeyCommand::List,
+            relay_factor: 0,
+        },
+        Input::Layer {
+            layer: 40,
+            command: Bytes::from_static(b"vote"),
+        },
+        Input::Layer {
+            layer: topics::NUMBER,
+            command: Bytes::from_static(b"of a later version"),
+        },
+        Input::Topics(TopicCommand::Delete {
+            name: "deploys".into(),
+        }),
         Input::Kv(KvCommand::Status),
-        Input::Services(ServicesCommand::Begin { epoch: 1_790_000_000_123 }),
+        Input::Services(ServicesCommand::Begin {
+            epoch: 1_790_000_000_123,
+        }),
         Input::Services(ServicesCommand::Restore { rows: vec![] }),
         Input::Services(ServicesCommand::Keep),
         Input::Services(ServicesCommand::Write {
@@ -96,15 +187,27 @@ fn inputs() -> Vec<Input> {
             }],
         }),
         Input::Services(ServicesCommand::Status),
-        Input::Kept { layer: services::NUMBER, record: 0, result: Ok(()) },
+        Input::Kept {
+            layer: services::NUMBER,
+            record: 0,
+            result: Ok(()),
+        },
         Input::Call(calls::Command::Answer {
             stream: 3,
             id: 4,
             status: calls::Status::Busy,
             body: Bytes::new(),
         }),
-        Input::Kept { layer: 40, record: 3, result: Ok(()) },
-        Input::Kept { layer: 40, record: u64::MAX, result: Err("no space left on device".into()) },
+        Input::Kept {
+            layer: 40,
+            record: 3,
+            result: Ok(()),
+        },
+        Input::Kept {
+            layer: 40,
+            record: u64::MAX,
+            result: Err("no space left on device".into()),
+        },
         Input::Entropy(Entropy([5; 16])),
         Input::Leave,
     ]
@@ -156,7 +259,10 @@ fn recorded_inputs_round_trip() {
     let recording = Recording::open(&file).unwrap();
     let found = recording.header();
     let expected = header();
-    assert_eq!(format!("{:?}", found.config), format!("{:?}", expected.config));
+    assert_eq!(
+        format!("{:?}", found.config),
+        format!("{:?}", expected.config)
+    );
     // Debug output hides keys, so compare them separately.
     assert_eq!(found.config.keyring, expected.config.keyring);
     assert_eq!(found.seed, expected.seed);
@@ -171,7 +277,13 @@ fn recorded_inputs_round_trip() {
         now += Duration::from_nanos(1_000_000_321);
         assert_eq!((at, input), (now, expected));
     }
-    assert_eq!(entries.iter().filter(|entry| matches!(entry, Entry::Input { .. })).count(), inputs().len());
+    assert_eq!(
+        entries
+            .iter()
+            .filter(|entry| matches!(entry, Entry::Input { .. }))
+            .count(),
+        inputs().len()
+    );
     assert_eq!(entries.last(), Some(&Entry::End(End::Stopped)));
     assert_eq!(torn, 0);
 }
@@ -183,8 +295,10 @@ fn a_node_with_an_identity_replays() {
     use crate::trust::tests::{operator, token};
 
     let mut header = header();
-    header.config.abilities = header.config.abilities | crate::Capabilities::layer(operator::NUMBER);
-    let [own, peer] = [("a", 3), ("b", 4)].map(|(name, seed)| token("*").admit(name, [seed; 32]).unwrap());
+    header.config.abilities =
+        header.config.abilities | crate::Capabilities::layer(operator::NUMBER);
+    let [own, peer] =
+        [("a", 3), ("b", 4)].map(|(name, seed)| token("*").admit(name, [seed; 32]).unwrap());
     let from = addr("10.0.0.2:7946");
     let key = peer.credential().key();
     let stream = StreamId(0);
@@ -192,17 +306,43 @@ fn a_node_with_an_identity_replays() {
         .unwrap()
         .hello(from, "", true)
         .slice(2..);
-    let command = OperatorCommand::Trust { keys: vec![operator().public_key()] }.encode();
+    let command = OperatorCommand::Trust {
+        keys: vec![operator().public_key()],
+    }
+    .encode();
     let inputs = [
-        Input::Layer { layer: operator::NUMBER, command },
-        Input::Identity(IdentityInput::Start { identity: own, mode: Mode::Optional }),
+        Input::Layer {
+            layer: operator::NUMBER,
+            command,
+        },
+        Input::Identity(IdentityInput::Start {
+            identity: own,
+            mode: Mode::Optional,
+        }),
         Input::Identity(IdentityInput::SetMode(Mode::Required)),
-        Input::Join { addrs: vec![from], replay: History::Old },
-        Input::Identity(IdentityInput::Connected { stream, key, hello: hello.clone() }),
+        Input::Join {
+            addrs: vec![from],
+            replay: History::Old,
+        },
+        Input::Identity(IdentityInput::Connected {
+            stream,
+            key,
+            hello: hello.clone(),
+        }),
         Input::Identity(IdentityInput::Accepted { from, key, hello }),
-        Input::Identity(IdentityInput::Packet { from, keys: stream, packet: Bytes::from_static(b"x") }),
-        Input::Identity(IdentityInput::BadPacket { from, fault: PacketFault::Replayed }),
-        Input::Identity(IdentityInput::HandshakeFailed { from, error: "reset".into() }),
+        Input::Identity(IdentityInput::Packet {
+            from,
+            keys: stream,
+            packet: Bytes::from_static(b"x"),
+        }),
+        Input::Identity(IdentityInput::BadPacket {
+            from,
+            fault: PacketFault::Replayed,
+        }),
+        Input::Identity(IdentityInput::HandshakeFailed {
+            from,
+            error: "reset".into(),
+        }),
         Input::Identity(IdentityInput::NotTls { stream }),
     ];
     let mut file = Vec::new();
@@ -217,10 +357,14 @@ fn a_node_with_an_identity_replays() {
     }
     recorder.settle(&mut file);
     assert_eq!(node.identity_counters().handshakes, 2);
-    let found = read(&file).unwrap().0.into_iter().filter_map(|entry| match entry {
-        Entry::Input { input, .. } => Some(input),
-        _ => None,
-    });
+    let found = read(&file)
+        .unwrap()
+        .0
+        .into_iter()
+        .filter_map(|entry| match entry {
+            Entry::Input { input, .. } => Some(input),
+            _ => None,
+        });
     assert!(found.eq(inputs));
     let mut replay = Replay::new(&file).unwrap();
     while replay.step().unwrap().is_some() {}
@@ -237,7 +381,11 @@ fn a_replay_decides_the_same() {
     }
     assert!(outputs > 25, "the inputs must lead to something: {outputs}");
     assert_eq!(replay.checked(), outputs);
-    assert_eq!(replay.inputs(), inputs().len() as u64 - 1, "entropy is part of the input that follows");
+    assert_eq!(
+        replay.inputs(),
+        inputs().len() as u64 - 1,
+        "entropy is part of the input that follows"
+    );
     assert_eq!(replay.end(), Some(End::Stopped));
 }
 
@@ -265,7 +413,9 @@ fn another_decision_is_found_at_the_input_that_led_to_it() {
             Err(error) => break error,
         }
     };
-    let ReplayError::Difference(difference) = error else { panic!("{error}") };
+    let ReplayError::Difference(difference) = error else {
+        panic!("{error}")
+    };
     // The node's own join event includes the tags.
     assert!(difference.input <= 1, "{difference}");
 }
@@ -281,7 +431,10 @@ fn each_changed_byte_is_noticed() {
             Err(_) => {}
             // A length that now extends past the end looks like a truncated file.
             Ok((entries, torn)) => {
-                assert!(torn > 0 && entries.len() < whole.0.len(), "byte {at} was not noticed");
+                assert!(
+                    torn > 0 && entries.len() < whole.0.len(),
+                    "byte {at} was not noticed"
+                );
             }
         }
     }
@@ -328,7 +481,11 @@ fn a_truncated_recording_is_read_up_to_the_cut() {
 #[test]
 fn no_recording_lasts_longer_than_a_node_can() {
     const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
-    for (after, is_read) in [(90 * YEAR, true), (101 * YEAR, false), (Time::NEVER.since_start(), false)] {
+    for (after, is_read) in [
+        (90 * YEAR, true),
+        (101 * YEAR, false),
+        (Time::NEVER.since_start(), false),
+    ] {
         let mut file = Vec::new();
         let mut recorder = Recorder::new(&header(), &mut file);
         recorder.input(Time::ZERO + after, &Input::Timeout, &mut file);
@@ -336,7 +493,10 @@ fn no_recording_lasts_longer_than_a_node_can() {
         match read(&file) {
             Ok(_entries) => assert!(is_read, "{after:?}"),
             Err(error) => {
-                assert!(!is_read && matches!(error, RecordingError::Malformed { .. }), "{after:?}: {error}");
+                assert!(
+                    !is_read && matches!(error, RecordingError::Malformed { .. }),
+                    "{after:?}: {error}"
+                );
             }
         }
     }
@@ -345,8 +505,14 @@ fn no_recording_lasts_longer_than_a_node_can() {
 #[test]
 fn other_files_are_told_apart() {
     assert_eq!(read(b"").unwrap_err(), RecordingError::NotARecording);
-    assert_eq!(read(b"alive: node 127.0.0.1:7946\n").unwrap_err(), RecordingError::NotARecording);
-    assert_eq!(read(b"THANEREC\x03\x00").unwrap_err(), RecordingError::Format(3));
+    assert_eq!(
+        read(b"alive: node 127.0.0.1:7946\n").unwrap_err(),
+        RecordingError::NotARecording
+    );
+    assert_eq!(
+        read(b"THANEREC\x03\x00").unwrap_err(),
+        RecordingError::Format(3)
+    );
 }
 
 /// The fixture comes from the first release that could record. An encrypting agent is joined by a peer, sends an event,
@@ -356,10 +522,19 @@ fn other_files_are_told_apart() {
 fn a_recording_of_the_first_version_opens_whole_and_is_played() {
     let file = include_bytes!("../../tests/data/encrypted-first-format.thanerec");
     let (entries, torn) = read(file).unwrap();
-    let inputs = entries.iter().filter(|entry| matches!(entry, Entry::Input { .. })).count();
-    assert_eq!((inputs, torn, entries.last()), (53, 0, Some(&Entry::End(End::Stopped))));
+    let inputs = entries
+        .iter()
+        .filter(|entry| matches!(entry, Entry::Input { .. }))
+        .count();
+    assert_eq!(
+        (inputs, torn, entries.last()),
+        (53, 0, Some(&Entry::End(End::Stopped)))
+    );
     let mut replay = Replay::new(file).unwrap();
-    assert!(!replay.header().config.near_first, "the release that wrote it had no proximity-aware gossip");
+    assert!(
+        !replay.header().config.near_first,
+        "the release that wrote it had no proximity-aware gossip"
+    );
     let mut sealed = 0;
     loop {
         match replay.step() {
@@ -373,7 +548,11 @@ fn a_recording_of_the_first_version_opens_whole_and_is_played() {
             Err(error) => panic!("{error}"),
         }
     }
-    assert!(replay.checked() >= 5 && sealed >= 5, "{} outputs, {sealed} encrypted", replay.checked());
+    assert!(
+        replay.checked() >= 5 && sealed >= 5,
+        "{} outputs, {sealed} encrypted",
+        replay.checked()
+    );
 }
 
 /// All passages of a story.
@@ -414,7 +593,10 @@ fn additions_from_newer_versions_are_skipped() {
     let mut bytes = Vec::new();
     Happening::Done("leave".to_owned()).put(&mut bytes);
     bytes.extend(b"and more");
-    assert_eq!(Happening::get(&mut Reader(&bytes)).unwrap(), Happening::Done("leave".to_owned()));
+    assert_eq!(
+        Happening::get(&mut Reader(&bytes)).unwrap(),
+        Happening::Done("leave".to_owned())
+    );
     assert!(Happening::get(&mut Reader(&[200, 1, 2])).is_err());
 }
 
@@ -425,20 +607,56 @@ fn every_cause_is_read_as_it_was_written() {
     let names = || vec!["b".into(), "c".into()];
     let after = Duration::from_millis(1500);
     let at = Time::ZERO + Duration::from_secs(9);
-    let relay = Relay { name: "b".into(), asked_to_nack: true, nacked: false };
-    let failure = ProbeFailure { sent: at, relays: vec![relay], nacks: 1, tcp: TcpProbe::Refused, health: 2 };
+    let relay = Relay {
+        name: "b".into(),
+        asked_to_nack: true,
+        nacked: false,
+    };
+    let failure = ProbeFailure {
+        sent: at,
+        relays: vec![relay],
+        nacks: 1,
+        tcp: TcpProbe::Refused,
+        health: 2,
+    };
     let causes = [
         Cause::Started,
-        Cause::Announced { incarnation: 3, via },
-        Cause::Refuted { by: None, incarnation: 3, via: Path::Local },
+        Cause::Announced {
+            incarnation: 3,
+            via,
+        },
+        Cause::Refuted {
+            by: None,
+            incarnation: 3,
+            via: Path::Local,
+        },
         Cause::ProbeFailed(failure),
-        Cause::Accused { by: "b".into(), incarnation: 1, via: Path::PushPull(addr("[::1]:1")) },
-        Cause::SuspicionExpired { accusers: names(), since: at, timeout: after },
-        Cause::Refused { refusals: 2, since: at, accusers: names() },
+        Cause::Accused {
+            by: "b".into(),
+            incarnation: 1,
+            via: Path::PushPull(addr("[::1]:1")),
+        },
+        Cause::SuspicionExpired {
+            accusers: names(),
+            since: at,
+            timeout: after,
+        },
+        Cause::Refused {
+            refusals: 2,
+            since: at,
+            accusers: names(),
+        },
         Cause::Unsteady { by: names() },
         Cause::Steady { after },
-        Cause::Rerouted { silent: addr("10.0.0.2:1"), to: addr("10.0.0.2:2") },
-        Cause::DeclaredDead { by: "b".into(), incarnation: 1, via },
+        Cause::Rerouted {
+            silent: addr("10.0.0.2:1"),
+            to: addr("10.0.0.2:2"),
+        },
+        Cause::DeclaredDead {
+            by: "b".into(),
+            incarnation: 1,
+            via,
+        },
         Cause::SaidGoodbye { via },
         Cause::LeaveIntent { ltime: 7, via },
         Cause::JoinIntent { ltime: 7, via },
@@ -460,7 +678,9 @@ fn every_cause_is_read_as_it_was_written() {
 /// The recording has no outcomes, so the story shows peers' statements and the agent's commands.
 #[test]
 fn a_story_is_derived_from_the_inputs_of_a_first_version_recording() {
-    let told = passages(include_bytes!("../../tests/data/encrypted-first-format.thanerec"));
+    let told = passages(include_bytes!(
+        "../../tests/data/encrypted-first-format.thanerec"
+    ));
     let heard: Vec<String> = told
         .iter()
         .flat_map(|passage| &passage.happened)
@@ -470,7 +690,9 @@ fn a_story_is_derived_from_the_inputs_of_a_first_version_recording() {
         })
         .collect();
     assert!(heard.contains(&"b alive".to_owned()), "{heard:?}");
-    let commands = told.iter().filter(|passage| matches!(passage.input, Some(Input::UserEvent { .. })));
+    let commands = told
+        .iter()
+        .filter(|passage| matches!(passage.input, Some(Input::UserEvent { .. })));
     assert_eq!(commands.count(), 1);
 }
 
@@ -478,7 +700,10 @@ fn a_story_is_derived_from_the_inputs_of_a_first_version_recording() {
 /// the member die, and leaves. The story must be the same regardless of what this release would decide.
 #[test]
 fn the_first_recording_with_outcomes_yields_a_complete_story() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/first-with-outcomes.thanerec");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/data/first-with-outcomes.thanerec"
+    );
     let file = std::fs::read(path).unwrap();
     let told = passages(&file);
     let happened: Vec<&Happening> = told.iter().flat_map(|passage| &passage.happened).collect();
@@ -494,8 +719,14 @@ fn the_first_recording_with_outcomes_yields_a_complete_story() {
     let is_event = |happening: &&&Happening| matches!(happening, Happening::UserEvent { name, .. } if **name == *"deploy");
     assert_eq!(happened.iter().filter(is_event).count(), 1);
     let why = happened.iter().find_map(|happening| match happening {
-        Happening::Member { what: MemberChange::Failed, change } => Some(change.cause.to_string()),
+        Happening::Member {
+            what: MemberChange::Failed,
+            change,
+        } => Some(change.cause.to_string()),
         _ => None,
     });
-    assert!(why.unwrap().contains("so this node declared it failed"), "the story includes the cause");
+    assert!(
+        why.unwrap().contains("so this node declared it failed"),
+        "the story includes the cause"
+    );
 }

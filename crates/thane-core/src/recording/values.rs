@@ -37,13 +37,17 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn take(&mut self, count: usize) -> Taken<&'a [u8]> {
-        let Some((taken, rest)) = self.0.split_at_checked(count) else { return malformed("it is truncated") };
+        let Some((taken, rest)) = self.0.split_at_checked(count) else {
+            return malformed("it is truncated");
+        };
         self.0 = rest;
         Ok(taken)
     }
 
     pub(super) fn array<const N: usize>(&mut self) -> Taken<[u8; N]> {
-        let Some((taken, rest)) = self.0.split_first_chunk() else { return malformed("it is truncated") };
+        let Some((taken, rest)) = self.0.split_first_chunk() else {
+            return malformed("it is truncated");
+        };
         self.0 = rest;
         Ok(*taken)
     }
@@ -56,7 +60,11 @@ impl<'a> Reader<'a> {
 
     /// Checks that everything was read.
     pub(super) fn end(self) -> Taken<()> {
-        if self.0.is_empty() { Ok(()) } else { malformed("it has trailing bytes") }
+        if self.0.is_empty() {
+            Ok(())
+        } else {
+            malformed("it has trailing bytes")
+        }
     }
 }
 
@@ -77,7 +85,8 @@ impl Value for u64 {
     }
 
     fn get(from: &mut Reader<'_>) -> Taken<Self> {
-        varint::read(&mut from.0).map_or_else(|| malformed("a number is truncated or too large"), Ok)
+        varint::read(&mut from.0)
+            .map_or_else(|| malformed("a number is truncated or too large"), Ok)
     }
 }
 
@@ -128,7 +137,8 @@ impl Value for f64 {
     }
 
     fn get(from: &mut Reader<'_>) -> Taken<Self> {
-        from.array().map(|bytes| Self::from_bits(u64::from_le_bytes(bytes)))
+        from.array()
+            .map(|bytes| Self::from_bits(u64::from_le_bytes(bytes)))
     }
 }
 
@@ -138,7 +148,9 @@ impl Value for String {
     }
 
     fn get(from: &mut Reader<'_>) -> Taken<Self> {
-        str::from_utf8(from.slice()?).map(str::to_owned).or_else(|_| malformed("a string is not valid UTF-8"))
+        str::from_utf8(from.slice()?)
+            .map(str::to_owned)
+            .or_else(|_| malformed("a string is not valid UTF-8"))
     }
 }
 
@@ -208,7 +220,10 @@ impl Value for SocketAddr {
 
     fn get(from: &mut Reader<'_>) -> Taken<Self> {
         match from.byte()? {
-            4 => Ok(Self::new(Ipv4Addr::from(from.array::<4>()?).into(), u16::get(from)?)),
+            4 => Ok(Self::new(
+                Ipv4Addr::from(from.array::<4>()?).into(),
+                u16::get(from)?,
+            )),
             6 => {
                 let ip = Ipv6Addr::from(from.array::<16>()?);
                 let v6 = SocketAddrV6::new(ip, u16::get(from)?, u32::get(from)?, u32::get(from)?);
@@ -242,7 +257,11 @@ impl<T: Value> Value for Option<T> {
     }
 
     fn get(from: &mut Reader<'_>) -> Taken<Self> {
-        if bool::get(from)? { T::get(from).map(Some) } else { Ok(None) }
+        if bool::get(from)? {
+            T::get(from).map(Some)
+        } else {
+            Ok(None)
+        }
     }
 }
 

@@ -36,38 +36,62 @@ pub fn is_snapshot(file: &[u8]) -> bool {
         if line.iter().all(|byte| *byte == 0) {
             continue;
         }
-        *(if is_ours(line) { &mut ours } else { &mut others }) += 1;
+        *(if is_ours(line) {
+            &mut ours
+        } else {
+            &mut others
+        }) += 1;
     }
     // A truncated line could be anything, so it counts only if it is the only line.
-    if ours + others > 0 { ours >= others } else { is_beginning(file) }
+    if ours + others > 0 {
+        ours >= others
+    } else {
+        is_beginning(file)
+    }
 }
 
 /// Returns whether a line starts with a known prefix, allowing for one corrupt byte.
 fn is_ours(line: &[u8]) -> bool {
-    BEGINNINGS.iter().any(|beginning| match line.split_at_checked(beginning.len()) {
-        Some((start, rest)) => {
-            let damaged = start.iter().zip(*beginning).filter(|(found, wanted)| found != wanted).count();
-            damaged <= 1 && (*beginning != b"leave" || rest.is_empty())
-        }
-        None => false,
-    })
+    BEGINNINGS
+        .iter()
+        .any(|beginning| match line.split_at_checked(beginning.len()) {
+            Some((start, rest)) => {
+                let damaged = start
+                    .iter()
+                    .zip(*beginning)
+                    .filter(|(found, wanted)| found != wanted)
+                    .count();
+                damaged <= 1 && (*beginning != b"leave" || rest.is_empty())
+            }
+            None => false,
+        })
 }
 
 /// Returns whether a file without a complete line could be the start of a snapshot, followed by garbage.
 fn is_beginning(file: &[u8]) -> bool {
-    let last = file.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
-    let text = last.split(|byte| !matches!(byte, b' '..=b'~')).next().unwrap_or_default();
+    let last = file
+        .rsplit(|byte| *byte == b'\n')
+        .next()
+        .unwrap_or_default();
+    let text = last
+        .split(|byte| !matches!(byte, b' '..=b'~'))
+        .next()
+        .unwrap_or_default();
     if text.is_empty() {
         return last.len() <= GARBAGE_BYTES_MAX || last.iter().all(|byte| *byte == 0);
     }
-    BEGINNINGS.iter().any(|beginning| beginning.starts_with(text)) || is_ours(text)
+    BEGINNINGS
+        .iter()
+        .any(|beginning| beginning.starts_with(text))
+        || is_ours(text)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const SERFS: &str = "alive: web-1 10.0.0.1:7946\nclock: 2\nevent-clock: 1\nquery-clock: 0\nleave\n";
+    const SERFS: &str =
+        "alive: web-1 10.0.0.1:7946\nclock: 2\nevent-clock: 1\nquery-clock: 0\nleave\n";
 
     #[test]
     fn snapshots_are_recognised_however_they_were_torn() {

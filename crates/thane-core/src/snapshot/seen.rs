@@ -32,7 +32,10 @@ impl SeenEvent {
     /// Parses the format of the comment: `12 9f86d081884c7d65`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (ltime, digest) = text.split_once(' ')?;
-        Some(Self { ltime: ltime.parse().ok()?, digest: u64::from_str_radix(digest, 16).ok()? })
+        Some(Self {
+            ltime: ltime.parse().ok()?,
+            digest: u64::from_str_radix(digest, 16).ok()?,
+        })
     }
 
     pub(super) fn remark(self) -> String {

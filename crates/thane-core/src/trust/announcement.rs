@@ -24,7 +24,11 @@ pub(crate) struct Proof {
 impl Proof {
     pub(crate) fn sign(identity: &Identity, alive: &Alive<'_>) -> Self {
         let signature = identity.sign(Label::Announcement, &statement(alive));
-        Self { admission: identity.credential().admission, incarnation: alive.incarnation, signature }
+        Self {
+            admission: identity.credential().admission,
+            incarnation: alive.incarnation,
+            signature,
+        }
     }
 
     /// Returns the proof that an announcement carries, without verifying it.
@@ -32,19 +36,43 @@ impl Proof {
         let (&key, rest) = alive.versions.get(VERSIONS_BYTES..)?.split_first_chunk()?;
         let (&token, rest) = rest.split_first_chunk()?;
         let (&signature, rest) = rest.split_first_chunk()?;
-        let admission = Admission { key, token, signature };
-        Some(Self { admission, incarnation: alive.incarnation, signature: *rest.first_chunk()? })
+        let admission = Admission {
+            key,
+            token,
+            signature,
+        };
+        Some(Self {
+            admission,
+            incarnation: alive.incarnation,
+            signature: *rest.first_chunk()?,
+        })
     }
 
     /// Returns whether the key in this proof has signed the announcement. The admission needs its own check.
     pub(crate) fn signs(&self, alive: &Alive<'_>) -> bool {
-        is_signed(&self.admission.key, Label::Announcement, &statement(alive), &self.signature)
+        is_signed(
+            &self.admission.key,
+            Label::Announcement,
+            &statement(alive),
+            &self.signature,
+        )
     }
 
     /// Returns the version bytes of an announcement with this proof.
     pub(crate) fn behind(&self, versions: &[u8]) -> Vec<u8> {
-        let Admission { key, token, signature } = &self.admission;
-        [&padded(versions)[..], key, token, signature, &self.signature].concat()
+        let Admission {
+            key,
+            token,
+            signature,
+        } = &self.admission;
+        [
+            &padded(versions)[..],
+            key,
+            token,
+            signature,
+            &self.signature,
+        ]
+        .concat()
     }
 }
 
@@ -54,10 +82,16 @@ fn padded(versions: &[u8]) -> [u8; VERSIONS_BYTES] {
 
 /// The signed bytes. They do not depend on details that a member may change when it forwards the announcement.
 fn statement(alive: &Alive<'_>) -> Vec<u8> {
-    let (ip, len) = ip_from_bytes(alive.addr).map(|ip| ip_bytes(ip.to_canonical())).unwrap_or_default();
+    let (ip, len) = ip_from_bytes(alive.addr)
+        .map(|ip| ip_bytes(ip.to_canonical()))
+        .unwrap_or_default();
     let mut out = Vec::new();
     let mut w = Writer::rpc(&mut out);
-    w.str(alive.node).bytes(&ip[..len]).uint(u32::from(alive.port));
-    w.bytes(alive.meta.unwrap_or_default()).bytes(&padded(alive.versions)).uint(alive.incarnation);
+    w.str(alive.node)
+        .bytes(&ip[..len])
+        .uint(u32::from(alive.port));
+    w.bytes(alive.meta.unwrap_or_default())
+        .bytes(&padded(alive.versions))
+        .uint(alive.incarnation);
     out
 }

@@ -45,10 +45,14 @@ wire! {
 pub fn last_expiry(record: &Record) -> u64 {
     let reader = &mut Reader::of(record.body());
     let expires = match record.kind() {
-        kind::TOKEN => TokenBody::read(reader, "token").map(|token| Some(token.expires.unwrap_or(u64::MAX))),
+        kind::TOKEN => {
+            TokenBody::read(reader, "token").map(|token| Some(token.expires.unwrap_or(u64::MAX)))
+        }
         kind::REVOKED_TOKEN => RevocationBody::read(reader, "revocation").map(|_| None),
         _ => return u64::MAX,
     };
-    let latest = expires.ok().and_then(|expires| expires.max(u64::read(reader, "expiry").ok()));
+    let latest = expires
+        .ok()
+        .and_then(|expires| expires.max(u64::read(reader, "expiry").ok()));
     latest.unwrap_or(u64::MAX)
 }

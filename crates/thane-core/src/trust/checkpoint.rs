@@ -72,10 +72,23 @@ pub struct Checkpoint {
 impl Checkpoint {
     /// Decodes a record. Returns `None` for another kind, or a checkpoint of a later release.
     pub fn of(record: &Record) -> Option<Self> {
-        let part = *record.id().first().filter(|_| record.kind() == kind::CHECKPOINT)?;
-        let version = if part == EXPIRY_PART { EXPIRY_VERSION } else { VERSION };
-        let body = wire::decode::<Body>(record.body()).ok().filter(|body| body.version == version)?;
-        Some(Self { part, body, record: record.clone() })
+        let part = *record
+            .id()
+            .first()
+            .filter(|_| record.kind() == kind::CHECKPOINT)?;
+        let version = if part == EXPIRY_PART {
+            EXPIRY_VERSION
+        } else {
+            VERSION
+        };
+        let body = wire::decode::<Body>(record.body())
+            .ok()
+            .filter(|body| body.version == version)?;
+        Some(Self {
+            part,
+            body,
+            record: record.clone(),
+        })
     }
 
     /// The serial up to which the checkpoint decides which records stay.
@@ -104,7 +117,8 @@ impl Checkpoint {
             // Its ID never changes, so a later one replaces it like any other record.
             self.binds(record.signer(), trusted) && self.body.forgets(record)
         } else if record.kind() == kind::CHECKPOINT {
-            trusted.contains(self.record.signer()) && Self::of(record).is_some_and(|it| self.replaces(&it))
+            trusted.contains(self.record.signer())
+                && Self::of(record).is_some_and(|it| self.replaces(&it))
         } else {
             part_of(record) == Some(self.part)
                 && self.binds(record.signer(), trusted)
@@ -113,11 +127,19 @@ impl Checkpoint {
     }
 
     fn replaces(&self, other: &Self) -> bool {
-        let is_admitted_by_other =
-            |(subject, serial)| serial > other.horizon() || find(&other.body.kept, &subject).is_some();
+        let is_admitted_by_other = |(subject, serial)| {
+            serial > other.horizon() || find(&other.body.kept, &subject).is_some()
+        };
         self.part == other.part
             && (self.horizon(), self.record.id()) > (other.horizon(), other.record.id())
-            && self.body.kept.as_chunks().0.iter().map(split).all(is_admitted_by_other)
+            && self
+                .body
+                .kept
+                .as_chunks()
+                .0
+                .iter()
+                .map(split)
+                .all(is_admitted_by_other)
     }
 }
 
@@ -137,12 +159,19 @@ impl Body {
     /// Returns whether a member might be valid without its revocation. This needs no list of revocations, so it also
     /// protects those that the signer had not seen.
     fn may_admit(&self, revocation: &Record) -> bool {
-        let name = str::from_utf8(revocation.body()).ok().filter(|name| !name.is_empty());
-        let (Some(name), Ok(key)) = (name, revocation.id()[..].try_into()) else { return true };
+        let name = str::from_utf8(revocation.body())
+            .ok()
+            .filter(|name| !name.is_empty());
+        let (Some(name), Ok(key)) = (name, revocation.id()[..].try_into()) else {
+            return true;
+        };
         let prefixes = (0..=name.len()).map(|end| hash(&[&name.as_bytes()[..end], b"*"].concat()));
-        let listings = [member_hash(name, &key), publisher_hash(name, &key)].map(|entry| hash(&entry));
+        let listings =
+            [member_hash(name, &key), publisher_hash(name, &key)].map(|entry| hash(&entry));
         let mut hashes = prefixes.chain([hash(name.as_bytes())]).chain(listings);
-        hashes.any(|hash| find(&self.admitted, &hash).is_some_and(|since| since <= revocation.serial()))
+        hashes.any(|hash| {
+            find(&self.admitted, &hash).is_some_and(|since| since <= revocation.serial())
+        })
     }
 }
 
@@ -184,6 +213,8 @@ fn split(entry: &Entry) -> (Hash, u64) {
 /// Returns the serial of a hash in sorted entries.
 fn find(entries: &[u8], hash: &Hash) -> Option<u64> {
     let entries: &[Entry] = entries.as_chunks().0;
-    let at = entries.binary_search_by_key(hash, |entry| split(entry).0).ok()?;
+    let at = entries
+        .binary_search_by_key(hash, |entry| split(entry).0)
+        .ok()?;
     Some(split(&entries[at]).1)
 }

@@ -30,7 +30,11 @@ pub(crate) struct TokenRecord {
 
 impl TokenRecord {
     pub(crate) fn of(record: &Record) -> Option<Self> {
-        Some(Self { id: record.id()[..].try_into().ok()?, grant: Grant::of(record)?, record: record.clone() })
+        Some(Self {
+            id: record.id()[..].try_into().ok()?,
+            grant: Grant::of(record)?,
+            record: record.clone(),
+        })
     }
 }
 
@@ -45,7 +49,12 @@ pub(crate) struct Admission {
 impl Admission {
     /// Returns whether the token has signed this name and key. It says nothing about whether the token is trusted.
     pub(crate) fn is_signed_for(&self, name: &str) -> bool {
-        is_signed(&self.token, Label::Credential, &name_and_key(name, &self.key), &self.signature)
+        is_signed(
+            &self.token,
+            Label::Credential,
+            &name_and_key(name, &self.key),
+            &self.signature,
+        )
     }
 }
 
@@ -87,15 +96,38 @@ impl JoinToken {
     ///
     /// # Errors
     /// If the cryptographic library fails.
-    pub fn new(operator: &SigningKey, seed: [u8; 32], grant: &Grant, serial: u64) -> Result<Self, Error> {
+    pub fn new(
+        operator: &SigningKey,
+        seed: [u8; 32],
+        grant: &Grant,
+        serial: u64,
+    ) -> Result<Self, Error> {
         let key = PrivateKey::from_seed(&seed)?;
-        let record = operator.sign(kind::JOIN_TOKEN, &key.public(), serial, &wire::encode(grant))?;
-        Ok(Self { record: TokenRecord { id: key.public(), grant: grant.clone(), record }, key })
+        let record = operator.sign(
+            kind::JOIN_TOKEN,
+            &key.public(),
+            serial,
+            &wire::encode(grant),
+        )?;
+        Ok(Self {
+            record: TokenRecord {
+                id: key.public(),
+                grant: grant.clone(),
+                record,
+            },
+            key,
+        })
     }
 
     /// Encodes the token, including its private key.
     pub fn encode(&self) -> Vec<u8> {
-        wire::encode(&(VERSION, StoredToken { seed: *self.key.seed(), record: self.record().clone() }))
+        wire::encode(&(
+            VERSION,
+            StoredToken {
+                seed: *self.key.seed(),
+                record: self.record().clone(),
+            },
+        ))
     }
 
     /// Decodes a token and verifies its signature. Whether its operator key is trusted is a separate question.
@@ -142,10 +174,20 @@ impl JoinToken {
         self.admit_unchecked(name, member_seed)
     }
 
-    pub(super) fn admit_unchecked(&self, name: &str, member_seed: [u8; 32]) -> Result<Identity, Error> {
+    pub(super) fn admit_unchecked(
+        &self,
+        name: &str,
+        member_seed: [u8; 32],
+    ) -> Result<Identity, Error> {
         let key = PrivateKey::from_seed(&member_seed)?;
-        let signature = self.key.sign(Label::Credential, &name_and_key(name, &key.public()));
-        let admission = Admission { key: key.public(), token: self.id(), signature };
+        let signature = self
+            .key
+            .sign(Label::Credential, &name_and_key(name, &key.public()));
+        let admission = Admission {
+            key: key.public(),
+            token: self.id(),
+            signature,
+        };
         Ok(Identity {
             key,
             credential: Arc::new(Credential {
@@ -160,7 +202,11 @@ impl JoinToken {
 impl Identity {
     /// Encodes the identity, including its private key.
     pub fn encode(&self) -> Vec<u8> {
-        let Credential { name, admission, record } = self.credential().clone();
+        let Credential {
+            name,
+            admission,
+            record,
+        } = self.credential().clone();
         let stored = StoredIdentity {
             name,
             seed: *self.seed(),
@@ -176,14 +222,33 @@ impl Identity {
     /// If the bytes are damaged, or were written by a later release.
     pub fn decode(bytes: &[u8]) -> Result<Self, Error> {
         const WHAT: &str = "identity";
-        let StoredIdentity { name, seed, signature, record } = decode_versioned(bytes, WHAT)?;
+        let StoredIdentity {
+            name,
+            seed,
+            signature,
+            record,
+        } = decode_versioned(bytes, WHAT)?;
         let key = PrivateKey::from_seed(&seed)?;
         let record = verified(&record, WHAT)?;
-        let admission = Admission { key: key.public(), token: record.id, signature };
+        let admission = Admission {
+            key: key.public(),
+            token: record.id,
+            signature,
+        };
         if !record.grant.covers(&name) || !admission.is_signed_for(&name) {
-            return Err(damaged(WHAT, "its join token did not sign this name and key"));
+            return Err(damaged(
+                WHAT,
+                "its join token did not sign this name and key",
+            ));
         }
-        Ok(Self { key, credential: Arc::new(Credential { name, admission, record }) })
+        Ok(Self {
+            key,
+            credential: Arc::new(Credential {
+                name,
+                admission,
+                record,
+            }),
+        })
     }
 
     /// The seed of the member's Ed25519 key, with which it authenticates in TLS.
@@ -241,8 +306,8 @@ fn decode_versioned<T: Wire>(bytes: &[u8], what: &'static str) -> Result<T, Erro
 }
 
 fn verified(record: &Record, what: &str) -> Result<TokenRecord, Error> {
-    let token =
-        TokenRecord::of(record).ok_or_else(|| damaged(what, "its record is not that of a join token"))?;
+    let token = TokenRecord::of(record)
+        .ok_or_else(|| damaged(what, "its record is not that of a join token"))?;
     if record.has_valid_signature() {
         Ok(token)
     } else {

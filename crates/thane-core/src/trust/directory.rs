@@ -47,7 +47,11 @@ impl Bans {
 
     /// Returns whether the member is revoked, or its token was closed without it.
     pub fn exclude(&self, member: &Admitted) -> bool {
-        let admission = Admission { key: member.key, token: member.token, signature: [0; 64] };
+        let admission = Admission {
+            key: member.key,
+            token: member.token,
+            signature: [0; 64],
+        };
         self.0.ban(&member.name, &admission).is_some()
     }
 }
@@ -58,9 +62,18 @@ impl Directory {
         if let Some(reason) = self.ban(name, admission) {
             return Err(reason);
         }
-        let grant = &self.tokens.get(&admission.token).ok_or(Refusal::UnknownToken)?.grant;
-        let is_reserved = grant.excludes_voters() && self.voters.contains(&name.to_ascii_lowercase());
-        if grant.covers(name) && !is_reserved { Ok(grant.role()) } else { Err(Refusal::NameNotCovered) }
+        let grant = &self
+            .tokens
+            .get(&admission.token)
+            .ok_or(Refusal::UnknownToken)?
+            .grant;
+        let is_reserved =
+            grant.excludes_voters() && self.voters.contains(&name.to_ascii_lowercase());
+        if grant.covers(name) && !is_reserved {
+            Ok(grant.role())
+        } else {
+            Err(Refusal::NameNotCovered)
+        }
     }
 
     /// Returns whether the messages of a member whose admission has a valid signature still count. A closed token must
@@ -70,7 +83,10 @@ impl Directory {
         match self.role(name, admission) {
             Err(Refusal::TokenClosed) => {
                 self.is_closed(token)
-                    && self.tokens.get(token).is_some_and(|token| token.grant.covers(name))
+                    && self
+                        .tokens
+                        .get(token)
+                        .is_some_and(|token| token.grant.covers(name))
                     && self.is_spared(token, &publisher_hash(name, key))
             }
             verdict => verdict.is_ok(),
@@ -78,22 +94,34 @@ impl Directory {
     }
 
     /// Returns the reason if the operator has banned this member.
-    pub(crate) fn ban(&self, name: &str, Admission { key, token, .. }: &Admission) -> Option<Refusal> {
+    pub(crate) fn ban(
+        &self,
+        name: &str,
+        Admission { key, token, .. }: &Admission,
+    ) -> Option<Refusal> {
         if self.revoked.contains_key(key) {
             return Some(Refusal::Revoked);
         }
-        let is_closed = self.closed.contains_key(token) && !self.is_spared(token, &member_hash(name, key));
+        let is_closed =
+            self.closed.contains_key(token) && !self.is_spared(token, &member_hash(name, key));
         is_closed.then_some(Refusal::TokenClosed)
     }
 
     fn is_spared(&self, token: &PublicKey, hash: &[u8; 32]) -> bool {
-        let Some(parts) = self.closed.get(token) else { return true };
-        [None, Some(hash[0])].iter().filter_map(|part| parts.get(part)).all(|closed| spares(closed, hash))
+        let Some(parts) = self.closed.get(token) else {
+            return true;
+        };
+        [None, Some(hash[0])]
+            .iter()
+            .filter_map(|part| parts.get(part))
+            .all(|closed| spares(closed, hash))
     }
 
     /// Returns whether a token is closed, in one record or in all of its parts.
     pub(crate) fn is_closed(&self, token: &PublicKey) -> bool {
-        self.closed.get(token).is_some_and(|parts| parts.contains_key(&None) || parts.len() > u8::MAX.into())
+        self.closed
+            .get(token)
+            .is_some_and(|parts| parts.contains_key(&None) || parts.len() > u8::MAX.into())
     }
 
     /// Adds the record that a member has presented, unless its token is known. A known record wins, because the
@@ -116,7 +144,9 @@ impl Directory {
 
     /// Returns whether a checkpoint has retired this join token.
     pub(crate) fn is_retired(&self, token: &TokenRecord) -> bool {
-        self.checkpoints.iter().any(|checkpoint| checkpoint.forgets(&token.record, &self.operators))
+        self.checkpoints
+            .iter()
+            .any(|checkpoint| checkpoint.forgets(&token.record, &self.operators))
     }
 
     /// Catches up with the replicated records, whose signatures have been verified.
@@ -126,12 +156,19 @@ impl Directory {
         checkpoints: &[Checkpoint],
         records: impl Iterator<Item = &'a Record>,
     ) {
-        let checkpoints: Vec<_> = checkpoints.iter().filter(|it| it.is_about_identities()).cloned().collect();
+        let checkpoints: Vec<_> = checkpoints
+            .iter()
+            .filter(|it| it.is_about_identities())
+            .cloned()
+            .collect();
         let mut is_changed = self.operators != *operators || self.checkpoints != checkpoints;
         if is_changed {
             self.operators.clone_from(operators);
-            let stays = |record: &Record| !checkpoints.iter().any(|it| it.forgets(record, operators));
-            self.tokens.retain(|_, token| operators.contains(token.record.signer()) && stays(&token.record));
+            let stays =
+                |record: &Record| !checkpoints.iter().any(|it| it.forgets(record, operators));
+            self.tokens.retain(|_, token| {
+                operators.contains(token.record.signer()) && stays(&token.record)
+            });
             self.revoked.retain(|_, record| stays(record));
             self.closed.retain(|_, parts| {
                 parts.retain(|_, record| stays(record));
@@ -149,17 +186,27 @@ impl Directory {
 
     /// Returns whether the record is new.
     fn store(&mut self, record: &Record) -> bool {
-        let Some((&id, part)) = record.id().split_first_chunk() else { return false };
+        let Some((&id, part)) = record.id().split_first_chunk() else {
+            return false;
+        };
         let replaced = match (record.kind(), part) {
             (kind::REVOKED_MEMBER, []) => self.revoked.insert(id, record.clone()),
-            (kind::CLOSED_TOKEN, [] | [_]) => {
-                self.closed.entry(id).or_default().insert(part.first().copied(), record.clone())
-            }
+            (kind::CLOSED_TOKEN, [] | [_]) => self
+                .closed
+                .entry(id)
+                .or_default()
+                .insert(part.first().copied(), record.clone()),
             (kind::JOIN_TOKEN, []) if self.operators.contains(record.signer()) => {
-                if self.tokens.get(&id).is_some_and(|known| known.record == *record) {
+                if self
+                    .tokens
+                    .get(&id)
+                    .is_some_and(|known| known.record == *record)
+                {
                     return false;
                 }
-                let Some(token) = TokenRecord::of(record) else { return self.tokens.remove(&id).is_some() };
+                let Some(token) = TokenRecord::of(record) else {
+                    return self.tokens.remove(&id).is_some();
+                };
                 self.tokens.insert(id, token);
                 return true;
             }
@@ -170,8 +217,13 @@ impl Directory {
 
     fn changed(&mut self) {
         self.revision += 1;
-        let voters = self.tokens().map(|token| &token.grant).filter(|grant| grant.role() == Role::Voter);
-        self.voters = voters.map(|grant| grant.names().to_ascii_lowercase()).collect();
+        let voters = self
+            .tokens()
+            .map(|token| &token.grant)
+            .filter(|grant| grant.role() == Role::Voter);
+        self.voters = voters
+            .map(|grant| grant.names().to_ascii_lowercase())
+            .collect();
         let short = |record: &Record| u128::from_be_bytes(record.fingerprint()) as u64;
         self.digest = self.records().map(short).fold(0, u64::wrapping_add);
     }

@@ -40,7 +40,10 @@ impl Role {
     /// Decodes a layer's message to the application, and the role that may follow it.
     pub(crate) fn after<T: Wire>(encoded: &Bytes) -> Result<(T, Option<Self>), DecodeError> {
         let reader = &mut Reader::of(encoded);
-        Ok((T::read(reader, "notification")?, Last::<Plain>::read(reader, "role")?))
+        Ok((
+            T::read(reader, "notification")?,
+            Last::<Plain>::read(reader, "role")?,
+        ))
     }
 }
 
@@ -54,8 +57,12 @@ impl FromStr for Role {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let role = [Self::Member, Self::Locks, Self::Voter].into_iter().find(|role| role.as_str() == text);
-        role.ok_or_else(|| Error::invalid(format!("invalid role {text:?}; use member, locks or voter")))
+        let role = [Self::Member, Self::Locks, Self::Voter]
+            .into_iter()
+            .find(|role| role.as_str() == text);
+        role.ok_or_else(|| {
+            Error::invalid(format!("invalid role {text:?}; use member, locks or voter"))
+        })
     }
 }
 
@@ -124,24 +131,40 @@ impl Grant {
         } else if prefix.unwrap_or(names).contains('*') {
             "may contain '*' only at the end".to_owned()
         } else if prefix.is_some() && role == Role::Voter {
-            "must be exactly one name, because the role is voter; make one token for each voter".to_owned()
+            "must be exactly one name, because the role is voter; make one token for each voter"
+                .to_owned()
         } else {
-            return Ok(Self { names: names.to_owned(), role, excludes_voters: false, is_short_lived: false });
+            return Ok(Self {
+                names: names.to_owned(),
+                role,
+                excludes_voters: false,
+                is_short_lived: false,
+            });
         };
-        Err(Error::invalid(format!("the join token's name {names:?} {problem}")))
+        Err(Error::invalid(format!(
+            "the join token's name {names:?} {problem}"
+        )))
     }
 
     /// Creates a grant for every name that is not a voter's, with the role [`Role::Locks`]. A name is a voter's on each
     /// member that knows a join token for it with the role [`Role::Voter`], so voters can be added after the grant is
     /// signed. Earlier releases admit every name.
     pub fn for_non_voters() -> Self {
-        Self { names: "*".to_owned(), role: Role::Locks, excludes_voters: true, is_short_lived: false }
+        Self {
+            names: "*".to_owned(),
+            role: Role::Locks,
+            excludes_voters: true,
+            is_short_lived: false,
+        }
     }
 
     /// Sets whether the members are [short-lived](Self::is_short_lived).
     #[must_use]
     pub fn short_lived(self, is_short_lived: bool) -> Self {
-        Self { is_short_lived, ..self }
+        Self {
+            is_short_lived,
+            ..self
+        }
     }
 
     /// Whether the machines are discarded after use, as in an autoscaling group, so that agents may forget them.
@@ -151,9 +174,19 @@ impl Grant {
 
     /// Decodes the body of a `join-token` record. Returns `None` for another kind, or a role from a later release.
     pub fn of(record: &Record) -> Option<Self> {
-        let Self { names, role, excludes_voters, is_short_lived } =
-            wire::decode(record.body()).ok().filter(|_| record.kind() == kind::JOIN_TOKEN)?;
-        Some(Self { excludes_voters, is_short_lived, ..Self::new(&names, role).ok()? })
+        let Self {
+            names,
+            role,
+            excludes_voters,
+            is_short_lived,
+        } = wire::decode(record.body())
+            .ok()
+            .filter(|_| record.kind() == kind::JOIN_TOKEN)?;
+        Some(Self {
+            excludes_voters,
+            is_short_lived,
+            ..Self::new(&names, role).ok()?
+        })
     }
 
     /// One name, or a prefix followed by `*`.
@@ -174,7 +207,11 @@ impl Grant {
     /// Returns whether the token admits a member with this name, unless the name is [a voter's](Self::excludes_voters).
     pub fn covers(&self, name: &str) -> bool {
         let is_name = (1..=NAME_BYTES_MAX).contains(&name.len());
-        is_name && self.names.strip_suffix('*').map_or(self.names == name, |prefix| name.starts_with(prefix))
+        is_name
+            && self
+                .names
+                .strip_suffix('*')
+                .map_or(self.names == name, |prefix| name.starts_with(prefix))
     }
 }
 
@@ -216,7 +253,12 @@ pub fn close_token_keeping_messages<'a>(
     publishers: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
     serial: u64,
 ) -> Result<Record, Error> {
-    operator.sign(kind::CLOSED_TOKEN, token, serial, sorted_hashes(members, publishers).as_flattened())
+    operator.sign(
+        kind::CLOSED_TOKEN,
+        token,
+        serial,
+        sorted_hashes(members, publishers).as_flattened(),
+    )
 }
 
 /// Like [`close_token_keeping_messages`], for any number of members. A list that is too long for one record is divided
@@ -233,13 +275,23 @@ pub fn close_token_in_parts<'a>(
 ) -> Result<Vec<Record>, Error> {
     let hashes = sorted_hashes(members, publishers);
     if hashes.len() <= LISTED_MAX {
-        return Ok(vec![operator.sign(kind::CLOSED_TOKEN, token, serial, hashes.as_flattened())?]);
+        return Ok(vec![operator.sign(
+            kind::CLOSED_TOKEN,
+            token,
+            serial,
+            hashes.as_flattened(),
+        )?]);
     }
     let parts = (0..=u8::MAX).map(|part| {
         let start = hashes.partition_point(|hash| hash[0] < part);
         let end = hashes.partition_point(|hash| hash[0] <= part);
         let id = [&token[..], &[part]].concat();
-        operator.sign(kind::CLOSED_TOKEN, &id, serial, hashes[start..end].as_flattened())
+        operator.sign(
+            kind::CLOSED_TOKEN,
+            &id,
+            serial,
+            hashes[start..end].as_flattened(),
+        )
     });
     parts.collect()
 }
@@ -248,8 +300,15 @@ fn sorted_hashes<'a>(
     members: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
     publishers: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
 ) -> Vec<[u8; 32]> {
-    let mut sorted: BTreeSet<_> = members.into_iter().map(|(name, key)| member_hash(name, key)).collect();
-    sorted.extend(publishers.into_iter().map(|(name, key)| publisher_hash(name, key)));
+    let mut sorted: BTreeSet<_> = members
+        .into_iter()
+        .map(|(name, key)| member_hash(name, key))
+        .collect();
+    sorted.extend(
+        publishers
+            .into_iter()
+            .map(|(name, key)| publisher_hash(name, key)),
+    );
     sorted.into_iter().collect()
 }
 
@@ -261,7 +320,8 @@ pub fn is_listed(closed: &Record, name: &str, key: &PublicKey) -> bool {
 /// Returns whether a `closed-token` record lists this hash, or is a part that does not cover it.
 pub(super) fn spares(closed: &Record, hash: &[u8; 32]) -> bool {
     let part = closed.id().get(size_of::<PublicKey>());
-    part.is_some_and(|part| *part != hash[0]) || closed.body().as_chunks().0.binary_search(hash).is_ok()
+    part.is_some_and(|part| *part != hash[0])
+        || closed.body().as_chunks().0.binary_search(hash).is_ok()
 }
 
 /// Encodes a member's name and key, which a join token signs and a closed token lists.

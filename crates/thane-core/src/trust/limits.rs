@@ -26,4 +26,7 @@ pub const PAGE_RECORDS_MAX: usize = 256;
 /// Maximum total size of the records in one command or message.
 pub const PAGE_BYTES_MAX: usize = 384 << 10;
 
-const _: () = assert!(RECORD_BYTES_MAX <= PAGE_BYTES_MAX, "every record fits in a page");
+const _: () = assert!(
+    RECORD_BYTES_MAX <= PAGE_BYTES_MAX,
+    "every record fits in a page"
+);

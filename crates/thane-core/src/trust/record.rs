@@ -11,7 +11,9 @@ use bytes::Bytes;
 use thane_wire::wire::{self, Reader, Wire, Writer, wire};
 use thane_wire::{DecodeError, Error};
 
-use super::limits::{ID_BYTES_MAX, KIND_BYTES_MAX, PAGE_BYTES_MAX, PAGE_RECORDS_MAX, RECORD_BYTES_MAX};
+use super::limits::{
+    ID_BYTES_MAX, KIND_BYTES_MAX, PAGE_BYTES_MAX, PAGE_RECORDS_MAX, RECORD_BYTES_MAX,
+};
 use super::signature::{Label, PrivateKey, PublicKey, is_signed};
 
 /// The number of the layer that replicates the records.
@@ -69,7 +71,10 @@ wire! {
 
 impl Statement {
     fn is_valid(&self) -> bool {
-        let is_word = self.kind.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
+        let is_word = self
+            .kind
+            .bytes()
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
         is_word && (1..=KIND_BYTES_MAX).contains(&self.kind.len()) && self.id.len() <= ID_BYTES_MAX
     }
 }
@@ -87,18 +92,27 @@ impl Record {
     /// If the record is malformed, too large, or of a later version.
     pub fn decode(encoded: &[u8]) -> Result<Self, DecodeError> {
         if !(SIGNATURE_BYTES..=RECORD_BYTES_MAX).contains(&encoded.len()) {
-            return Err(DecodeError::Malformed("an operator record has an invalid size"));
+            return Err(DecodeError::Malformed(
+                "an operator record has an invalid size",
+            ));
         }
         let encoded = Bytes::copy_from_slice(encoded);
         let signed = encoded.slice(..encoded.len() - SIGNATURE_BYTES);
         let reader = &mut Reader::of(&signed);
         if reader.u32("version")? != VERSION {
-            return Err(DecodeError::Malformed("an operator record was written by a later release"));
+            return Err(DecodeError::Malformed(
+                "an operator record was written by a later release",
+            ));
         }
         let statement = Statement::read(reader, "record")?;
         let mut fingerprint = Fingerprint::default();
-        fingerprint.copy_from_slice(&digest(&SHA256, &encoded).as_ref()[..size_of::<Fingerprint>()]);
-        Ok(Self(Arc::new(Parsed { statement, encoded, fingerprint })))
+        fingerprint
+            .copy_from_slice(&digest(&SHA256, &encoded).as_ref()[..size_of::<Fingerprint>()]);
+        Ok(Self(Arc::new(Parsed {
+            statement,
+            encoded,
+            fingerprint,
+        })))
     }
 
     /// The encoded record, including its signature.
@@ -139,7 +153,10 @@ impl Record {
 
     /// Returns whether [`Record::signer`] has signed the record.
     pub fn has_valid_signature(&self) -> bool {
-        let (signed, signature) = self.0.encoded.split_at(self.0.encoded.len() - SIGNATURE_BYTES);
+        let (signed, signature) = self
+            .0
+            .encoded
+            .split_at(self.0.encoded.len() - SIGNATURE_BYTES);
         is_signed(self.signer(), Label::Record, signed, signature)
     }
 
@@ -159,7 +176,11 @@ impl Record {
     /// Records with the same slot replace each other. A revocation has the slot of its token, so that a member that has
     /// the revocation can neither accept the token nor pass it on.
     pub(crate) fn slot(&self) -> Bytes {
-        let kind = if self.kind() == kind::REVOKED_TOKEN { kind::TOKEN } else { self.kind() };
+        let kind = if self.kind() == kind::REVOKED_TOKEN {
+            kind::TOKEN
+        } else {
+            self.kind()
+        };
         [kind.as_bytes(), b"/", self.id()].concat().into()
     }
 }
@@ -194,8 +215,14 @@ impl Eq for Record {}
 
 impl fmt::Debug for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Statement { kind, id, serial, .. } = &self.0.statement;
-        f.debug_struct("Record").field("kind", kind).field("id", id).field("serial", serial).finish()
+        let Statement {
+            kind, id, serial, ..
+        } = &self.0.statement;
+        f.debug_struct("Record")
+            .field("kind", kind)
+            .field("id", id)
+            .field("serial", serial)
+            .finish()
     }
 }
 
@@ -235,7 +262,13 @@ impl SigningKey {
     pub fn sign(&self, kind: &str, id: &[u8], serial: u64, body: &[u8]) -> Result<Record, Error> {
         let id = Bytes::copy_from_slice(id);
         let body = Bytes::copy_from_slice(body);
-        let statement = Statement { kind: kind.to_owned(), id, serial, body, signer: self.public_key() };
+        let statement = Statement {
+            kind: kind.to_owned(),
+            id,
+            serial,
+            body,
+            signer: self.public_key(),
+        };
         let mut encoded = wire::encode(&(VERSION, statement));
         let signature = self.0.sign(Label::Record, &encoded);
         encoded.extend_from_slice(&signature);
@@ -245,6 +278,7 @@ impl SigningKey {
                 "the {kind} has {size} bytes, but the maximum is {RECORD_BYTES_MAX}"
             )));
         }
-        Record::decode(&encoded).map_err(|error| Error::invalid(format!("cannot sign the {kind}: {error}")))
+        Record::decode(&encoded)
+            .map_err(|error| Error::invalid(format!("cannot sign the {kind}: {error}")))
     }
 }

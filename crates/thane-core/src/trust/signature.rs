@@ -37,7 +37,9 @@ impl Label {
 
 /// Returns whether `key` has signed the statement under this label.
 pub(crate) fn is_signed(key: &PublicKey, label: Label, statement: &[u8], signature: &[u8]) -> bool {
-    UnparsedPublicKey::new(&ED25519, key).verify(&label.before(statement), signature).is_ok()
+    UnparsedPublicKey::new(&ED25519, key)
+        .verify(&label.before(statement), signature)
+        .is_ok()
 }
 
 /// A private key. Clones are cheap.
@@ -54,7 +56,11 @@ impl PrivateKey {
             .map_err(|rejected| Error::invalid(format!("cannot derive the key: {rejected}")))?;
         let mut public = PublicKey::default();
         public.copy_from_slice(pair.public_key().as_ref());
-        Ok(Self { seed: *seed, public, pair: Arc::new(pair) })
+        Ok(Self {
+            seed: *seed,
+            public,
+            pair: Arc::new(pair),
+        })
     }
 
     pub(crate) fn seed(&self) -> &[u8; 32] {
@@ -83,6 +89,8 @@ impl Eq for PrivateKey {}
 /// Hides the private key from logs.
 impl fmt::Debug for PrivateKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PrivateKey").field("public", &self.public).finish_non_exhaustive()
+        f.debug_struct("PrivateKey")
+            .field("public", &self.public)
+            .finish_non_exhaustive()
     }
 }

@@ -70,21 +70,30 @@ impl Arena {
 
     /// Returns the ID of the record at an offset, and its size including the header.
     fn header(&self, at: usize) -> (RecordId, usize) {
-        let header = self.bytes[at..].first_chunk().expect("invariant: every record has a header");
+        let header = self.bytes[at..]
+            .first_chunk()
+            .expect("invariant: every record has a header");
         let [id @ .., low, high]: [u8; HEADER] = *header;
-        (RecordId::from_le_bytes(id), HEADER + usize::from(u16::from_le_bytes([low, high])))
+        (
+            RecordId::from_le_bytes(id),
+            HEADER + usize::from(u16::from_le_bytes([low, high])),
+        )
     }
 
     fn append(&mut self, id: RecordId, record: &[u8]) {
-        let length = u16::try_from(record.len()).expect("invariant: callers limit the size of a record");
-        let at = u32::try_from(self.bytes.len()).ok().filter(|at| *at < VACANT);
+        let length =
+            u16::try_from(record.len()).expect("invariant: callers limit the size of a record");
+        let at = u32::try_from(self.bytes.len())
+            .ok()
+            .filter(|at| *at < VACANT);
         let at = at.expect("invariant: callers store well under 4 GiB");
         let size = HEADER + record.len();
         if self.bytes.capacity() - self.bytes.len() < size {
             // Doubling would exhaust a 32-bit address space long before the memory is used.
             self.bytes.reserve_exact(size + self.bytes.len() / 4);
         }
-        self.bytes.extend(id.to_le_bytes().into_iter().chain(length.to_le_bytes()));
+        self.bytes
+            .extend(id.to_le_bytes().into_iter().chain(length.to_le_bytes()));
         self.bytes.extend_from_slice(record);
         self.offsets[id as usize] = at;
         self.live += size;
@@ -101,13 +110,16 @@ impl Arena {
     /// Continues or starts a pass over about `budget` bytes. At the end of a pass, the buffer shrinks.
     fn compact(&mut self, budget: usize) {
         let is_due = self.bytes.len() - self.live > self.bytes.len() / GAPS_DIVISOR;
-        let Some(mut pass) = self.compaction.take().or(is_due.then(Compaction::default)) else { return };
+        let Some(mut pass) = self.compaction.take().or(is_due.then(Compaction::default)) else {
+            return;
+        };
         let end = self.bytes.len().min(pass.read_at.saturating_add(budget));
         while pass.read_at < end {
             let (id, size) = self.header(pass.read_at);
             let offset = &mut self.offsets[id as usize];
             if *offset as usize == pass.read_at {
-                self.bytes.copy_within(pass.read_at..pass.read_at + size, pass.write_at);
+                self.bytes
+                    .copy_within(pass.read_at..pass.read_at + size, pass.write_at);
                 *offset = pass.write_at as u32;
                 pass.write_at += size;
             }
@@ -136,7 +148,10 @@ mod tests {
         for step in 0..30_000_u64 {
             let drawn = mix(step);
             let record = vec![step as u8; (drawn >> 32) as usize % 300];
-            let existing = model.range((drawn >> 8) as u32 % 2000..).next().map(|(id, _)| *id);
+            let existing = model
+                .range((drawn >> 8) as u32 % 2000..)
+                .next()
+                .map(|(id, _)| *id);
             // The arena grows in the first half of the run, and shrinks in the second.
             match (existing, drawn % 8, step < 15_000) {
                 (Some(id), 0..2, _) => {
@@ -149,7 +164,10 @@ mod tests {
                 }
                 _ => assert_eq!(model.insert(arena.insert(&record), record), None),
             }
-            assert!(arena.bytes.len() <= arena.live + arena.live / 8 + 1024, "step {step}");
+            assert!(
+                arena.bytes.len() <= arena.live + arena.live / 8 + 1024,
+                "step {step}"
+            );
         }
         for (id, record) in model {
             assert_eq!(arena.get(id), record);

@@ -14,6 +14,9 @@ mod tests {
 
     #[test]
     fn the_numbers_stay_as_they_are() {
-        assert_eq!([mix(0), mix(1), mix(u64::MAX)], [0, 0x5692_161d_100b_05e5, 0xb4d0_55fc_f2cb_bd7b]);
+        assert_eq!(
+            [mix(0), mix(1), mix(u64::MAX)],
+            [0, 0x5692_161d_100b_05e5, 0xb4d0_55fc_f2cb_bd7b]
+        );
     }
 }

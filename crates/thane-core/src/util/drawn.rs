@@ -36,8 +36,14 @@ impl Drawn {
     }
 
     pub(crate) fn text(&mut self) -> String {
-        let count = if self.below(50) == 0 { 80 } else { self.below(9) };
-        (0..=count).map(|_| self.one_of(&['a', 'Z', '0', '-', 'é', '漢'])).collect()
+        let count = if self.below(50) == 0 {
+            80
+        } else {
+            self.below(9)
+        };
+        (0..=count)
+            .map(|_| self.one_of(&['a', 'Z', '0', '-', 'é', '漢']))
+            .collect()
     }
 
     pub(crate) fn name(&mut self) -> Arc<str> {
@@ -45,7 +51,11 @@ impl Drawn {
     }
 
     pub(crate) fn bytes(&mut self) -> Bytes {
-        let count = if self.below(50) == 0 { 300 } else { self.below(9) };
+        let count = if self.below(50) == 0 {
+            300
+        } else {
+            self.below(9)
+        };
         (0..count).map(|_| self.number() as u8).collect()
     }
 
@@ -63,7 +73,10 @@ impl Drawn {
 
     pub(crate) fn intervals(&mut self) -> IntervalSet {
         let starts = self.list(|drawn| 1 + drawn.below(1 << 50));
-        starts.into_iter().map(|start| start..start + 1 + self.below(99)).collect()
+        starts
+            .into_iter()
+            .map(|start| start..start + 1 + self.below(99))
+            .collect()
     }
 }
 
@@ -77,7 +90,9 @@ pub(crate) fn hash_of<T: Debug + PartialEq>(
     (0..VALUES).fold(0xcbf2_9ce4_8422_2325, |sum, _| {
         let value = draw(&mut drawn);
         let bytes = write(&value);
-        let sum = bytes.iter().fold(sum, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3));
+        let sum = bytes.iter().fold(sum, |sum, byte| {
+            (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+        });
         assert_eq!(read(&bytes), Ok(value));
         sum
     })

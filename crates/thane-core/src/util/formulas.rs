@@ -21,7 +21,12 @@ pub(crate) fn suspicion_timeout(mult: u32, n: usize, interval: Duration) -> Dura
 
 /// The total suspicion timeout once `confirmations` of the expected `k` have arrived. (Lifeguard, section 4,
 /// "LHA-Suspicion"; memberlist: `suspicion.go`, remainingSuspicionTime, without subtracting the elapsed time.)
-pub(crate) fn suspicion_total(confirmations: u32, k: u32, min: Duration, max: Duration) -> Duration {
+pub(crate) fn suspicion_total(
+    confirmations: u32,
+    k: u32,
+    min: Duration,
+    max: Duration,
+) -> Duration {
     if k == 0 {
         return min;
     }
@@ -35,7 +40,11 @@ pub(crate) fn suspicion_total(confirmations: u32, k: u32, min: Duration, max: Du
 /// The multiplier for the interval between state exchanges. (memberlist: `util.go`, pushPullScale.)
 pub(crate) fn push_pull_scale(n: usize) -> u32 {
     const THRESHOLD: usize = 32;
-    if n <= THRESHOLD { 1 } else { ((n as f64).log2() - 5.0).ceil() as u32 + 1 }
+    if n <= THRESHOLD {
+        1
+    } else {
+        ((n as f64).log2() - 5.0).ceil() as u32 + 1
+    }
 }
 
 /// The default query timeout. (Serf: `query.go`, `DefaultQueryTimeout`.)
@@ -87,7 +96,11 @@ mod tests {
             let mult = number(&row, "mult") as u32;
             let n = number(&row, "n") as usize;
             let got = suspicion_timeout(mult, n, ms(&row, "interval_ms"));
-            assert_eq!(got, Duration::from_nanos(number(&row, "timeout_ns")), "{row}");
+            assert_eq!(
+                got,
+                Duration::from_nanos(number(&row, "timeout_ns")),
+                "{row}"
+            );
         }
         for row in recorded("remaining_suspicion") {
             let n = number(&row, "n") as u32;
@@ -96,13 +109,19 @@ mod tests {
             let remaining = total.as_millis() as i64 - number(&row, "elapsed_ms") as i64;
             assert_eq!(remaining, row["remaining_ms"].as_i64().unwrap(), "{row}");
         }
-        let all = ["retransmit_limit", "push_pull_scale", "suspicion_timeout", "remaining_suspicion"];
+        let all = [
+            "retransmit_limit",
+            "push_pull_scale",
+            "suspicion_timeout",
+            "remaining_suspicion",
+        ];
         let cases: usize = all.iter().map(|formula| recorded(formula).len()).sum();
         eprintln!("compat: formulas | cases={cases} same={cases} listed=0");
     }
 
     fn serfs(formula: &str) -> Vec<Value> {
-        let all: Value = serde_json::from_str(include_str!("../../tests/vectors/serf/small.json")).unwrap();
+        let all: Value =
+            serde_json::from_str(include_str!("../../tests/vectors/serf/small.json")).unwrap();
         all[formula].as_array().unwrap().clone()
     }
 
@@ -116,12 +135,16 @@ mod tests {
             let wanted = row["probability"].as_f64().unwrap();
             assert_eq!(f64::from(got).to_bits(), wanted.to_bits(), "{row}: {got}");
         }
-        eprintln!("compat: chance to try a failed member | cases={0} same={0} listed=0", rows.len());
+        eprintln!(
+            "compat: chance to try a failed member | cases={0} same={0} listed=0",
+            rows.len()
+        );
     }
 
     #[test]
     fn queries_live_as_long_as_recorded() {
-        let all: Value = serde_json::from_str(include_str!("../../tests/vectors/serf/queries.json")).unwrap();
+        let all: Value =
+            serde_json::from_str(include_str!("../../tests/vectors/serf/queries.json")).unwrap();
         let rows = all["default_timeouts"].as_array().unwrap();
         assert_eq!(rows.len(), 18);
         let at = "127.0.0.1:7946".parse().unwrap();
@@ -138,7 +161,10 @@ mod tests {
                 assert_eq!(got, Duration::from_millis(number(field)), "{row} {field}");
             }
         }
-        eprintln!("compat: default timeouts of queries | cases={0} same={0} listed=0", rows.len());
+        eprintln!(
+            "compat: default timeouts of queries | cases={0} same={0} listed=0",
+            rows.len()
+        );
     }
 
     /// Uses rows from Serf's own copy of the formula, which is based on Serf's member count.
@@ -152,12 +178,22 @@ mod tests {
                 assert_eq!(u64::from(got), row[field].as_u64().unwrap(), "{row}");
             }
         }
-        eprintln!("compat: Serf's retransmit limit | cases={0} same={0} listed=0", rows.len());
+        eprintln!(
+            "compat: Serf's retransmit limit | cases={0} same={0} listed=0",
+            rows.len()
+        );
     }
 
     #[test]
     fn retransmissions_follow_the_digits_of_the_cluster_size() {
-        for (mult, n, wanted) in [(3, 0, 0), (3, 1, 3), (3, 99, 6), (4, 9, 4), (4, 10, 8), (4, 100, 12)] {
+        for (mult, n, wanted) in [
+            (3, 0, 0),
+            (3, 1, 3),
+            (3, 99, 6),
+            (4, 9, 4),
+            (4, 10, 8),
+            (4, 100, 12),
+        ] {
             assert_eq!(retransmit_limit(mult, n), wanted, "mult {mult}, n {n}");
         }
     }
@@ -165,7 +201,14 @@ mod tests {
     /// memberlist: `util_test.go`, `TestSuspicionTimeout`.
     #[test]
     fn suspicion_grows_with_the_logarithm_of_the_cluster() {
-        let cases = [(5, 3000), (10, 3000), (50, 5094), (100, 6000), (500, 8094), (1000, 9000)];
+        let cases = [
+            (5, 3000),
+            (10, 3000),
+            (50, 5094),
+            (100, 6000),
+            (500, 8094),
+            (1000, 9000),
+        ];
         for (n, wanted_ms) in cases {
             let got = suspicion_timeout(3, n, Duration::from_secs(1));
             assert_eq!(got, Duration::from_millis(wanted_ms), "n {n}");
@@ -177,8 +220,17 @@ mod tests {
     fn confirmations_shorten_a_suspicion() {
         let cases = [(0, 30_000), (1, 16_000), (2, 7_810), (3, 2_000), (4, 2_000)];
         for (confirmations, wanted_ms) in cases {
-            let got = suspicion_total(confirmations, 3, Duration::from_secs(2), Duration::from_secs(30));
-            assert_eq!(got, Duration::from_millis(wanted_ms), "confirmations {confirmations}");
+            let got = suspicion_total(
+                confirmations,
+                3,
+                Duration::from_secs(2),
+                Duration::from_secs(30),
+            );
+            assert_eq!(
+                got,
+                Duration::from_millis(wanted_ms),
+                "confirmations {confirmations}"
+            );
         }
         let got = suspicion_total(0, 0, Duration::from_secs(2), Duration::from_secs(30));
         assert_eq!(
@@ -198,7 +250,13 @@ mod tests {
     #[test]
     fn queries_live_longer_in_larger_clusters() {
         let ms = Duration::from_millis;
-        for (n, wanted) in [(1, 3_200), (9, 3_200), (10, 6_400), (99, 6_400), (100, 9_600)] {
+        for (n, wanted) in [
+            (1, 3_200),
+            (9, 3_200),
+            (10, 6_400),
+            (99, 6_400),
+            (100, 9_600),
+        ] {
             assert_eq!(query_timeout(ms(200), 16, n), ms(wanted), "n {n}");
         }
     }

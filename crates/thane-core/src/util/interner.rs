@@ -29,7 +29,9 @@ impl Interner {
     pub(crate) fn release(&mut self, value: u64) {
         match self.aliases.get_mut(&value) {
             Some((_, users @ 2..)) => *users -= 1,
-            _ => self.vacant.extend(self.aliases.remove(&value).map(|(alias, _)| alias)),
+            _ => self
+                .vacant
+                .extend(self.aliases.remove(&value).map(|(alias, _)| alias)),
         }
     }
 

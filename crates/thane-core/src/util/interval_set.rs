@@ -38,7 +38,9 @@ impl IntervalSet {
     pub(crate) fn has_all(&self, wanted: &Range<u64>) -> bool {
         let range = self.0.get(self.first_beyond(wanted.start));
         wanted.is_empty()
-            || range.is_some_and(|range: &Range<u64>| range.start <= wanted.start && wanted.end <= range.end)
+            || range.is_some_and(|range: &Range<u64>| {
+                range.start <= wanted.start && wanted.end <= range.end
+            })
     }
 
     pub(crate) fn has_any(&self, wanted: &Range<u64>) -> bool {
@@ -48,15 +50,20 @@ impl IntervalSet {
 
     /// The index of the first range that ends above `number`.
     fn first_beyond(&self, number: u64) -> usize {
-        self.0.partition_point(|range: &Range<u64>| range.end <= number)
+        self.0
+            .partition_point(|range: &Range<u64>| range.end <= number)
     }
 
     pub(crate) fn add(&mut self, new: Range<u64>) {
         if new.is_empty() {
             return;
         }
-        let from = self.0.partition_point(|range: &Range<u64>| range.end < new.start);
-        let until = self.0.partition_point(|range: &Range<u64>| range.start <= new.end);
+        let from = self
+            .0
+            .partition_point(|range: &Range<u64>| range.end < new.start);
+        let until = self
+            .0
+            .partition_point(|range: &Range<u64>| range.start <= new.end);
         let mut whole = new;
         for range in &self.0[from..until] {
             whole = whole.start.min(range.start)..whole.end.max(range.end);
@@ -109,14 +116,22 @@ impl Wire for IntervalSet {
         if count > 2 * GAPS_MAX + 2 {
             let found = count as u64;
             let limit = 2 * GAPS_MAX as u64 + 2;
-            return Err(DecodeError::TooLarge { what: "message numbers", found, limit });
+            return Err(DecodeError::TooLarge {
+                what: "message numbers",
+                found,
+                limit,
+            });
         }
-        let bounds: Vec<u64> = (0..count).map(|_| r.u64(field)).collect::<Result<_, DecodeError>>()?;
+        let bounds: Vec<u64> = (0..count)
+            .map(|_| r.u64(field))
+            .collect::<Result<_, DecodeError>>()?;
         let (pairs, rest): (&[[u64; 2]], &[u64]) = bounds.as_chunks::<2>();
         let is_in_order: bool = bounds.windows(2).all(|pair: &[u64]| pair[0] < pair[1]);
         let is_too_high = bounds.last().is_some_and(|end: &u64| *end > NUMBER_MAX);
         if !rest.is_empty() || !is_in_order || is_too_high || bounds.first() == Some(&0) {
-            return Err(DecodeError::Malformed("message numbers are not valid ranges"));
+            return Err(DecodeError::Malformed(
+                "message numbers are not valid ranges",
+            ));
         }
         Ok(pairs.iter().map(|[start, end]| *start..*end).collect())
     }

@@ -34,11 +34,22 @@ impl NameIndex {
         let (words, _) = seed.0.as_chunks::<8>();
         let [a, b, c, d] = [0, 1, 2, 3].map(|at| u64::from_le_bytes(words[at]));
         // An odd multiplier loses no bits, and the constants keep a mostly zero seed from producing a weak key.
-        let key = [a ^ c.rotate_left(32) ^ 0x9e37_79b9_7f4a_7c15, (b ^ d ^ 0xa076_1d64_78bd_642f) | 1];
-        Self { key, slots: Vec::new(), len: 0 }
+        let key = [
+            a ^ c.rotate_left(32) ^ 0x9e37_79b9_7f4a_7c15,
+            (b ^ d ^ 0xa076_1d64_78bd_642f) | 1,
+        ];
+        Self {
+            key,
+            slots: Vec::new(),
+            len: 0,
+        }
     }
 
-    pub(crate) fn find<'a>(&self, name: &str, name_of: impl Fn(MemberId) -> &'a str) -> Option<MemberId> {
+    pub(crate) fn find<'a>(
+        &self,
+        name: &str,
+        name_of: impl Fn(MemberId) -> &'a str,
+    ) -> Option<MemberId> {
         if self.len == 0 {
             return None;
         }
@@ -69,11 +80,20 @@ impl NameIndex {
             let slot = self.slots[self.home(hash)];
             (slot != 0 && slot & !ID_MASK == tag(hash)).then(|| member(slot))
         };
-        if self.len == 0 { Vec::new() } else { names.filter_map(first).collect() }
+        if self.len == 0 {
+            Vec::new()
+        } else {
+            names.filter_map(first).collect()
+        }
     }
 
     /// Adds a member whose name is not yet in the index. `name_of` must already know the member.
-    pub(crate) fn insert<'a>(&mut self, name: &str, id: MemberId, name_of: impl Fn(MemberId) -> &'a str) {
+    pub(crate) fn insert<'a>(
+        &mut self,
+        name: &str,
+        id: MemberId,
+        name_of: impl Fn(MemberId) -> &'a str,
+    ) {
         if (self.len + 1) * 4 > self.slots.len() * 3 {
             self.grow(self.slots.len() * 2, name_of);
         }
@@ -112,7 +132,10 @@ impl NameIndex {
         let mask = self.slots.len() - 1;
         let mut hole = self.home(self.hash(name_of(id).as_bytes()));
         while member(self.slots[hole]) != id {
-            assert_ne!(self.slots[hole], 0, "invariant: the member being removed is in the index");
+            assert_ne!(
+                self.slots[hole], 0,
+                "invariant: the member being removed is in the index"
+            );
             hole = (hole + 1) & mask;
         }
         // Backward-shift deletion: move later entries into the hole, unless the hole is before their home slot.

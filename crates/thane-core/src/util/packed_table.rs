@@ -77,7 +77,10 @@ impl<R: Row> FromIterator<R> for PackedRows<R> {
             previous = row.key();
         }
         // Shrinking the buffer in place would leave the heap full of holes.
-        Self { bytes: bytes.as_slice().into(), row: PhantomData }
+        Self {
+            bytes: bytes.as_slice().into(),
+            row: PhantomData,
+        }
     }
 }
 
@@ -91,9 +94,13 @@ impl<R: Row> Wire for PackedRows<R> {
         let mut rest = bytes;
         let mut key = 0;
         while !rest.is_empty() {
-            read_row::<R>(&mut key, &mut rest).ok_or(DecodeError::Malformed("a packed row is invalid"))?;
+            read_row::<R>(&mut key, &mut rest)
+                .ok_or(DecodeError::Malformed("a packed row is invalid"))?;
         }
-        Ok(Self { bytes: bytes.into(), row: PhantomData })
+        Ok(Self {
+            bytes: bytes.into(),
+            row: PhantomData,
+        })
     }
 }
 
@@ -114,7 +121,12 @@ impl<R: Row> Block<R> {
     fn new(rows: Vec<R>) -> Self {
         let digest = digest_of(rows.iter().copied());
         let latest = rows.iter().map(R::time).max().unwrap_or_default();
-        Self { packed: PackedRows::from_iter([]), decoded: rows, digest, latest }
+        Self {
+            packed: PackedRows::from_iter([]),
+            decoded: rows,
+            digest,
+            latest,
+        }
     }
 
     fn rows_from(&self, key: u64) -> impl Iterator<Item = R> {
@@ -160,7 +172,12 @@ pub(crate) struct PackedTable<R> {
 
 impl<R> Default for PackedTable<R> {
     fn default() -> Self {
-        Self { blocks: BTreeMap::new(), decoded: VecDeque::new(), len: 0, digest: 0 }
+        Self {
+            blocks: BTreeMap::new(),
+            decoded: VecDeque::new(),
+            len: 0,
+            digest: 0,
+        }
     }
 }
 
@@ -176,7 +193,11 @@ impl<R: Row> PackedTable<R> {
 
     /// The highest time of any row.
     pub(crate) fn latest(&self) -> u64 {
-        self.blocks.values().map(|block| block.latest).max().unwrap_or_default()
+        self.blocks
+            .values()
+            .map(|block| block.latest)
+            .max()
+            .unwrap_or_default()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = R> {
@@ -185,22 +206,33 @@ impl<R: Row> PackedTable<R> {
 
     pub(crate) fn get(&self, key: u64) -> impl Iterator<Item = R> {
         let block = self.blocks.range(..=key).next_back();
-        let rows = block.into_iter().flat_map(move |(_, block)| block.rows_from(key));
+        let rows = block
+            .into_iter()
+            .flat_map(move |(_, block)| block.rows_from(key));
         rows.take_while(move |row| row.key() == key)
     }
 
     pub(crate) fn range(&self, keys: RangeInclusive<u64>) -> impl Iterator<Item = R> {
         let (first, last) = keys.clone().into_inner();
-        let rows = self.blocks_in(keys).flat_map(move |(_, block)| block.rows_from(first));
+        let rows = self
+            .blocks_in(keys)
+            .flat_map(move |(_, block)| block.rows_from(first));
         rows.take_while(move |row| row.key() <= last)
     }
 
     fn block_start(&self, key: u64) -> u64 {
-        self.blocks.range(..=key).next_back().map_or(0, |(start, _)| *start)
+        self.blocks
+            .range(..=key)
+            .next_back()
+            .map_or(0, |(start, _)| *start)
     }
 
-    fn blocks_in(&self, keys: RangeInclusive<u64>) -> impl DoubleEndedIterator<Item = (&u64, &Block<R>)> {
-        self.blocks.range(self.block_start(*keys.start())..=*keys.end())
+    fn blocks_in(
+        &self,
+        keys: RangeInclusive<u64>,
+    ) -> impl DoubleEndedIterator<Item = (&u64, &Block<R>)> {
+        self.blocks
+            .range(self.block_start(*keys.start())..=*keys.end())
     }
 
     /// Replaces the rows of a key. Returns the starts of the blocks that were changed, added or removed.
@@ -209,11 +241,20 @@ impl<R: Row> PackedTable<R> {
             return Vec::new();
         }
         let start = self.block_start(key);
-        let is_last = self.blocks.last_key_value().is_none_or(|(last, _)| *last == start);
-        let block = self.blocks.entry(start).or_insert_with(|| Block::new(Vec::new()));
+        let is_last = self
+            .blocks
+            .last_key_value()
+            .is_none_or(|(last, _)| *last == start);
+        let block = self
+            .blocks
+            .entry(start)
+            .or_insert_with(|| Block::new(Vec::new()));
         if block.decoded.is_empty() {
-            *block =
-                Block { decoded: block.packed.iter().collect(), packed: PackedRows::from_iter([]), ..*block };
+            *block = Block {
+                decoded: block.packed.iter().collect(),
+                packed: PackedRows::from_iter([]),
+                ..*block
+            };
             self.decoded.push_back(start);
         }
         self.digest = self.digest.wrapping_sub(block.digest);
@@ -226,11 +267,19 @@ impl<R: Row> PackedTable<R> {
         } else if block.decoded.len() > BLOCK_ROWS_MAX {
             // A table that is built in order leaves full blocks behind.
             let is_appended = is_last && block.decoded.last().is_some_and(|last| last.key() == key);
-            let middle = if is_appended { key } else { block.decoded[BLOCK_ROWS_MAX / 2].key() };
+            let middle = if is_appended {
+                key
+            } else {
+                block.decoded[BLOCK_ROWS_MAX / 2].key()
+            };
             changed.extend(self.split_block(start, middle));
         }
         while self.decoded.len() > 2 + self.blocks.len() / BLOCKS_PER_DECODED {
-            if let Some(block) = self.decoded.pop_front().and_then(|oldest| self.blocks.get_mut(&oldest)) {
+            if let Some(block) = self
+                .decoded
+                .pop_front()
+                .and_then(|oldest| self.blocks.get_mut(&oldest))
+            {
                 block.pack();
             }
         }
@@ -239,7 +288,10 @@ impl<R: Row> PackedTable<R> {
 
     /// Moves the rows from `middle` on to a new block, unless that would leave none behind. Returns the new start.
     fn split_block(&mut self, start: u64, middle: u64) -> Option<u64> {
-        let block = self.blocks.get_mut(&start).filter(|block| block.decoded[0].key() < middle)?;
+        let block = self
+            .blocks
+            .get_mut(&start)
+            .filter(|block| block.decoded[0].key() < middle)?;
         let mut lower = std::mem::take(&mut block.decoded);
         let upper = lower.split_off(lower.partition_point(|row| row.key() < middle));
         *block = Block::new(lower);
@@ -254,14 +306,21 @@ impl<R: Row> PackedTable<R> {
     pub(crate) fn digest_of(&self, keys: RangeInclusive<u64>) -> u64 {
         let mut blocks = self.blocks_in(keys.clone()).map(|(_, block)| block);
         let edges = [blocks.next(), blocks.next_back()].into_iter().flatten();
-        let edge_rows = edges.flat_map(|block| block.rows_from(0)).filter(|row| keys.contains(&row.key()));
-        blocks.map(|block| block.digest).fold(digest_of(edge_rows), u64::wrapping_add)
+        let edge_rows = edges
+            .flat_map(|block| block.rows_from(0))
+            .filter(|row| keys.contains(&row.key()));
+        blocks
+            .map(|block| block.digest)
+            .fold(digest_of(edge_rows), u64::wrapping_add)
     }
 
     /// Divides a range into 2 to [`FANOUT`] ranges with similar numbers of rows. Returns `None` if it has only a few rows.
     pub(crate) fn split(&self, keys: RangeInclusive<u64>) -> Option<Vec<RangeInclusive<u64>>> {
         let (first, last) = keys.clone().into_inner();
-        let mut candidates: Vec<_> = self.blocks_in(keys.clone()).map(|(start, _)| *start).collect();
+        let mut candidates: Vec<_> = self
+            .blocks_in(keys.clone())
+            .map(|(start, _)| *start)
+            .collect();
         if candidates.len() < FANOUT {
             candidates = self.range(keys).map(|row| row.key()).collect();
             candidates.dedup();
@@ -270,15 +329,25 @@ impl<R: Row> PackedTable<R> {
             }
         }
         let step = candidates.len().div_ceil(FANOUT);
-        let starts: Vec<_> =
-            std::iter::once(first).chain(candidates.into_iter().step_by(step).skip(1)).collect();
+        let starts: Vec<_> = std::iter::once(first)
+            .chain(candidates.into_iter().step_by(step).skip(1))
+            .collect();
         let ends = starts[1..].iter().map(|next| next - 1).chain([last]);
-        Some(starts.iter().zip(ends).map(|(start, end)| *start..=end).collect())
+        Some(
+            starts
+                .iter()
+                .zip(ends)
+                .map(|(start, end)| *start..=end)
+                .collect(),
+        )
     }
 
     /// Returns about `count` rows from the start of a range, and the last key that they account for.
     pub(crate) fn page(&self, keys: RangeInclusive<u64>, count: usize) -> (PackedRows<R>, u64) {
-        let last = self.range(keys.clone()).nth(count).map_or(*keys.end(), |row| row.key());
+        let last = self
+            .range(keys.clone())
+            .nth(count)
+            .map_or(*keys.end(), |row| row.key());
         (self.range(*keys.start()..=last).collect(), last)
     }
 
@@ -345,7 +414,11 @@ mod tests {
         for step in 0..24_000 {
             let key = mix(mix(step) % 5000);
             // The table grows first. Then its lower half is emptied.
-            let count = if step > 9000 && key < 1 << 63 { 0 } else { mix(!step) % 3 };
+            let count = if step > 9000 && key < 1 << 63 {
+                0
+            } else {
+                mix(!step) % 3
+            };
             let rows: Vec<_> = (0..count).map(|at| (key, mix(step + at) >> 40)).collect();
             for start in table.set(key, &rows) {
                 disk.insert(start, table.block(start));
@@ -356,8 +429,13 @@ mod tests {
                 let all: Vec<_> = model.values().flatten().copied().collect();
                 check(&table, &all);
                 let mut restored = PackedTable::default();
-                for (start, rows) in disk.iter().filter_map(|(start, rows)| Some((*start, rows.clone()?))) {
-                    restored.restore(start, &wire::decode(&wire::encode(&rows).into()).unwrap()).unwrap();
+                for (start, rows) in disk
+                    .iter()
+                    .filter_map(|(start, rows)| Some((*start, rows.clone()?)))
+                {
+                    restored
+                        .restore(start, &wire::decode(&wire::encode(&rows).into()).unwrap())
+                        .unwrap();
                 }
                 check(&restored, &all);
             }
@@ -374,18 +452,26 @@ mod tests {
         while let Some(ranges) = table.split(keys.clone()) {
             assert!((2..=FANOUT).contains(&ranges.len()));
             assert_eq!(
-                ranges.iter().flat_map(|range| table.range(range.clone())).count(),
+                ranges
+                    .iter()
+                    .flat_map(|range| table.range(range.clone()))
+                    .count(),
                 table.range(keys).count()
             );
             for range in &ranges {
-                let expected = digest_of(all.iter().copied().filter(|(key, _)| range.contains(key)));
+                let expected =
+                    digest_of(all.iter().copied().filter(|(key, _)| range.contains(key)));
                 assert_eq!(table.digest_of(range.clone()), expected);
             }
             keys = ranges[1].clone();
         }
 
         let (page, last) = table.page(0..=u64::MAX, 100);
-        assert!(page.iter().chain(table.range(last + 1..=u64::MAX)).eq(all.iter().copied()));
+        assert!(
+            page.iter()
+                .chain(table.range(last + 1..=u64::MAX))
+                .eq(all.iter().copied())
+        );
     }
 
     #[test]

@@ -71,8 +71,13 @@ impl Pattern {
     /// Returns the first match, followed by the text of each group if the pattern is [capturing](Pattern::capturing). A group that took
     /// no part in the match is empty. Without a match, the list is empty.
     pub fn groups<'t>(&self, text: &'t str) -> Vec<&'t str> {
-        let Some(groups) = self.regex.captures(text) else { return Vec::new() };
-        groups.iter().map(|group| group.map_or("", |group| group.as_str())).collect()
+        let Some(groups) = self.regex.captures(text) else {
+            return Vec::new();
+        };
+        groups
+            .iter()
+            .map(|group| group.map_or("", |group| group.as_str()))
+            .collect()
     }
 
     /// Compiles an expression anchored the way Serf anchors `members-filtered` expressions: by prepending `^` and
@@ -82,8 +87,10 @@ impl Pattern {
     /// # Errors
     /// Same as [`Pattern::new`].
     pub fn anchored(expression: &str) -> Result<Self, PatternError> {
-        Self::new(&format!("^{expression}$"))
-            .map_err(|error| PatternError { character: error.character.map(|at| (at - 1).max(1)), ..error })
+        Self::new(&format!("^{expression}$")).map_err(|error| PatternError {
+            character: error.character.map(|at| (at - 1).max(1)),
+            ..error
+        })
     }
 
     /// Returns whether the expression matches anywhere in the text. As in Go, each byte of invalid UTF-8 counts as one
@@ -96,7 +103,11 @@ impl Pattern {
         Self::compile_with(expression, bytes_max, Capture::No)
     }
 
-    fn compile_with(expression: &str, bytes_max: usize, capture: Capture) -> Result<Self, PatternError> {
+    fn compile_with(
+        expression: &str,
+        bytes_max: usize,
+        capture: Capture,
+    ) -> Result<Self, PatternError> {
         if expression.len() > EXPRESSION_BYTES_MAX {
             return Err(PatternError::whole(
                 "the expression is longer than 8192 bytes; use several shorter ones",
@@ -112,7 +123,9 @@ impl Pattern {
             Err(regex::Error::CompiledTooBig(_)) => Err(PatternError::whole(
                 "the expression needs too much memory; use smaller repetition counts, or repeat smaller parts",
             )),
-            Err(_) => Err(PatternError::whole("the expression is nested too deeply; use fewer groups")),
+            Err(_) => Err(PatternError::whole(
+                "the expression is nested too deeply; use fewer groups",
+            )),
         }
     }
 }
@@ -144,7 +157,11 @@ impl PatternError {
     const SPOT_CHARACTERS_MAX: usize = 32;
 
     fn whole(what: &'static str) -> Self {
-        Self { character: None, spot: String::new(), what }
+        Self {
+            character: None,
+            spot: String::new(),
+            what,
+        }
     }
 
     /// Creates an error for a span of `source`. `before` and `after` are the remaining input at its start and end.
@@ -168,7 +185,12 @@ impl PatternError {
 impl fmt::Display for PatternError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.character {
-            Some(at) => write!(f, "character {at}, `{}`: {}", self.spot.escape_debug(), self.what),
+            Some(at) => write!(
+                f,
+                "character {at}, `{}`: {}",
+                self.spot.escape_debug(),
+                self.what
+            ),
             None => f.write_str(self.what),
         }
     }
@@ -186,10 +208,17 @@ pub(crate) struct PatternCache {
 impl PatternCache {
     /// Whether the expression is valid and matches somewhere in the text.
     pub(crate) fn is_match(&mut self, expression: &str, text: &[u8]) -> bool {
-        if let Some(index) = self.entries.iter().position(|(known, _)| **known == *expression) {
+        if let Some(index) = self
+            .entries
+            .iter()
+            .position(|(known, _)| **known == *expression)
+        {
             // Move the entry to the end, since eviction starts at the front.
             self.entries[index..].rotate_left(1);
-            return self.entries.last().is_some_and(|(_, pattern)| pattern.is_match(text));
+            return self
+                .entries
+                .last()
+                .is_some_and(|(_, pattern)| pattern.is_match(text));
         }
         // Large expressions are recompiled each time, so that no input can bloat the cache.
         let Ok(pattern) = Pattern::compile(expression, CACHED_BYTES_MAX) else {

@@ -30,9 +30,17 @@ impl<T: Copy> SortedList<T> {
     /// Iterates from the position to the end of the list.
     pub(crate) fn from(&self, is_before: impl Fn(T) -> bool) -> Iter<'_, T> {
         let Some((index, at)) = self.position(is_before) else {
-            return Iter { list: self, index: 0, rest: 0..0 };
+            return Iter {
+                list: self,
+                index: 0,
+                rest: 0..0,
+            };
         };
-        Iter { list: self, index, rest: at..self.chunks[index].end }
+        Iter {
+            list: self,
+            index,
+            rest: at..self.chunks[index].end,
+        }
     }
 
     pub(crate) fn insert(&mut self, element: T, is_before: impl Fn(T) -> bool) {
@@ -60,7 +68,9 @@ impl<T: Copy> SortedList<T> {
 
     /// Removes the element at the position, which must exist.
     pub(crate) fn remove(&mut self, is_before: impl Fn(T) -> bool) -> T {
-        let (index, at) = self.position(is_before).expect("invariant: the element exists");
+        let (index, at) = self
+            .position(is_before)
+            .expect("invariant: the element exists");
         let element = self.slots[at];
         let Range { start, end } = self.chunks[index].clone();
         self.len -= 1;
@@ -84,7 +94,10 @@ impl<T: Copy> SortedList<T> {
         }
         let index = self.bounds.partition_point(|bound| is_before(*bound));
         let chunk = self.chunks[index].clone();
-        Some((index, chunk.start + self.slots[chunk].partition_point(|element| is_before(*element))))
+        Some((
+            index,
+            chunk.start + self.slots[chunk].partition_point(|element| is_before(*element)),
+        ))
     }
 
     fn split(&mut self, index: usize) {
@@ -129,7 +142,8 @@ impl<T: Copy> SortedList<T> {
 
     /// Copies elements, and extends the slots if necessary.
     fn copy(&mut self, source: Range<usize>, to: usize) {
-        self.slots.resize(self.slots.len().max(to + source.len()), self.slots[0]);
+        self.slots
+            .resize(self.slots.len().max(to + source.len()), self.slots[0]);
         self.slots.copy_within(source, to);
     }
 
@@ -147,7 +161,11 @@ impl<T: Copy> SortedList<(u32, T)> {
         // A chunk is rarely cached. A binary search would wait for one cache line after another, whereas these loads overlap.
         let strides = self.slots[start..end].chunks_exact(STRIDE);
         let skipped = STRIDE * strides.filter(|stride| stride[STRIDE - 1].0 < tag).count();
-        let rest = Iter { list: self, index, rest: start + skipped..end };
+        let rest = Iter {
+            list: self,
+            index,
+            rest: start + skipped..end,
+        };
         rest.skip_while(move |(other, _)| *other < tag)
             .map_while(move |(other, value)| (other == tag).then_some(value))
     }
@@ -189,10 +207,17 @@ mod tests {
             if model.insert(number) {
                 list.insert(number, |other| other < number);
             } else {
-                assert_eq!(Some(list.remove(|other| other < number)), model.take(&number));
+                assert_eq!(
+                    Some(list.remove(|other| other < number)),
+                    model.take(&number)
+                );
             }
             let start = mix(!step) % 5100;
-            assert!(list.from(|other| other < start).take(3).eq(model.range(start..).take(3).copied()));
+            assert!(
+                list.from(|other| other < start)
+                    .take(3)
+                    .eq(model.range(start..).take(3).copied())
+            );
         }
         assert!(list.chunks.len() > 1 && list.len() == model.len());
         assert!(list.from(|_| false).eq(model.iter().copied()));
@@ -209,7 +234,10 @@ mod tests {
                 model.insert(entry);
             }
             for tag in 0..=2 * tags as u32 {
-                assert!(list.tagged(tag).eq(model.range((tag, 0)..(tag + 1, 0)).map(|(_, value)| *value)));
+                assert!(
+                    list.tagged(tag)
+                        .eq(model.range((tag, 0)..(tag + 1, 0)).map(|(_, value)| *value))
+                );
             }
         }
     }
@@ -217,7 +245,10 @@ mod tests {
     #[test]
     fn memory_follows_the_length_whatever_the_order_of_changes() {
         let orders: [fn(u64) -> u64; 3] = [|number| number, |number| !number, mix];
-        for (inserted, removed) in orders.into_iter().flat_map(|first| orders.map(|second| (first, second))) {
+        for (inserted, removed) in orders
+            .into_iter()
+            .flat_map(|first| orders.map(|second| (first, second)))
+        {
             let mut list = SortedList::default();
             let mut numbers = (0..5000).collect::<Vec<_>>();
             numbers.sort_by_key(|number| inserted(*number));

@@ -16,7 +16,10 @@ impl LatencyFilter {
     /// Adds a round trip in seconds, keeps the last `size` samples, and returns their median (the upper median for an
     /// even count). (Serf: `client.go`, latencyFilter.)
     pub(super) fn push(&mut self, sample: f64, size: usize) -> f64 {
-        debug_assert!((1..=LATENCY_SAMPLES_MAX).contains(&size), "the configuration was checked");
+        debug_assert!(
+            (1..=LATENCY_SAMPLES_MAX).contains(&size),
+            "the configuration was checked"
+        );
         let mut len = usize::from(self.len);
         if len >= size {
             self.samples.copy_within(1..len, 0);
@@ -47,14 +50,28 @@ mod tests {
         for case in cases {
             let size = case["size"].as_u64().unwrap() as usize;
             let mut filter = LatencyFilter::default();
-            for (sample, median) in
-                case["in"].as_array().unwrap().iter().zip(case["median"].as_array().unwrap())
+            for (sample, median) in case["in"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .zip(case["median"].as_array().unwrap())
             {
                 let got = filter.push(sample.as_f64().unwrap(), size);
-                assert_eq!(got.to_bits(), median.as_f64().unwrap().to_bits(), "size {size}");
+                assert_eq!(
+                    got.to_bits(),
+                    median.as_f64().unwrap().to_bits(),
+                    "size {size}"
+                );
             }
-            assert_eq!(usize::from(filter.len), size, "the filter keeps at most `size` samples");
+            assert_eq!(
+                usize::from(filter.len),
+                size,
+                "the filter keeps at most `size` samples"
+            );
         }
-        eprintln!("compat: Vivaldi: medians | cases={0} same={0} listed=0", cases.len());
+        eprintln!(
+            "compat: Vivaldi: medians | cases={0} same={0} listed=0",
+            cases.len()
+        );
     }
 }

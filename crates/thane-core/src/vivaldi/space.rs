@@ -18,8 +18,15 @@ pub fn is_compatible(a: &Coordinate, b: &Coordinate) -> bool {
 
 /// Returns whether every component is finite.
 pub fn is_valid(coordinate: &Coordinate) -> bool {
-    let Coordinate { vec, error, adjustment, height } = coordinate;
-    vec.iter().chain([error, adjustment, height]).all(|component| component.is_finite())
+    let Coordinate {
+        vec,
+        error,
+        adjustment,
+        height,
+    } = coordinate;
+    vec.iter()
+        .chain([error, adjustment, height])
+        .all(|component| component.is_finite())
 }
 
 /// Returns the distance in seconds from position and height alone, without the adjustments, or `None` if the dimensions
@@ -80,7 +87,12 @@ pub(super) fn apply_force(
     height_min: f64,
     random: &mut impl FnMut() -> f64,
 ) {
-    let mut unit: Vec<f64> = point.vec.iter().zip(&from.vec).map(|(x, y)| x - y).collect();
+    let mut unit: Vec<f64> = point
+        .vec
+        .iter()
+        .zip(&from.vec)
+        .map(|(x, y)| x - y)
+        .collect();
     let apart = magnitude(&unit);
     if apart > ZERO_THRESHOLD {
         scale(&mut unit, 1.0 / apart);
@@ -126,7 +138,12 @@ mod tests {
     use super::*;
 
     fn at(vec: &[f64], height: f64) -> Coordinate {
-        Coordinate { vec: vec.to_vec(), error: 1.5, adjustment: 0.0, height }
+        Coordinate {
+            vec: vec.to_vec(),
+            error: 1.5,
+            adjustment: 0.0,
+            height,
+        }
     }
 
     fn no_chance() -> f64 {
@@ -144,16 +161,34 @@ mod tests {
     #[test]
     fn a_force_pushes_away_or_pulls_and_lifts_with_the_height() {
         let mut point = at(&[0.0, 0.0, 0.0], 0.0);
-        apply_force(&mut point, 5.3, &at(&[0.0, 0.0, 2.9], 0.0), 0.0, &mut no_chance);
+        apply_force(
+            &mut point,
+            5.3,
+            &at(&[0.0, 0.0, 2.9], 0.0),
+            0.0,
+            &mut no_chance,
+        );
         assert_near(&point.vec, &[0.0, 0.0, -5.3]);
-        apply_force(&mut point, 2.0, &at(&[3.4, 0.0, -5.3], 0.0), 0.0, &mut no_chance);
+        apply_force(
+            &mut point,
+            2.0,
+            &at(&[3.4, 0.0, -5.3], 0.0),
+            0.0,
+            &mut no_chance,
+        );
         assert_near(&point.vec, &[-2.0, 0.0, -5.3]);
 
         let origin = || at(&[0.0, 0.0, 0.0], 1.0e-5);
         let peer = at(&[0.0, 0.0, 2.9], 1.0e-5);
         let mut raised = origin();
         // The peer's height counts too.
-        apply_force(&mut raised, 5.3, &at(&[0.0, 0.0, 2.9], 0.0), 1.0e-5, &mut no_chance);
+        apply_force(
+            &mut raised,
+            5.3,
+            &at(&[0.0, 0.0, 2.9], 0.0),
+            1.0e-5,
+            &mut no_chance,
+        );
         assert_near(&[raised.height], &[1.0e-5 + 5.3 * 1.0e-5 / 2.9]);
         let mut lowered = origin();
         apply_force(&mut lowered, -5.3, &peer, 1.0e-5, &mut no_chance);
@@ -170,7 +205,9 @@ mod tests {
         let mut draws = [0.9, 0.1, 0.5].into_iter();
         let mut point = at(&[0.0, 0.0, 0.0], 1.0e-5);
         let origin = point.clone();
-        apply_force(&mut point, 1.0, &origin, 1.0e-5, &mut || draws.next().unwrap());
+        apply_force(&mut point, 1.0, &origin, 1.0e-5, &mut || {
+            draws.next().unwrap()
+        });
         assert_near(&[magnitude(&point.vec)], &[1.0]);
         assert_near(&point.vec, &[0.5_f64.sqrt(), -0.5_f64.sqrt(), 0.0]);
         assert_eq!(
@@ -186,9 +223,18 @@ mod tests {
 
     #[test]
     fn a_distance_out_of_range_stays_at_its_end() {
-        assert_eq!(distance_nanos(&at(&[1.0e200], 0.0), &at(&[0.0], 0.0)), Some(i64::MAX));
-        assert_eq!(distance_nanos(&at(&[1.0], -2.0), &at(&[0.0], 0.0)), Some(-NANOS_PER_SECOND));
-        assert_eq!(distance(&at(&[1.0], -2.0), &at(&[0.0], 0.0)), Some(Duration::ZERO));
+        assert_eq!(
+            distance_nanos(&at(&[1.0e200], 0.0), &at(&[0.0], 0.0)),
+            Some(i64::MAX)
+        );
+        assert_eq!(
+            distance_nanos(&at(&[1.0], -2.0), &at(&[0.0], 0.0)),
+            Some(-NANOS_PER_SECOND)
+        );
+        assert_eq!(
+            distance(&at(&[1.0], -2.0), &at(&[0.0], 0.0)),
+            Some(Duration::ZERO)
+        );
         assert_eq!(distance(&at(&[1.0], 0.0), &at(&[0.0, 0.0], 0.0)), None);
     }
 

@@ -21,10 +21,16 @@ fn a_node_with_nothing_to_gossip_is_not_woken_for_it() {
         node.handle_timeout(due);
         wakes += 1;
     }
-    assert!(wakes <= 15, "{wakes} wake-ups in ten seconds; ten are expected, for probes");
+    assert!(
+        wakes <= 15,
+        "{wakes} wake-ups in ten seconds; ten are expected, for probes"
+    );
     // Rounds are still counted, for Serf's metric, up to the last input, which was at most a second ago.
     let counted = node.counters().gossip_rounds - rounds;
-    assert!((45..=55).contains(&counted), "{counted} rounds in ten seconds");
+    assert!(
+        (45..=55).contains(&counted),
+        "{counted} rounds in ten seconds"
+    );
 }
 
 #[test]
@@ -35,7 +41,10 @@ fn gossip_rounds_keep_their_phase_while_idle() {
     let now = net.now;
     node.user_event(now, "deploy", b"", false).unwrap();
     let wait = node.poll_timeout().since(now);
-    assert!(wait <= ms(200), "a round of gossip is due within its interval: {wait:?}");
+    assert!(
+        wait <= ms(200),
+        "a round of gossip is due within its interval: {wait:?}"
+    );
 }
 
 #[test]
@@ -45,12 +54,27 @@ fn a_lone_joiner_gossips_only_its_own_announcement() {
         net.join(at, 0);
     }
     net.run(ms(60_000));
-    assert!(net.nodes[..5].iter().all(|bench| bench.node.stats().live == 5));
+    assert!(
+        net.nodes[..5]
+            .iter()
+            .all(|bench| bench.node.stats().live == 5)
+    );
     let queued = |bench: &Bench| bench.node.stats().membership_queue;
-    assert!(net.nodes[..5].iter().all(|bench| queued(bench) == 0), "the gossip queues are empty");
+    assert!(
+        net.nodes[..5].iter().all(|bench| queued(bench) == 0),
+        "the gossip queues are empty"
+    );
     net.join(5, 0);
-    assert_eq!(net.nodes[5].node.stats().live, 6, "the newcomer knows all members");
-    assert_eq!(queued(&net.nodes[5]), 1, "the newcomer gossips only its own announcement");
+    assert_eq!(
+        net.nodes[5].node.stats().live,
+        6,
+        "the newcomer knows all members"
+    );
+    assert_eq!(
+        queued(&net.nodes[5]),
+        1,
+        "the newcomer gossips only its own announcement"
+    );
     assert!(net.run_until(ms(20_000), |net| net.all_see(6)));
 }
 
@@ -63,15 +87,21 @@ fn a_join_between_two_clusters_is_gossiped_to_both() {
     net.run(ms(20_000));
     net.join(1, 2);
     let told = net.run_until(ms(5_000), |net| net.all_see(4));
-    assert!(told, "gossip informs both clusters long before their next state exchange");
+    assert!(
+        told,
+        "gossip informs both clusters long before their next state exchange"
+    );
 }
 
 /// A node that only exchanges state: every 3,000 s, starting after more than 600 s, with an unscheduled exchange after
 /// 100 to 200 s. It has learned of all these members in one batch.
 fn one_that_knows(others: u8) -> Bench {
     let new = |seed| {
-        let config =
-            Config { push_pull_interval: ms(3_000_000), probe_interval: ms(0), ..quiet("a", addr_of(1)) };
+        let config = Config {
+            push_pull_interval: ms(3_000_000),
+            probe_interval: ms(0),
+            ..quiet("a", addr_of(1))
+        };
         let mut bench = Bench::seeded(config, seed);
         let records: Vec<Vec<u8>> = (2..2 + others).map(record).collect();
         bench.push(true, &records);
@@ -86,7 +116,13 @@ fn one_that_knows(others: u8) -> Bench {
 }
 
 fn record(number: u8) -> Vec<u8> {
-    encode_record(&format!("m{number}"), 1, addr_of(number), NodeStateKind::Alive, &VERSIONS)
+    encode_record(
+        &format!("m{number}"),
+        1,
+        addr_of(number),
+        NodeStateKind::Alive,
+        &VERSIONS,
+    )
 }
 
 /// Counts the exchanges that begin before the next exchange could be late.
@@ -99,27 +135,51 @@ fn exchanges(bench: &mut Bench) -> usize {
 #[test]
 fn an_exchange_that_brings_a_new_member_triggers_another() {
     let mut bench = one_that_knows(40);
-    assert_eq!(exchanges(&mut bench), 0, "the first exchange triggers no extra exchange");
+    assert_eq!(
+        exchanges(&mut bench),
+        0,
+        "the first exchange triggers no extra exchange"
+    );
     bench.push(false, &[record(50)]);
     assert_eq!(exchanges(&mut bench), 1);
     bench.push(false, &[record(50)]);
-    assert_eq!(exchanges(&mut bench), 0, "no new member, so no extra exchange");
+    assert_eq!(
+        exchanges(&mut bench),
+        0,
+        "no new member, so no extra exchange"
+    );
 }
 
 #[test]
 fn a_failed_extra_exchange_is_retried() {
     let versions = Capabilities::DIGESTS.behind(VERSIONS);
     let record = |number: u8| {
-        encode_record(&format!("m{number}"), 1, addr_of(number), NodeStateKind::Alive, &versions)
+        encode_record(
+            &format!("m{number}"),
+            1,
+            addr_of(number),
+            NodeStateKind::Alive,
+            &versions,
+        )
     };
-    let config =
-        Config { push_pull_interval: ms(3_000_000), probe_interval: ms(0), ..quiet("a", addr_of(1)) };
+    let config = Config {
+        push_pull_interval: ms(3_000_000),
+        probe_interval: ms(0),
+        ..quiet("a", addr_of(1))
+    };
     let mut bench = Bench::new(config);
     bench.push(true, &(2..5).map(record).collect::<Vec<_>>());
     // The scheduled exchange may come first.
     let out_of_turn = exchanges(&mut bench);
-    assert!((2..=9).contains(&out_of_turn), "failed exchanges are retried with other members: {out_of_turn}");
-    let asked = bench.dials.iter().map(|(_, to)| *to).collect::<BTreeSet<_>>();
+    assert!(
+        (2..=9).contains(&out_of_turn),
+        "failed exchanges are retried with other members: {out_of_turn}"
+    );
+    let asked = bench
+        .dials
+        .iter()
+        .map(|(_, to)| *to)
+        .collect::<BTreeSet<_>>();
     assert!(asked.len() > 1, "{asked:?}");
 }
 
@@ -130,7 +190,11 @@ fn gossip_about_many_new_members_triggers_an_exchange() {
         numbers.for_each(|number| bench.tell(&alive(&format!("m{number}"), 1, addr_of(number))));
         exchanges(&mut bench)
     };
-    assert_eq!(told(70..73), 0, "three new members among more than sixty trigger nothing");
+    assert_eq!(
+        told(70..73),
+        0,
+        "three new members among more than sixty trigger nothing"
+    );
     assert_eq!(told(73..76), 1, "six new members trigger an exchange");
     assert_eq!(told(76..79), 0, "the count restarts after an exchange");
     assert_eq!(bench.node.counters().extra_push_pulls, 1);

@@ -17,12 +17,17 @@ fn handled(sent: &[(u64, usize, &str)]) -> Vec<String> {
         let pause = (begun + ms(*at_ms)).since(net.now);
         net.run(pause);
         let now = net.now;
-        net.nodes[*from].node.user_event(now, "add-me", payload.as_bytes(), true).unwrap();
+        net.nodes[*from]
+            .node
+            .user_event(now, "add-me", payload.as_bytes(), true)
+            .unwrap();
         net.pump();
     }
     net.run(ms(100));
-    let mut coalescer: Coalescer =
-        Coalescer::new(CoalesceConfig { members: None, user: Some(Periods::AGENT) });
+    let mut coalescer: Coalescer = Coalescer::new(CoalesceConfig {
+        members: None,
+        user: Some(Periods::AGENT),
+    });
     for event in net.nodes[0].events.drain(..) {
         coalescer.push(net.now, event);
     }
@@ -40,7 +45,11 @@ fn handled(sent: &[(u64, usize, &str)]) -> Vec<String> {
 fn events_that_several_members_send_at_the_same_moment_are_all_handled() {
     for apart in [0, 1, 10, 30, 150] {
         let names = ["b", "c", "d", "e", "f", "g"];
-        let sent: Vec<_> = names.iter().zip(1..).map(|(name, at)| (apart * at as u64, at, *name)).collect();
+        let sent: Vec<_> = names
+            .iter()
+            .zip(1..)
+            .map(|(name, at)| (apart * at as u64, at, *name))
+            .collect();
         let mut told = handled(&sent);
         told.sort();
         assert_eq!(told, names, "{apart} ms apart");
@@ -51,8 +60,17 @@ fn events_that_several_members_send_at_the_same_moment_are_all_handled() {
 fn the_newest_event_replaces_earlier_ones_of_its_sender_and_those_that_its_sender_knew() {
     assert_eq!(handled(&[(0, 1, "v1"), (1, 1, "v2"), (2, 1, "v3")]), ["v3"]);
     assert_eq!(handled(&[(0, 1, "v1"), (1000, 2, "v2")]), ["v2"]);
-    assert_eq!(handled(&[(0, 1, "v1"), (10, 2, "w1"), (20, 1, "v2")]), ["v2"]);
+    assert_eq!(
+        handled(&[(0, 1, "v1"), (10, 2, "w1"), (20, 1, "v2")]),
+        ["v2"]
+    );
     // The last event is always delivered.
-    assert_eq!(handled(&[(0, 1, "v1"), (10, 1, "v2"), (20, 2, "w")]), ["v2", "w"]);
-    assert_eq!(handled(&[(0, 1, "same"), (10, 2, "other"), (20, 3, "same")]), ["same", "other"]);
+    assert_eq!(
+        handled(&[(0, 1, "v1"), (10, 1, "v2"), (20, 2, "w")]),
+        ["v2", "w"]
+    );
+    assert_eq!(
+        handled(&[(0, 1, "same"), (10, 2, "other"), (20, 3, "same")]),
+        ["same", "other"]
+    );
 }

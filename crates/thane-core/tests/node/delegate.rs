@@ -47,17 +47,26 @@ impl Delegate for Scribe {
     }
 
     fn name_conflict(&self, holder: &Member, claimant: &Candidate<'_>) {
-        self.write(format!("{} at {} or {}", holder.name, holder.addr, claimant.addr));
+        self.write(format!(
+            "{} at {} or {}",
+            holder.name, holder.addr, claimant.addr
+        ));
     }
 
     fn forget_after(&self, member: &Member, default: Duration) -> Duration {
         let forget = self.forget.lock().unwrap();
-        forget.iter().find(|(name, _)| **name == *member.name).map_or(default, |(_, span)| *span)
+        forget
+            .iter()
+            .find(|(name, _)| **name == *member.name)
+            .map_or(default, |(_, span)| *span)
     }
 }
 
 fn watched(config: Config, scribe: &Arc<Scribe>) -> Config {
-    Config { delegate: Some(Arc::<Scribe>::clone(scribe)), ..config }
+    Config {
+        delegate: Some(Arc::<Scribe>::clone(scribe)),
+        ..config
+    }
 }
 
 fn bench(scribe: &Arc<Scribe>) -> Bench {
@@ -67,7 +76,11 @@ fn bench(scribe: &Arc<Scribe>) -> Bench {
 }
 
 fn names(bench: &Bench) -> Vec<String> {
-    bench.node.members().map(|member| member.name.to_string()).collect()
+    bench
+        .node
+        .members()
+        .map(|member| member.name.to_string())
+        .collect()
 }
 
 #[test]
@@ -79,13 +92,21 @@ fn the_delegate_can_veto_an_announcement() {
     assert_eq!(scribe.take(), ["b:alive", "x:alive"]);
     assert_eq!(names(&bench), ["a", "b"]);
     assert_eq!(bench.node.counters().members_refused, 1);
-    let told = bench.notices.iter().find(|notice| notice.kind == "member_refused").unwrap();
+    let told = bench
+        .notices
+        .iter()
+        .find(|notice| notice.kind == "member_refused")
+        .unwrap();
     assert_eq!(told.text, "refused to admit x: x is a stranger");
     // The delegate is called for every announcement, stale or not, but never for this node.
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.tell(&alive("a", 7, addr_of(1)));
     assert_eq!(scribe.take(), ["b:alive"]);
-    assert_eq!(bench.node.counters().refutations, 1, "claims about this node are refuted as usual");
+    assert_eq!(
+        bench.node.counters().refutations,
+        1,
+        "claims about this node are refuted as usual"
+    );
     // Many rejections produce only a few log lines.
     bench.notices.clear();
     for _ in 0..1000 {
@@ -120,7 +141,10 @@ fn only_joins_are_passed_to_admit_merge() {
     bench.push(false, &records);
     assert_eq!(scribe.take(), ["b:alive"]);
     bench.push(true, &records);
-    assert_eq!(scribe.take(), ["b:alive", "c:suspect", "d:dead", "e:left", "b:alive"]);
+    assert_eq!(
+        scribe.take(),
+        ["b:alive", "c:suspect", "d:dead", "e:left", "b:alive"]
+    );
 }
 
 #[test]
@@ -136,7 +160,13 @@ fn the_delegate_sees_the_announced_values() {
             );
             assert_eq!(member.tags()["role"], "web");
             assert_eq!((member.incarnation, member.state), (9, State::Alive));
-            assert_eq!(member.versions, Versions { delegate_current: 4, ..expected() });
+            assert_eq!(
+                member.versions,
+                Versions {
+                    delegate_current: 4,
+                    ..expected()
+                }
+            );
             Ok(())
         }
     }
@@ -150,10 +180,19 @@ fn the_delegate_sees_the_announced_values() {
             delegate_current: 5,
         }
     }
-    let config = Config { delegate: Some(Arc::new(Judge)), ..quiet("a", addr_of(1)) };
+    let config = Config {
+        delegate: Some(Arc::new(Judge)),
+        ..quiet("a", addr_of(1))
+    };
     let mut bench = Bench::new(config);
     let mapped = "[::ffff:127.0.0.2]:0".parse().unwrap();
-    bench.tell(&alive_with("b", 9, mapped, b"\xff\x81\xa4role\xa3web", &[1, 5, 2, 2, 5, 4]));
+    bench.tell(&alive_with(
+        "b",
+        9,
+        mapped,
+        b"\xff\x81\xa4role\xa3web",
+        &[1, 5, 2, 2, 5, 4],
+    ));
     assert_eq!(bench.node.members().count(), 2);
 }
 
@@ -170,19 +209,37 @@ fn a_join_that_is_vetoed_by_the_other_side_fails_with_its_reason() {
     PushPull::encode(true, 2, &records.concat(), &[], &mut request);
     let sealed = bench.codec.seal_stream(Role::Dialer, &request, [8; 12]);
     let reply = bench.stream(&sealed).unwrap();
-    let said = StreamDecoder::new(Role::Dialer).push(&bench.codec, &reply).unwrap();
+    let said = StreamDecoder::new(Role::Dialer)
+        .push(&bench.codec, &reply)
+        .unwrap();
     assert_eq!(said, Some(StreamMessage::Error("x is a stranger".into())));
     assert_eq!(names(&bench), ["a"]);
     assert_eq!(bench.node.counters().merges_refused, 1);
     assert!(bench.noticed("stream_failed"));
     // The same from the joining side.
-    let mut net = Net::new([watched(lan(0), &scribe), Config { name: "x1".into(), ..lan(1) }]);
+    let mut net = Net::new([
+        watched(lan(0), &scribe),
+        Config {
+            name: "x1".into(),
+            ..lan(1)
+        },
+    ]);
     net.join(1, 0);
     net.run(ms(10_000));
-    let Some((_, Outcome::Join { contacted: 0, failed })) = net.nodes[1].done.first() else {
+    let Some((
+        _,
+        Outcome::Join {
+            contacted: 0,
+            failed,
+        },
+    )) = net.nodes[1].done.first()
+    else {
         panic!("{:?}", net.nodes[1].done)
     };
-    assert_eq!(failed[0].error, ExchangeError::Remote("x1 is a stranger".into()));
+    assert_eq!(
+        failed[0].error,
+        ExchangeError::Remote("x1 is a stranger".into())
+    );
     assert_eq!(names(&net.nodes[0]), ["n0"]);
     assert_eq!(names(&net.nodes[1]), ["x1"]);
 }
@@ -190,15 +247,31 @@ fn a_join_that_is_vetoed_by_the_other_side_fails_with_its_reason() {
 #[test]
 fn a_join_that_our_own_application_vetoes_fails_with_its_reason() {
     let scribe = Scribe::new();
-    let stranger = Config { name: "x0".into(), ..lan(0) };
+    let stranger = Config {
+        name: "x0".into(),
+        ..lan(0)
+    };
     let mut net = Net::new([stranger, watched(lan(1), &scribe)]);
     net.join(1, 0);
     net.run(ms(60_000));
-    let Some((_, Outcome::Join { contacted: 0, failed })) = net.nodes[1].done.first() else {
+    let Some((
+        _,
+        Outcome::Join {
+            contacted: 0,
+            failed,
+        },
+    )) = net.nodes[1].done.first()
+    else {
         panic!("{:?}", net.nodes[1].done)
     };
-    assert_eq!(failed[0].error, ExchangeError::Vetoed(Veto::new("x0 is a stranger")));
-    assert_eq!(failed[0].to_string(), "Failed to join 127.0.0.1:7946: x0 is a stranger");
+    assert_eq!(
+        failed[0].error,
+        ExchangeError::Vetoed(Veto::new("x0 is a stranger"))
+    );
+    assert_eq!(
+        failed[0].to_string(),
+        "Failed to join 127.0.0.1:7946: x0 is a stranger"
+    );
     // The peer admitted this node during the join; its later announcements are ignored.
     assert_eq!(names(&net.nodes[1]), ["n1"]);
     assert!(net.nodes[1].node.counters().members_refused > 0);
@@ -215,7 +288,11 @@ fn the_delegate_is_notified_of_name_conflicts() {
     bench.tell(&alive("a", 2, addr_of(9)));
     assert_eq!(
         scribe.take(),
-        ["b:alive", "b at 127.0.0.2:7946 or 127.0.0.3:7946", "a at 127.0.0.1:7946 or 127.0.0.9:7946"]
+        [
+            "b:alive",
+            "b at 127.0.0.2:7946 or 127.0.0.3:7946",
+            "a at 127.0.0.1:7946 or 127.0.0.9:7946"
+        ]
     );
     // A member that is not admitted causes no conflict.
     bench.tell(&alive("x", 2, addr_of(9)));
@@ -239,12 +316,24 @@ fn the_delegate_decides_how_long_departed_members_are_remembered() {
         ..quiet("a", addr_of(1))
     };
     let mut bench = Bench::new(watched(config, &scribe));
-    let all = ["failed-short", "failed", "failed-long", "left-short", "left", "left-long"];
+    let all = [
+        "failed-short",
+        "failed",
+        "failed-long",
+        "left-short",
+        "left",
+        "left-long",
+    ];
     for (at, name) in all.into_iter().enumerate() {
         bench.tell(&alive(name, 1, addr_of(10 + at as u8)));
         if name.starts_with("left") {
             let mut intent = Vec::new();
-            SerfMessage::Leave(Leave { ltime: 5, node: name, prune: false }).encode(&mut intent);
+            SerfMessage::Leave(Leave {
+                ltime: 5,
+                node: name,
+                prune: false,
+            })
+            .encode(&mut intent);
             bench.tell(&user(&intent));
             bench.tell(&dead(name, 1, name));
         } else {
@@ -253,12 +342,19 @@ fn the_delegate_decides_how_long_departed_members_are_remembered() {
         }
     }
     let gone = |bench: &Bench| {
-        let gone = bench.node.members().filter(|member| member.status != Status::Alive);
-        gone.map(|member| member.name.to_string()).collect::<Vec<_>>()
+        let gone = bench
+            .node
+            .members()
+            .filter(|member| member.status != Status::Alive);
+        gone.map(|member| member.name.to_string())
+            .collect::<Vec<_>>()
     };
     assert_eq!(gone(&bench).len(), 6);
     bench.run(ms(90_000));
-    assert_eq!(gone(&bench), ["failed", "failed-long", "left", "left-long", "left-short"]);
+    assert_eq!(
+        gone(&bench),
+        ["failed", "failed-long", "left", "left-long", "left-short"]
+    );
     bench.run(ms(60_000));
     assert_eq!(gone(&bench), ["failed", "failed-long", "left", "left-long"]);
     bench.run(ms(3_600_000));

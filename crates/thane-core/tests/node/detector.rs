@@ -19,7 +19,10 @@ const CONSTRUCTORS: [Detector; 8] = [
 ];
 
 fn with(detector: Detector) -> Config {
-    Config { detector, ..prober() }
+    Config {
+        detector,
+        ..prober()
+    }
 }
 
 #[test]
@@ -47,22 +50,40 @@ fn only_lha_probe_keeps_a_health_score_and_asks_for_nacks() {
         bench.tell(&suspect("a", 1, "x"));
         bench.take_gossip();
         let score = bench.node.stats().health_score;
-        assert_eq!(score, u32::from(detector.lha_probe), "{detector:?}: after an accusation");
+        assert_eq!(
+            score,
+            u32::from(detector.lha_probe),
+            "{detector:?}: after an accusation"
+        );
         let (target, _) = next_ping(&mut bench);
         bench.run(ms(500));
         let nacks: Vec<bool> = asked(&mut bench).iter().map(|(_, _, nack)| *nack).collect();
         assert_eq!(nacks, [detector.lha_probe; 3], "{detector:?}");
         // With a score of 1, a probe takes twice as long.
         bench.run(ms(500));
-        let wanted = if detector.lha_probe { State::Alive } else { State::Suspect };
-        assert_eq!(state(&bench, target), wanted, "{detector:?}: after one interval");
+        let wanted = if detector.lha_probe {
+            State::Alive
+        } else {
+            State::Suspect
+        };
+        assert_eq!(
+            state(&bench, target),
+            wanted,
+            "{detector:?}: after one interval"
+        );
     }
 }
 
 #[test]
 fn only_lha_suspicion_waits_for_confirmations_and_passes_them_on() {
     for detector in CONSTRUCTORS {
-        let mut bench = knowing(Config { detector, ..quiet("a", addr_of(1)) }, &[VERSIONS; 9]);
+        let mut bench = knowing(
+            Config {
+                detector,
+                ..quiet("a", addr_of(1))
+            },
+            &[VERSIONS; 9],
+        );
         // Ten members and mult 4: the shortest suspicion is four intervals, the longest six times that.
         let interval = bench.node.config().probe_interval;
         let ends = |bench: &Bench| bench.node.suspicion_ends("b").unwrap().since(bench.now);
@@ -72,9 +93,17 @@ fn only_lha_suspicion_waits_for_confirmations_and_passes_them_on() {
         bench.take_gossip();
         bench.tell(&suspect("b", 1, "y"));
         bench.tell(&suspect("b", 1, "z"));
-        assert_eq!(ends(&bench), interval * 4, "{detector:?}: after all expected confirmations");
+        assert_eq!(
+            ends(&bench),
+            interval * 4,
+            "{detector:?}: after all expected confirmations"
+        );
         let confirmed = bench.take_gossip();
-        assert_eq!(!confirmed.is_empty(), detector.lha_suspicion, "{detector:?}: {confirmed:?}");
+        assert_eq!(
+            !confirmed.is_empty(),
+            detector.lha_suspicion,
+            "{detector:?}: {confirmed:?}"
+        );
     }
 }
 
@@ -82,7 +111,10 @@ fn only_lha_suspicion_waits_for_confirmations_and_passes_them_on() {
 fn only_the_buddy_system_tells_a_suspect_with_the_ping() {
     for detector in CONSTRUCTORS {
         // An unscheduled check would also notify the member, before any probe.
-        let detector = Detector { look_for_yourself: false, ..detector };
+        let detector = Detector {
+            look_for_yourself: false,
+            ..detector
+        };
         let mut bench = knowing(with(detector), &[VERSIONS]);
         bench.tell(&suspect("b", 1, "x"));
         bench.take_gossip();
@@ -92,7 +124,11 @@ fn only_the_buddy_system_tells_a_suspect_with_the_ping() {
             let messages = bench.take_messages();
             (!messages.is_empty()).then_some(messages)
         });
-        let kinds: Vec<u8> = found.unwrap().iter().map(|(_, message)| message[0]).collect();
+        let kinds: Vec<u8> = found
+            .unwrap()
+            .iter()
+            .map(|(_, message)| message[0])
+            .collect();
         let told = kinds == [0, 3];
         assert_eq!(told, detector.buddy, "{detector:?}: {kinds:?}");
     }
@@ -101,7 +137,10 @@ fn only_the_buddy_system_tells_a_suspect_with_the_ping() {
 #[test]
 fn only_a_node_that_doubts_itself_after_a_pause_spares_the_others() {
     for pause_doubt in [true, false] {
-        let detector = Detector { pause_doubt, ..Detector::thane() };
+        let detector = Detector {
+            pause_doubt,
+            ..Detector::thane()
+        };
         let mut bench = knowing(with(detector), &[VERSIONS]);
         let (target, _) = next_ping(&mut bench);
         bench.run(ms(600));
@@ -109,7 +148,11 @@ fn only_a_node_that_doubts_itself_after_a_pause_spares_the_others() {
         bench.now += ms(10_000);
         bench.node.handle_timeout(bench.now);
         bench.collect();
-        let wanted = if pause_doubt { State::Alive } else { State::Suspect };
+        let wanted = if pause_doubt {
+            State::Alive
+        } else {
+            State::Suspect
+        };
         assert_eq!(state(&bench, target), wanted, "pause_doubt {pause_doubt}");
         assert_eq!(bench.node.counters().pauses, u64::from(pause_doubt));
     }
@@ -118,20 +161,42 @@ fn only_a_node_that_doubts_itself_after_a_pause_spares_the_others() {
 #[test]
 fn only_early_nacks_come_while_they_still_count() {
     for early_nacks in [true, false] {
-        let detector = Detector { early_nacks, ..Detector::thane() };
-        let mut bench = knowing(Config { detector, ..quiet("a", addr_of(1)) }, &[VERSIONS; 2]);
+        let detector = Detector {
+            early_nacks,
+            ..Detector::thane()
+        };
+        let mut bench = knowing(
+            Config {
+                detector,
+                ..quiet("a", addr_of(1))
+            },
+            &[VERSIONS; 2],
+        );
         bench.tell_from(addr_of(3), &indirect_ping(4711, addr_of(2), true));
         bench.clear();
         let nacked = |bench: &mut Bench| {
             let messages = bench.take_messages();
-            messages.iter().any(|(_, message)| matches!(Message::decode(message), Ok(Message::Nack(_))))
+            messages
+                .iter()
+                .any(|(_, message)| matches!(Message::decode(message), Ok(Message::Nack(_))))
         };
         // 80 % of the half second that a direct ping may take.
         bench.run(ms(400));
-        assert_eq!(nacked(&mut bench), early_nacks, "early_nacks {early_nacks}: after 80 %");
+        assert_eq!(
+            nacked(&mut bench),
+            early_nacks,
+            "early_nacks {early_nacks}: after 80 %"
+        );
         bench.run(ms(100));
-        assert_eq!(nacked(&mut bench), !early_nacks, "early_nacks {early_nacks}: after the full timeout");
+        assert_eq!(
+            nacked(&mut bench),
+            !early_nacks,
+            "early_nacks {early_nacks}: after the full timeout"
+        );
         bench.run(ms(1000));
-        assert!(!nacked(&mut bench), "early_nacks {early_nacks}: only one nack is sent");
+        assert!(
+            !nacked(&mut bench),
+            "early_nacks {early_nacks}: only one nack is sent"
+        );
     }
 }

@@ -14,7 +14,11 @@ use super::support::{
 
 /// Node `a` that gossips every 100 ms to three members and does nothing else.
 fn gossiper() -> Config {
-    Config { gossip_interval: ms(100), retransmit_mult: 4, ..quiet("a", addr_of(1)) }
+    Config {
+        gossip_interval: ms(100),
+        retransmit_mult: 4,
+        ..quiet("a", addr_of(1))
+    }
 }
 
 /// Drains pending gossip and clears the outputs.
@@ -25,7 +29,11 @@ fn settled(mut bench: Bench) -> Bench {
 }
 
 fn receivers(bench: &mut Bench) -> Vec<SocketAddr> {
-    let mut to: Vec<SocketAddr> = bench.take_messages().into_iter().map(|(to, _)| to).collect();
+    let mut to: Vec<SocketAddr> = bench
+        .take_messages()
+        .into_iter()
+        .map(|(to, _)| to)
+        .collect();
     to.sort_unstable();
     to.dedup();
     to
@@ -35,9 +43,12 @@ fn receivers(bench: &mut Bench) -> Vec<SocketAddr> {
 fn dead_members_receive_gossip_for_a_while_and_left_members_never_do() {
     // Whether the member left voluntarily, how long ago, and whether it receives gossip.
     let window = 30_000;
-    for (who, after, hears) in
-        [("c", window - 1000, true), ("c", window + 1000, false), ("b", 0, false), ("b", 1000, false)]
-    {
+    for (who, after, hears) in [
+        ("c", window - 1000, true),
+        ("c", window + 1000, false),
+        ("b", 0, false),
+        ("b", 1000, false),
+    ] {
         let mut bench = Bench::new(gossiper());
         bench.tell(&alive("b", 1, addr_of(2)));
         bench.tell(&dead("b", 1, who));
@@ -45,12 +56,24 @@ fn dead_members_receive_gossip_for_a_while_and_left_members_never_do() {
         bench.run(ms(after));
         bench.clear();
         bench.tell(&alive("z", 1, addr_of(3)));
-        bench.node.user_event(bench.now, "deploy", b"", false).unwrap();
+        bench
+            .node
+            .user_event(bench.now, "deploy", b"", false)
+            .unwrap();
         bench.run(ms(300));
-        let to_b: Vec<_> = bench.take_messages().into_iter().filter(|(to, _)| *to == addr_of(2)).collect();
-        assert_eq!(!to_b.is_empty(), hears, "declared dead by {who}, {after} ms ago");
+        let to_b: Vec<_> = bench
+            .take_messages()
+            .into_iter()
+            .filter(|(to, _)| *to == addr_of(2))
+            .collect();
+        assert_eq!(
+            !to_b.is_empty(),
+            hears,
+            "declared dead by {who}, {after} ms ago"
+        );
         assert!(
-            to_b.iter().all(|(_, message)| **message == dead("b", 1, "a")),
+            to_b.iter()
+                .all(|(_, message)| **message == dead("b", 1, "a")),
             "a dead member receives only its own death notice: {to_b:?}"
         );
     }
@@ -59,13 +82,19 @@ fn dead_members_receive_gossip_for_a_while_and_left_members_never_do() {
 /// An update is sent immediately, and to more members a moment later. Its remaining transmissions wait for the rounds.
 #[test]
 fn updates_are_sent_in_waves_within_the_retransmit_limit() {
-    let mut bench = Bench::new(Config { gossip_interval: ms(200), ..gossiper() });
+    let mut bench = Bench::new(Config {
+        gossip_interval: ms(200),
+        ..gossiper()
+    });
     for n in 2..30 {
         bench.tell(&alive(&format!("m{n}"), 1, addr_of(n)));
     }
     let mut bench = settled(bench);
     bench.run(ms(20));
-    bench.node.user_event(bench.now, "deploy", b"", false).unwrap();
+    bench
+        .node
+        .user_event(bench.now, "deploy", b"", false)
+        .unwrap();
     bench.run(ms(1));
     let first: BTreeSet<SocketAddr> = receivers(&mut bench).into_iter().collect();
     assert_eq!(first.len(), 3, "the first wave is sent immediately");
@@ -77,25 +106,44 @@ fn updates_are_sent_in_waves_within_the_retransmit_limit() {
         "the second wave follows a moment later"
     );
     bench.run(ms(2000));
-    assert_eq!(receivers(&mut bench).len(), 2, "thirty members: eight transmissions in all");
+    assert_eq!(
+        receivers(&mut bench).len(),
+        2,
+        "thirty members: eight transmissions in all"
+    );
 }
 
 /// A member that forwards an update skips the member that sent it.
 #[test]
 fn an_update_is_not_sent_back_to_its_sender() {
     for seed in 0..20 {
-        let mut bench = Bench::seeded(Config { gossip_interval: ms(200), ..gossiper() }, seed);
+        let mut bench = Bench::seeded(
+            Config {
+                gossip_interval: ms(200),
+                ..gossiper()
+            },
+            seed,
+        );
         for n in 2..=4 {
             bench.tell(&alive(&format!("m{n}"), 1, addr_of(n)));
         }
         let mut bench = settled(bench);
         bench.run(ms(20));
         let mut event = Vec::new();
-        SerfMessage::UserEvent(UserEvent { ltime: 1, name: "deploy", payload: None, coalesce: false })
-            .encode(&mut event);
+        SerfMessage::UserEvent(UserEvent {
+            ltime: 1,
+            name: "deploy",
+            payload: None,
+            coalesce: false,
+        })
+        .encode(&mut event);
         bench.tell_from(addr_of(2), &user(&event));
         let told: BTreeSet<SocketAddr> = receivers(&mut bench).into_iter().collect();
-        assert_eq!(told, BTreeSet::from([addr_of(3), addr_of(4)]), "seed {seed}");
+        assert_eq!(
+            told,
+            BTreeSet::from([addr_of(3), addr_of(4)]),
+            "seed {seed}"
+        );
     }
 }
 
@@ -106,10 +154,19 @@ fn a_join_without_replay_gets_no_history_by_gossip() {
         let mut bench = Bench::new(gossiper());
         bench.node.join(bench.now, &[addr_of(2)], replay).unwrap();
         let mut event = Vec::new();
-        SerfMessage::UserEvent(UserEvent { ltime: 7, name: "old", payload: None, coalesce: false })
-            .encode(&mut event);
+        SerfMessage::UserEvent(UserEvent {
+            ltime: 7,
+            name: "old",
+            payload: None,
+            coalesce: false,
+        })
+        .encode(&mut event);
         bench.tell_from(addr_of(2), &user(&event));
-        assert_eq!(bench.node.counters().user_events_delivered, heard, "{replay:?}");
+        assert_eq!(
+            bench.node.counters().user_events_delivered,
+            heard,
+            "{replay:?}"
+        );
         // No seed responded, so the node is alone and accepts gossip from any sender.
         bench.run(ms(60_000));
         bench.tell_from(addr_of(2), &user(&event));
@@ -120,7 +177,10 @@ fn a_join_without_replay_gets_no_history_by_gossip() {
 /// The sender of one update may not know the other updates in the queue.
 #[test]
 fn the_sender_of_the_latest_update_still_receives_earlier_updates() {
-    let mut bench = Bench::new(Config { gossip_interval: ms(200), ..gossiper() });
+    let mut bench = Bench::new(Config {
+        gossip_interval: ms(200),
+        ..gossiper()
+    });
     for n in 2..=4 {
         bench.tell(&alive(&format!("m{n}"), 1, addr_of(n)));
     }
@@ -128,8 +188,13 @@ fn the_sender_of_the_latest_update_still_receives_earlier_updates() {
     let mut bench = settled(bench);
     let event = |name| {
         let mut event = Vec::new();
-        SerfMessage::UserEvent(UserEvent { ltime: 1, name, payload: None, coalesce: false })
-            .encode(&mut event);
+        SerfMessage::UserEvent(UserEvent {
+            ltime: 1,
+            name,
+            payload: None,
+            coalesce: false,
+        })
+        .encode(&mut event);
         user(&event)
     };
     bench.tell_from(addr_of(2), &event("first"));
@@ -140,25 +205,42 @@ fn the_sender_of_the_latest_update_still_receives_earlier_updates() {
 }
 
 #[test]
-fn each_round_goes_to_as_many_members_as_configured_and_each_message_out_as_often_as_the_limit_says() {
-    let detector = Detector { spread_at_once: false, ..Detector::thane() };
-    let mut bench = Bench::new(Config { detector, ..gossiper() });
+fn each_round_goes_to_as_many_members_as_configured_and_each_message_out_as_often_as_the_limit_says()
+ {
+    let detector = Detector {
+        spread_at_once: false,
+        ..Detector::thane()
+    };
+    let mut bench = Bench::new(Config {
+        detector,
+        ..gossiper()
+    });
     for n in 2..10 {
         bench.tell(&alive(&format!("m{n}"), 1, addr_of(n)));
     }
     let mut bench = settled(bench);
-    bench.node.user_event(bench.now, "deploy", b"", false).unwrap();
+    bench
+        .node
+        .user_event(bench.now, "deploy", b"", false)
+        .unwrap();
     bench.run(ms(100));
     assert_eq!(receivers(&mut bench).len(), 3);
     bench.run(ms(100));
-    assert_eq!(receivers(&mut bench).len(), 1, "nine members: four transmissions in all");
+    assert_eq!(
+        receivers(&mut bench).len(),
+        1,
+        "nine members: four transmissions in all"
+    );
     bench.run(ms(1000));
     assert_eq!(receivers(&mut bench), []);
 }
 
 #[test]
 fn gossip_rides_on_pings_and_acks_and_counts_as_sent() {
-    let mut bench = Bench::new(Config { retransmit_mult: 1, ..quiet("a", addr_of(1)) });
+    let mut bench = Bench::new(Config {
+        retransmit_mult: 1,
+        ..quiet("a", addr_of(1))
+    });
     bench.take_gossip();
     bench.clear();
     bench.tell(&alive("b", 1, addr_of(2)));
@@ -175,12 +257,25 @@ fn gossip_rides_on_pings_and_acks_and_counts_as_sent() {
 fn users_messages_are_not_starved_by_a_restless_cluster() {
     let mut bench = Bench::new(gossiper());
     for n in 2..250 {
-        bench.tell(&alive_with(&format!("member-{n}"), 1, addr_of(n), &[b'x'; 200], &VERSIONS));
+        bench.tell(&alive_with(
+            &format!("member-{n}"),
+            1,
+            addr_of(n),
+            &[b'x'; 200],
+            &VERSIONS,
+        ));
     }
     bench.clear();
-    bench.node.user_event(bench.now, "deploy", &[1; 100], false).unwrap();
+    bench
+        .node
+        .user_event(bench.now, "deploy", &[1; 100], false)
+        .unwrap();
     bench.run(ms(100));
-    let users = bench.take_messages().into_iter().filter(|(_, message)| message[0] == 8).count();
+    let users = bench
+        .take_messages()
+        .into_iter()
+        .filter(|(_, message)| message[0] == 8)
+        .count();
     assert!(users >= 2, "{users} of three packets carry the event");
 }
 
@@ -196,7 +291,11 @@ fn no_packet_is_too_large_or_has_too_many_parts() {
             let config = Config {
                 udp_buffer_size: size,
                 label: "blue".into(),
-                keyring: if encrypted { keyring.clone() } else { Keyring::default() },
+                keyring: if encrypted {
+                    keyring.clone()
+                } else {
+                    Keyring::default()
+                },
                 probe_interval: ms(1000),
                 compression: size == 1400,
                 ..gossiper()
@@ -212,7 +311,13 @@ fn check_sizes(config: Config, size: usize) {
     let mut fullest = (0, 0);
     for n in 2..220 {
         let name = format!("m{n}");
-        bench.tell(&alive_with(&name, 1, addr_of(n), &vec![b'x'; usize::from(n) % 40], &VERSIONS));
+        bench.tell(&alive_with(
+            &name,
+            1,
+            addr_of(n),
+            &vec![b'x'; usize::from(n) % 40],
+            &VERSIONS,
+        ));
         if n % 3 == 0 {
             bench.tell(&suspect(&name, 1, "x"));
         }
@@ -237,13 +342,23 @@ fn check_sizes(config: Config, size: usize) {
             assert!(packet.len() <= size + 5, "{} bytes of {size}", packet.len());
             let opened = bench.codec.open_packet(packet.clone().into()).unwrap();
             assert_eq!(opened.dropped, []);
-            assert!(opened.messages.len() <= 127, "{} parts", opened.messages.len());
-            fullest = (fullest.0.max(packet.len()), fullest.1.max(opened.messages.len()));
+            assert!(
+                opened.messages.len() <= 127,
+                "{} parts",
+                opened.messages.len()
+            );
+            fullest = (
+                fullest.0.max(packet.len()),
+                fullest.1.max(opened.messages.len()),
+            );
         }
     }
     assert!(packets > 50, "{packets}");
     if !bench.codec.config().compression && size <= 1400 {
-        assert!(fullest.0 > size - 60, "packets are filled: {fullest:?} of {size}");
+        assert!(
+            fullest.0 > size - 60,
+            "packets are filled: {fullest:?} of {size}"
+        );
     }
     if size == 65_000 {
         assert_eq!(fullest.1, 127);
@@ -269,7 +384,10 @@ fn checksums_are_sent_to_peers_that_support_them() {
 #[test]
 fn exchanges_become_rarer_as_the_cluster_grows() {
     for (members, wanted) in [(2, 20), (32, 20), (33, 10), (64, 10), (65, 6)] {
-        let mut bench = Bench::new(Config { push_pull_interval: ms(10_000), ..quiet("a", addr_of(1)) });
+        let mut bench = Bench::new(Config {
+            push_pull_interval: ms(10_000),
+            ..quiet("a", addr_of(1))
+        });
         for n in 2..=members {
             bench.tell(&alive(&format!("m{n}"), 1, addr_of(n)));
         }
@@ -278,7 +396,10 @@ fn exchanges_become_rarer_as_the_cluster_grows() {
         bench.dials.clear();
         bench.run(ms(200_000));
         let exchanges = bench.dials.len();
-        assert!(exchanges.abs_diff(wanted) <= 1, "{members} members: {exchanges} exchanges, not {wanted}");
+        assert!(
+            exchanges.abs_diff(wanted) <= 1,
+            "{members} members: {exchanges} exchanges, not {wanted}"
+        );
     }
 }
 
@@ -324,7 +445,8 @@ fn a_zero_interval_turns_an_activity_off() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_queue_is_cut_to_its_limit() {
-    let all: serde_json::Value = serde_json::from_str(include_str!("../vectors/serf/small.json")).unwrap();
+    let all: serde_json::Value =
+        serde_json::from_str(include_str!("../vectors/serf/small.json")).unwrap();
     let rows = all["queue_limit"].as_array().unwrap();
     assert!(rows.len() >= 6);
     let mut listed = 0;
@@ -357,7 +479,11 @@ fn a_queue_is_cut_to_its_limit() {
         bench.run(ms(30_000));
         assert_eq!(bench.node.stats().event_queue, limit, "{row}");
         assert_eq!(bench.node.counters().broadcasts_pruned, 10, "{row}");
-        assert_eq!(bench.noticed("queue_depth"), events >= 128, "{row}: a notice is logged from depth 128");
+        assert_eq!(
+            bench.noticed("queue_depth"),
+            events >= 128,
+            "{row}: a notice is logged from depth 128"
+        );
     }
     let cases = rows.len();
     let same = rows.len() - listed;
@@ -369,7 +495,8 @@ fn a_queue_is_cut_to_its_limit() {
 /// The largest payloads that Serf was recorded to accept.
 #[test]
 fn the_largest_user_event_is_serfs() {
-    let all: serde_json::Value = serde_json::from_str(include_str!("../vectors/serf/small.json")).unwrap();
+    let all: serde_json::Value =
+        serde_json::from_str(include_str!("../vectors/serf/small.json")).unwrap();
     let rows = all["user_event_largest_payload"].as_array().unwrap();
     for row in rows {
         let number = |field: &str| row[field].as_u64().unwrap() as usize;
@@ -384,8 +511,13 @@ fn the_largest_user_event_is_serfs() {
             let mut bench = Bench::new(config.clone());
             let mut event = Vec::new();
             let ltime = number("ltime") as u64 - 1;
-            SerfMessage::UserEvent(UserEvent { ltime, name: "x", payload: None, coalesce: false })
-                .encode(&mut event);
+            SerfMessage::UserEvent(UserEvent {
+                ltime,
+                name: "x",
+                payload: None,
+                coalesce: false,
+            })
+            .encode(&mut event);
             bench.tell(&user(&event));
             let payload = vec![0; number("largest_payload") + more];
             let sent = bench.node.user_event(bench.now, &name, &payload, false);
@@ -395,16 +527,34 @@ fn the_largest_user_event_is_serfs() {
             }
         }
     }
-    eprintln!("compat: largest user events | cases={0} same={0} listed=0", rows.len());
+    eprintln!(
+        "compat: largest user events | cases={0} same={0} listed=0",
+        rows.len()
+    );
 }
 
 #[test]
 fn a_user_event_that_never_fits_a_packet_is_refused_at_once() {
-    let config = Config { user_event_size_limit: 9216, ..quiet("a", addr_of(1)) };
+    let config = Config {
+        user_event_size_limit: 9216,
+        ..quiet("a", addr_of(1))
+    };
     let mut bench = Bench::new(config);
-    let refused = bench.node.user_event(Time::ZERO, "n", &[0; 1400], false).unwrap_err();
-    assert_eq!(refused, CommandError::NeverFits { size: 1431, room: 1395 });
-    bench.node.user_event(Time::ZERO, "n", &[0; 1300], false).unwrap();
+    let refused = bench
+        .node
+        .user_event(Time::ZERO, "n", &[0; 1400], false)
+        .unwrap_err();
+    assert_eq!(
+        refused,
+        CommandError::NeverFits {
+            size: 1431,
+            room: 1395
+        }
+    );
+    bench
+        .node
+        .user_event(Time::ZERO, "n", &[0; 1300], false)
+        .unwrap();
     assert_eq!(bench.node.stats().event_queue, 1);
     assert_eq!(bench.node.stats().event_time, 2);
 }
@@ -417,14 +567,22 @@ fn a_user_event_is_delivered_once_however_often_it_comes() {
     for round in 0..3 {
         for n in [5, 4, 600, 87, 88, 5, 700] {
             let mut event = Vec::new();
-            SerfMessage::UserEvent(UserEvent { ltime: n, name: "e", payload: None, coalesce: false })
-                .encode(&mut event);
+            SerfMessage::UserEvent(UserEvent {
+                ltime: n,
+                name: "e",
+                payload: None,
+                coalesce: false,
+            })
+            .encode(&mut event);
             bench.tell(&user(&event));
         }
         for event in bench.take_events() {
             *counts.entry(event).or_insert(0) += 1;
         }
-        assert!(counts.values().all(|count| *count == 1), "round {round}: {counts:?}");
+        assert!(
+            counts.values().all(|count| *count == 1),
+            "round {round}: {counts:?}"
+        );
     }
     let delivered: Vec<&str> = counts.keys().map(String::as_str).collect();
     assert_eq!(
@@ -451,9 +609,13 @@ fn queued_statements_match_the_received_ones() {
         "the newest statement replaced the older one"
     );
     assert_eq!(gossip.len(), 4);
-    let Ok(Message::Suspect(said)) = Message::decode(&gossip[0]) else { panic!() };
+    let Ok(Message::Suspect(said)) = Message::decode(&gossip[0]) else {
+        panic!()
+    };
     assert_eq!(text(&said.from.into()), "c", "the accuser's name stays");
-    let packet = bench.codec.seal_packet(&[dead("b", 3, "d")], Checksum::Add, [0; 12]);
+    let packet = bench
+        .codec
+        .seal_packet(&[dead("b", 3, "d")], Checksum::Add, [0; 12]);
     bench.packet(addr_of(7), &packet);
     assert_eq!(bench.take_gossip()[0], dead("b", 3, "d"));
 }
@@ -462,10 +624,16 @@ fn queued_statements_match_the_received_ones() {
 /// of exhausting memory.
 #[test]
 fn a_flood_of_messages_stays_bounded_between_depth_checks() {
-    let mut bench = Bench::new(Config { max_queue_depth: 50, ..quiet("a", addr_of(1)) });
+    let mut bench = Bench::new(Config {
+        max_queue_depth: 50,
+        ..quiet("a", addr_of(1))
+    });
     bench.tell(&alive("b", 1, addr_of(2)));
     for n in 0..1000 {
-        bench.node.user_event(bench.now, &format!("e{n}"), b"", false).unwrap();
+        bench
+            .node
+            .user_event(bench.now, &format!("e{n}"), b"", false)
+            .unwrap();
         assert!(bench.node.occupancy().all(|size| size.held <= size.limit));
     }
     assert_eq!(bench.node.stats().event_queue, 100);

@@ -12,12 +12,19 @@ use thane_wire::stream::{self, Role, StreamDecoder, StreamMessage};
 
 use super::net::{Net, lan};
 use super::support::{
-    Bench, VERSIONS, addr_of, alive, alive_with, dead, encode, encode_record, ms, ping, quiet, suspect, user,
+    Bench, VERSIONS, addr_of, alive, alive_with, dead, encode, encode_record, ms, ping, quiet,
+    suspect, user,
 };
 
 fn event(name: &str, ltime: u64) -> Vec<u8> {
     let mut message = Vec::new();
-    SerfMessage::UserEvent(UserEvent { ltime, name, payload: None, coalesce: false }).encode(&mut message);
+    SerfMessage::UserEvent(UserEvent {
+        ltime,
+        name,
+        payload: None,
+        coalesce: false,
+    })
+    .encode(&mut message);
     user(&message)
 }
 
@@ -33,32 +40,93 @@ fn the_presets_are_memberlists() {
     let local = Config::local("a", at);
     let all = [&lan, &wan, &local];
     let spans: [(&str, Field<Duration>, [u64; 3]); 7] = [
-        ("tcp_timeout", |config| config.tcp_timeout, [10_000, 30_000, 1_000]),
-        ("push_pull_interval", |config| config.push_pull_interval, [30_000, 60_000, 15_000]),
-        ("probe_interval", |config| config.probe_interval, [1_000, 5_000, 1_000]),
-        ("probe_timeout", |config| config.probe_timeout, [500, 3_000, 200]),
-        ("gossip_interval", |config| config.gossip_interval, [200, 500, 100]),
-        ("gossip_to_the_dead_time", |config| config.gossip_to_the_dead_time, [30_000, 60_000, 15_000]),
-        ("dead_node_reclaim_time", |config| config.dead_node_reclaim_time, [0, 0, 0]),
+        (
+            "tcp_timeout",
+            |config| config.tcp_timeout,
+            [10_000, 30_000, 1_000],
+        ),
+        (
+            "push_pull_interval",
+            |config| config.push_pull_interval,
+            [30_000, 60_000, 15_000],
+        ),
+        (
+            "probe_interval",
+            |config| config.probe_interval,
+            [1_000, 5_000, 1_000],
+        ),
+        (
+            "probe_timeout",
+            |config| config.probe_timeout,
+            [500, 3_000, 200],
+        ),
+        (
+            "gossip_interval",
+            |config| config.gossip_interval,
+            [200, 500, 100],
+        ),
+        (
+            "gossip_to_the_dead_time",
+            |config| config.gossip_to_the_dead_time,
+            [30_000, 60_000, 15_000],
+        ),
+        (
+            "dead_node_reclaim_time",
+            |config| config.dead_node_reclaim_time,
+            [0, 0, 0],
+        ),
     ];
     for (name, span, expected) in spans {
         assert_eq!(all.map(span), expected.map(ms), "{name}");
     }
     let numbers: [(&str, Field<usize>, [usize; 3]); 7] = [
-        ("indirect_checks", |config| config.indirect_checks, [3, 3, 1]),
-        ("retransmit_mult", |config| config.retransmit_mult as usize, [4, 4, 2]),
-        ("suspicion_mult", |config| config.suspicion_mult as usize, [4, 6, 3]),
-        ("suspicion_max_timeout_mult", |config| config.suspicion_max_timeout_mult as usize, [6; 3]),
-        ("awareness_max_multiplier", |config| config.awareness_max_multiplier as usize, [8; 3]),
+        (
+            "indirect_checks",
+            |config| config.indirect_checks,
+            [3, 3, 1],
+        ),
+        (
+            "retransmit_mult",
+            |config| config.retransmit_mult as usize,
+            [4, 4, 2],
+        ),
+        (
+            "suspicion_mult",
+            |config| config.suspicion_mult as usize,
+            [4, 6, 3],
+        ),
+        (
+            "suspicion_max_timeout_mult",
+            |config| config.suspicion_max_timeout_mult as usize,
+            [6; 3],
+        ),
+        (
+            "awareness_max_multiplier",
+            |config| config.awareness_max_multiplier as usize,
+            [8; 3],
+        ),
         ("gossip_nodes", |config| config.gossip_nodes, [3, 4, 3]),
-        ("udp_buffer_size", |config| config.udp_buffer_size, [1_400; 3]),
+        (
+            "udp_buffer_size",
+            |config| config.udp_buffer_size,
+            [1_400; 3],
+        ),
     ];
     for (name, number, expected) in numbers {
         assert_eq!(all.map(number), expected, "{name}");
     }
     for config in all {
-        assert!(config.tcp_pings && config.compression && config.verify_incoming && config.verify_outgoing);
-        assert!(config.keyring.is_empty() && config.label.is_empty() && !config.skip_inbound_label_check);
+        assert!(
+            config.tcp_pings
+                && config.compression
+                && config.verify_incoming
+                && config.verify_outgoing
+        );
+        assert!(
+            config.keyring.is_empty()
+                && config.label.is_empty()
+                && !config.skip_inbound_label_check
+        );
         assert_eq!(config.version_bytes(), VERSIONS);
     }
 }
@@ -70,9 +138,21 @@ fn the_presets_are_memberlists() {
 fn nodes_that_start_together_do_not_act_together() {
     type Activity = (&'static str, fn(&mut Config), fn(&Bench) -> bool);
     let activities: [Activity; 3] = [
-        ("probes", |config| config.probe_interval = ms(1000), |bench| !bench.sent.is_empty()),
-        ("gossip", |config| config.gossip_interval = ms(1000), |bench| !bench.sent.is_empty()),
-        ("exchanges", |config| config.push_pull_interval = ms(1000), |bench| !bench.dials.is_empty()),
+        (
+            "probes",
+            |config| config.probe_interval = ms(1000),
+            |bench| !bench.sent.is_empty(),
+        ),
+        (
+            "gossip",
+            |config| config.gossip_interval = ms(1000),
+            |bench| !bench.sent.is_empty(),
+        ),
+        (
+            "exchanges",
+            |config| config.push_pull_interval = ms(1000),
+            |bench| !bench.dials.is_empty(),
+        ),
     ];
     for (activity, choose, has_begun) in activities {
         let mut beginnings = BTreeSet::new();
@@ -86,10 +166,17 @@ fn nodes_that_start_together_do_not_act_together() {
                 bench.run(ms(1));
                 has_begun(&bench)
             });
-            beginnings.insert(begun.unwrap_or_else(|| panic!("{activity} begin within the interval")));
+            beginnings
+                .insert(begun.unwrap_or_else(|| panic!("{activity} begin within the interval")));
         }
-        assert!(beginnings.len() > 30, "{activity} of forty nodes begin at {beginnings:?}");
-        assert!(beginnings.iter().any(|at| *at < 250) && beginnings.iter().any(|at| *at > 750), "{activity}");
+        assert!(
+            beginnings.len() > 30,
+            "{activity} of forty nodes begin at {beginnings:?}"
+        );
+        assert!(
+            beginnings.iter().any(|at| *at < 250) && beginnings.iter().any(|at| *at > 750),
+            "{activity}"
+        );
     }
 }
 
@@ -97,7 +184,11 @@ fn nodes_that_start_together_do_not_act_together() {
 #[test]
 fn the_numbers_of_pings_begin_anywhere() {
     let first = |seed| {
-        let config = Config { probe_interval: ms(1000), probe_timeout: ms(500), ..quiet("a", addr_of(1)) };
+        let config = Config {
+            probe_interval: ms(1000),
+            probe_timeout: ms(500),
+            ..quiet("a", addr_of(1))
+        };
         let mut bench = Bench::seeded(config, seed);
         bench.tell(&alive("b", 1, addr_of(2)));
         bench.sent.clear();
@@ -107,14 +198,21 @@ fn the_numbers_of_pings_begin_anywhere() {
     };
     let numbers: BTreeSet<u32> = (0..20).map(first).collect();
     assert_eq!(numbers.len(), 20);
-    assert!(numbers.last().unwrap() - numbers.first().unwrap() > u32::MAX / 2, "{numbers:?}");
+    assert!(
+        numbers.last().unwrap() - numbers.first().unwrap() > u32::MAX / 2,
+        "{numbers:?}"
+    );
 }
 
 // ---- peer selection ----
 
 #[test]
 fn dead_and_left_members_are_neither_probed_nor_used_as_relays() {
-    let config = Config { probe_interval: ms(1000), probe_timeout: ms(500), ..quiet("a", addr_of(1)) };
+    let config = Config {
+        probe_interval: ms(1000),
+        probe_timeout: ms(500),
+        ..quiet("a", addr_of(1))
+    };
     let mut bench = Bench::new(config);
     for n in 2..=6 {
         bench.tell(&alive(&format!("m{n}"), 1, addr_of(n)));
@@ -142,9 +240,16 @@ fn dead_and_left_members_are_neither_probed_nor_used_as_relays() {
 #[test]
 fn all_eligible_members_are_chosen_if_there_are_few() {
     for seed in 0..20 {
-        let detector = Detector { spread_at_once: false, ..Detector::thane() };
-        let config =
-            Config { gossip_interval: ms(100), retransmit_mult: 4, detector, ..quiet("a", addr_of(1)) };
+        let detector = Detector {
+            spread_at_once: false,
+            ..Detector::thane()
+        };
+        let config = Config {
+            gossip_interval: ms(100),
+            retransmit_mult: 4,
+            detector,
+            ..quiet("a", addr_of(1))
+        };
         let mut bench = Bench::seeded(config, seed);
         for n in 2..=8 {
             bench.tell(&alive(&format!("m{n}"), 1, addr_of(n)));
@@ -155,9 +260,16 @@ fn all_eligible_members_are_chosen_if_there_are_few() {
         }
         bench.take_gossip();
         bench.clear();
-        bench.node.user_event(bench.now, "deploy", b"", false).unwrap();
+        bench
+            .node
+            .user_event(bench.now, "deploy", b"", false)
+            .unwrap();
         bench.run(ms(100));
-        let mut to: Vec<SocketAddr> = bench.take_messages().into_iter().map(|(to, _)| to).collect();
+        let mut to: Vec<SocketAddr> = bench
+            .take_messages()
+            .into_iter()
+            .map(|(to, _)| to)
+            .collect();
         to.sort_unstable();
         assert_eq!(to, [addr_of(2), addr_of(3)], "seed {seed}");
     }
@@ -173,14 +285,27 @@ fn messages_of_one_packet_are_delivered_in_their_order() {
     let messages: Vec<Vec<u8>> = (1..=5).map(|n| event(&format!("e{n}"), n)).collect();
     let packet = bench.codec.seal_packet(&messages, Checksum::Omit, [0; 12]);
     bench.packet(addr_of(9), &packet);
-    assert_eq!(bench.take_events(), ["user:e1@1", "user:e2@2", "user:e3@3", "user:e4@4", "user:e5@5"]);
+    assert_eq!(
+        bench.take_events(),
+        [
+            "user:e1@1",
+            "user:e2@2",
+            "user:e3@3",
+            "user:e4@4",
+            "user:e5@5"
+        ]
+    );
 }
 
 /// Differs from memberlist, which sends pings and acks without a checksum.
 #[test]
 fn pings_and_acks_have_a_checksum_for_peers_that_support_it() {
     for (versions, knows) in [(VERSIONS, true), ([1, 4, 2, 2, 5, 5], false)] {
-        let config = Config { probe_interval: ms(1000), probe_timeout: ms(500), ..quiet("a", addr_of(1)) };
+        let config = Config {
+            probe_interval: ms(1000),
+            probe_timeout: ms(500),
+            ..quiet("a", addr_of(1))
+        };
         let mut bench = Bench::new(config);
         bench.tell(&alive_with("b", 1, addr_of(2), b"", &versions));
         bench.sent.clear();
@@ -203,14 +328,25 @@ fn pings_and_acks_have_a_checksum_for_peers_that_support_it() {
 /// Differs from memberlist, which queues the refutation under its address, alongside its earlier announcement.
 #[test]
 fn only_the_newest_local_announcement_is_queued() {
-    let mut bench = Bench::new(Config { retransmit_mult: 1, ..quiet("a", addr_of(1)) });
+    let mut bench = Bench::new(Config {
+        retransmit_mult: 1,
+        ..quiet("a", addr_of(1))
+    });
     bench.take_gossip();
-    bench.node.set_tags(bench.now, Tags::from([("role".to_owned(), "web".to_owned())])).unwrap();
+    bench
+        .node
+        .set_tags(
+            bench.now,
+            Tags::from([("role".to_owned(), "web".to_owned())]),
+        )
+        .unwrap();
     bench.collect();
     bench.tell(&suspect("a", 2, "b"));
     let said = bench.take_gossip();
     let about_us: Vec<_> = said.iter().filter(|message| message[0] == 4).collect();
-    let [message] = about_us[..] else { panic!("{said:?}") };
+    let [message] = about_us[..] else {
+        panic!("{said:?}")
+    };
     assert_eq!(Alive::decode(&message[1..]).unwrap().incarnation, 3);
 }
 
@@ -219,16 +355,31 @@ fn only_the_newest_local_announcement_is_queued() {
 fn an_announcement_with_a_few_version_bytes_is_refused_even_of_a_known_member() {
     for length in 0..=8 {
         let versions = [&VERSIONS[..], &[9, 9]].concat();
-        let mut bench = Bench::new(Config { retransmit_mult: 1, ..quiet("a", addr_of(1)) });
+        let mut bench = Bench::new(Config {
+            retransmit_mult: 1,
+            ..quiet("a", addr_of(1))
+        });
         bench.tell(&alive("b", 1, addr_of(2)));
         bench.take_gossip();
         bench.tell(&alive_with("b", 2, addr_of(2), b"", &versions[..length]));
         let taken = length == 0 || length >= 6;
-        assert_eq!(bench.node.member("b").unwrap().incarnation, if taken { 2 } else { 1 }, "{length} bytes");
+        assert_eq!(
+            bench.node.member("b").unwrap().incarnation,
+            if taken { 2 } else { 1 },
+            "{length} bytes"
+        );
         let passed_on = bench.take_gossip();
         assert_eq!(passed_on.len(), usize::from(taken), "{length} bytes");
-        assert_eq!(bench.node.counters().members_refused, u64::from(!taken), "{length} bytes");
-        let told = if length > 6 { &versions[..length] } else { &VERSIONS };
+        assert_eq!(
+            bench.node.counters().members_refused,
+            u64::from(!taken),
+            "{length} bytes"
+        );
+        let told = if length > 6 {
+            &versions[..length]
+        } else {
+            &VERSIONS
+        };
         assert_eq!(
             bench.table()["b"].versions,
             told,
@@ -241,7 +392,13 @@ fn an_announcement_with_a_few_version_bytes_is_refused_even_of_a_known_member() 
 fn a_record_in_an_unknown_state_is_skipped() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     let record = |n: u8, state| encode_record(&format!("m{n}"), 1, addr_of(n), state, &VERSIONS);
-    bench.push(true, &[record(2, NodeStateKind::Unknown(9)), record(3, NodeStateKind::Alive)]);
+    bench.push(
+        true,
+        &[
+            record(2, NodeStateKind::Unknown(9)),
+            record(3, NodeStateKind::Alive),
+        ],
+    );
     assert!(bench.node.member("m2").is_none() && bench.node.member("m3").is_some());
 }
 
@@ -257,9 +414,19 @@ fn a_ping_over_a_stream_is_answered_without_payload_and_one_for_another_not_at_a
             assert!(reply.is_empty(), "{name:?}: {reply:?}");
             continue;
         }
-        let read = StreamDecoder::new(Role::Dialer).push(&bench.codec, &reply).unwrap();
-        let Some(StreamMessage::Ack(body)) = read else { panic!("{read:?}") };
-        assert_eq!(Ack::decode(&body).unwrap(), Ack { seq: 77, payload: None });
+        let read = StreamDecoder::new(Role::Dialer)
+            .push(&bench.codec, &reply)
+            .unwrap();
+        let Some(StreamMessage::Ack(body)) = read else {
+            panic!("{read:?}")
+        };
+        assert_eq!(
+            Ack::decode(&body).unwrap(),
+            Ack {
+                seq: 77,
+                payload: None
+            }
+        );
     }
 }
 
@@ -275,7 +442,10 @@ fn a_user_message_over_a_stream_is_taken_like_one_in_a_packet_and_an_empty_one_i
     let mut empty = Vec::new();
     stream::encode_user(b"", &mut empty);
     assert_eq!(bench.stream(&empty), Some(Vec::new()));
-    assert_eq!(bench.node.counters().messages_dropped, before.messages_dropped);
+    assert_eq!(
+        bench.node.counters().messages_dropped,
+        before.messages_dropped
+    );
     assert_eq!(bench.take_events(), [""; 0]);
 }
 
@@ -304,7 +474,8 @@ fn ml_311_a_member_restarted_without_state_is_notified_and_refutes() {
     net.nodes[1].tell(&alive("n2", 1, addr_of(3)));
     assert_eq!(net.nodes[1].node.member("n2").unwrap().state, State::Dead);
     assert!(
-        net.run_until(ms(1_000), |net| net.nodes[2].node.local().incarnation > last),
+        net.run_until(ms(1_000), |net| net.nodes[2].node.local().incarnation
+            > last),
         "the restarted member learns of its state and refutes"
     );
     net.join(2, 0);
@@ -314,7 +485,11 @@ fn ml_311_a_member_restarted_without_state_is_notified_and_refutes() {
 /// ML-312: a peer's stale view of a member that this node has forgotten does not bring the member back.
 #[test]
 fn ml_312_stale_gossip_does_not_revive_a_dead_member() {
-    let config = Config { probe_interval: ms(1000), probe_timeout: ms(500), ..quiet("a", addr_of(1)) };
+    let config = Config {
+        probe_interval: ms(1000),
+        probe_timeout: ms(500),
+        ..quiet("a", addr_of(1))
+    };
     let mut bench = Bench::new(config);
     bench.tell(&alive("b", 5, addr_of(2)));
     bench.tell(&dead("b", 5, "c"));
@@ -323,7 +498,16 @@ fn ml_312_stale_gossip_does_not_revive_a_dead_member() {
     bench.take_events();
     for incarnation in [1, 4, 5] {
         bench.tell(&alive("b", incarnation, addr_of(2)));
-        bench.push(false, &[encode_record("b", incarnation, addr_of(2), NodeStateKind::Alive, &VERSIONS)]);
+        bench.push(
+            false,
+            &[encode_record(
+                "b",
+                incarnation,
+                addr_of(2),
+                NodeStateKind::Alive,
+                &VERSIONS,
+            )],
+        );
     }
     assert_eq!(bench.take_events(), [""; 0]);
     assert_eq!(bench.node.member("b").unwrap().state, State::Forgotten);
@@ -338,14 +522,23 @@ fn ml_312_stale_gossip_does_not_revive_a_dead_member() {
 fn a_node_that_has_left_still_gossips_and_relays() {
     let mut net = Net::joined(3);
     net.nodes[1].node.leave(net.now).unwrap();
-    assert!(net.run_until(ms(8_000), |net| net.nodes[1].node.life_state() == LifeState::Left));
+    assert!(
+        net.run_until(ms(8_000), |net| net.nodes[1].node.life_state()
+            == LifeState::Left)
+    );
     let relayed = net.nodes[1].node.counters().indirect_probes_relayed;
     net.nodes[1].tell(&super::probing::indirect_ping(5, addr_of(3), true));
     net.pump();
-    assert_eq!(net.nodes[1].node.counters().indirect_probes_relayed, relayed + 1);
+    assert_eq!(
+        net.nodes[1].node.counters().indirect_probes_relayed,
+        relayed + 1
+    );
     net.nodes[1].tell(&alive("newcomer", 1, addr_of(77)));
     assert!(
-        net.run_until(ms(5_000), |net| net.nodes[0].node.member("newcomer").is_some()),
+        net.run_until(ms(5_000), |net| net.nodes[0]
+            .node
+            .member("newcomer")
+            .is_some()),
         "gossip continues after a leave"
     );
 }

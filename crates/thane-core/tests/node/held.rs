@@ -9,7 +9,13 @@ use super::support::{Bench, VERSIONS, addr_of, ms, quiet, suspect};
 
 /// Starts a probe whose ping the driver cannot send.
 fn pinging_into_a_full_socket(detector: Detector) -> (Bench, SocketAddr, u32) {
-    let mut bench = knowing(Config { detector, ..prober() }, &[VERSIONS; 4]);
+    let mut bench = knowing(
+        Config {
+            detector,
+            ..prober()
+        },
+        &[VERSIONS; 4],
+    );
     let probes = bench.node.counters().probes;
     while bench.node.counters().probes == probes {
         bench.now = bench.node.poll_timeout();
@@ -32,7 +38,11 @@ fn the_timeout_of_a_delayed_ping_starts_when_it_is_sent() {
     bench.run(ms(400));
     resume(&mut bench);
     bench.run(ms(300));
-    assert_eq!(asked(&mut bench), [], "the ack is not yet late after 300 ms");
+    assert_eq!(
+        asked(&mut bench),
+        [],
+        "the ack is not yet late after 300 ms"
+    );
     bench.tell(&ack(seq));
     bench.run(ms(100));
     assert_eq!(state(&bench, target), State::Alive);
@@ -43,11 +53,22 @@ fn the_timeout_of_a_delayed_ping_starts_when_it_is_sent() {
 fn no_member_is_accused_while_sends_are_held_and_one_probe_runs_late() {
     let (mut bench, target, _) = pinging_into_a_full_socket(Detector::lifeguard());
     bench.run(ms(20_000));
-    assert!(bench.sent.is_empty(), "one probe hangs, and no other begins");
+    assert!(
+        bench.sent.is_empty(),
+        "one probe hangs, and no other begins"
+    );
     assert_eq!(bench.node.stats().suspect, 0);
     resume(&mut bench);
-    assert_eq!(state(&bench, target), State::Suspect, "the probe's deadline has long passed");
-    let pings = bench.take_messages().into_iter().filter(|(_, message)| message[0] == 0).count();
+    assert_eq!(
+        state(&bench, target),
+        State::Suspect,
+        "the probe's deadline has long passed"
+    );
+    let pings = bench
+        .take_messages()
+        .into_iter()
+        .filter(|(_, message)| message[0] == 0)
+        .count();
     assert_eq!(pings, 1, "one overdue probe runs");
 }
 
@@ -60,7 +81,11 @@ fn the_second_stage_waits_too() {
     bench.run(ms(400));
     assert_eq!(asked(&mut bench), []);
     resume(&mut bench);
-    assert_eq!(asked(&mut bench).len(), 3, "the relays are asked as soon as they can be");
+    assert_eq!(
+        asked(&mut bench).len(),
+        3,
+        "the relays are asked as soon as they can be"
+    );
     bench.tell(&ack(seq));
     bench.run(ms(500));
     assert_eq!(state(&bench, target), State::Alive);
@@ -88,9 +113,16 @@ fn thanes_rules_draw_no_conclusions_while_sends_are_held() {
         "the suspicion does not expire while packets cannot be sent"
     );
     resume(&mut bench);
-    assert_eq!((state(&bench, target), bench.node.stats().health_score), (State::Alive, 1));
+    assert_eq!(
+        (state(&bench, target), bench.node.stats().health_score),
+        (State::Alive, 1)
+    );
     bench.run(ms(1000));
-    assert_eq!(state(&bench, addr_of(4)), State::Suspect, "the suspicion is extended by the lost time");
+    assert_eq!(
+        state(&bench, addr_of(4)),
+        State::Suspect,
+        "the suspicion is extended by the lost time"
+    );
     bench.run(ms(30_000));
     assert_eq!(
         state(&bench, addr_of(4)),
@@ -131,7 +163,11 @@ fn a_pause_while_sends_are_held_is_credited_once() {
 #[test]
 fn state_exchanges_continue_under_the_plain_rules_and_are_deferred_under_thanes() {
     for (detector, dials) in [(Detector::lifeguard(), [3, 0]), (Detector::thane(), [0, 1])] {
-        let config = Config { detector, push_pull_interval: ms(10_000), ..quiet("a", addr_of(1)) };
+        let config = Config {
+            detector,
+            push_pull_interval: ms(10_000),
+            ..quiet("a", addr_of(1))
+        };
         let mut bench = knowing(config, &[VERSIONS; 4]);
         bench.node.handle_sends_held(bench.now);
         bench.collect();

@@ -7,7 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_core::layer::{Heard, Layer, LayerContext, Talk, limits};
 use thane_core::recording::{End, Header, Recorder, Replay};
-use thane_core::{Capabilities, CommandError, Config, Event, Input, Member, Node, Seed, StreamId, Time};
+use thane_core::{
+    Capabilities, CommandError, Config, Event, Input, Member, Node, Seed, StreamId, Time,
+};
 use thane_wire::gossip::{LayerMessage, Message};
 
 use super::net::{Net, lan};
@@ -60,7 +62,13 @@ impl Layer for Puppet {
     }
 
     fn timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
-        cx.tell(format!("timer {timer} at {}", cx.now().since(Time::ZERO).as_millis()).as_bytes());
+        cx.tell(
+            format!(
+                "timer {timer} at {}",
+                cx.now().since(Time::ZERO).as_millis()
+            )
+            .as_bytes(),
+        );
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
@@ -75,21 +83,33 @@ impl Layer for Puppet {
                 Ok(String::new())
             }
             "timer" => cx
-                .set_timer(to.parse().unwrap(), Duration::from_millis(what.parse().unwrap()))
+                .set_timer(
+                    to.parse().unwrap(),
+                    Duration::from_millis(what.parse().unwrap()),
+                )
                 .map(|()| String::new()),
             "keep" => cx.keep(rest.as_bytes()).map(|record| record.to_string()),
-            "open" => cx.open(to, what.as_bytes()).map(|stream| stream.0.to_string()),
-            "say" => cx.answer(StreamId(to.parse().unwrap()), what.as_bytes()).map(|()| String::new()),
+            "open" => cx
+                .open(to, what.as_bytes())
+                .map(|stream| stream.0.to_string()),
+            "say" => cx
+                .answer(StreamId(to.parse().unwrap()), what.as_bytes())
+                .map(|()| String::new()),
             "close" => {
                 cx.close(StreamId(to.parse().unwrap()));
                 Ok(String::new())
             }
-            "members" => {
-                Ok(cx.members().iter().map(|member| member.name.to_string()).collect::<Vec<_>>().join(" "))
-            }
+            "members" => Ok(cx
+                .members()
+                .iter()
+                .map(|member| member.name.to_string())
+                .collect::<Vec<_>>()
+                .join(" ")),
             _ => return Err("a puppet does not know this".to_owned()),
         };
-        result.map(Bytes::from).map_err(|refused| refused.to_string())
+        result
+            .map(Bytes::from)
+            .map_err(|refused| refused.to_string())
     }
 
     fn kept(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
@@ -103,7 +123,9 @@ impl Layer for Puppet {
     }
 
     fn talk(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
-        let Talk::Said(said) = what else { return cx.tell(b"talk over") };
+        let Talk::Said(said) = what else {
+            return cx.tell(b"talk over");
+        };
         cx.tell(&[b"said ", &said[..]].concat());
         if said.len() < 4 {
             cx.answer(stream, &[&said[..], b"!"].concat()).unwrap();
@@ -122,7 +144,11 @@ fn cluster(count: usize, puppets: &[usize]) -> Net {
     let node = |at: usize| {
         let config = lan(at);
         let seed = at as u64;
-        if puppets.contains(&at) { with_puppet(config, seed) } else { Bench::seeded(config, seed) }
+        if puppets.contains(&at) {
+            with_puppet(config, seed)
+        } else {
+            Bench::seeded(config, seed)
+        }
     };
     let mut net = Net::of((0..count).map(node).collect()).all_join();
     net.run(ms(2000));
@@ -153,14 +179,24 @@ fn gossip_reaches_exactly_the_members_that_run_the_layer() {
     let puppets = [0, 3, 5, 8];
     let mut net = cluster(9, &puppets);
     let now = net.now;
-    assert_eq!(command(&mut net.nodes[0], now, "members").unwrap(), "n0 n3 n5 n8");
+    assert_eq!(
+        command(&mut net.nodes[0], now, "members").unwrap(),
+        "n0 n3 n5 n8"
+    );
     command(&mut net.nodes[0], now, "spread tea").unwrap();
     net.run(ms(1000));
     for at in 0..9 {
         // The sender also receives its own message from the other members.
-        let expected: &[&str] = if puppets.contains(&at) { &["heard tea"] } else { &[] };
-        let heard: Vec<&String> =
-            net.nodes[at].told.iter().filter(|line| line.starts_with("heard")).collect();
+        let expected: &[&str] = if puppets.contains(&at) {
+            &["heard tea"]
+        } else {
+            &[]
+        };
+        let heard: Vec<&String> = net.nodes[at]
+            .told
+            .iter()
+            .filter(|line| line.starts_with("heard"))
+            .collect();
         assert_eq!(heard, expected, "n{at}");
         assert_eq!(
             net.nodes[at].node.counters().messages_dropped,
@@ -180,8 +216,17 @@ fn a_single_member_is_reached_by_packet_and_by_piggybacking() {
     command(&mut net.nodes[1], now, "whisper psst").unwrap();
     net.run(ms(1000));
     let whispered = &net.nodes[1].told;
-    assert!(whispered.iter().any(|told| told.starts_with("whispered to ")), "{whispered:?}");
-    assert!([0, 2].iter().any(|at| net.nodes[*at].told.contains(&"heard psst".to_owned())));
+    assert!(
+        whispered
+            .iter()
+            .any(|told| told.starts_with("whispered to ")),
+        "{whispered:?}"
+    );
+    assert!(
+        [0, 2]
+            .iter()
+            .any(|at| net.nodes[*at].told.contains(&"heard psst".to_owned()))
+    );
     let absent = refusal(&mut net.nodes[0], "send n3 hello");
     assert_eq!(absent, "no live member named \"n3\" runs this layer");
 }
@@ -194,7 +239,10 @@ fn a_conversation_has_as_many_messages_as_it_needs() {
     net.pump();
     assert_eq!(net.nodes[1].told, ["said a", "said a!!", "talk over"]);
     assert_eq!(net.nodes[0].told, ["said a!", "said a!!!"]);
-    assert_eq!(refusal(&mut net.nodes[0], &format!("say {stream} more")), "the stream is closed");
+    assert_eq!(
+        refusal(&mut net.nodes[0], &format!("say {stream} more")),
+        "the stream is closed"
+    );
 }
 
 #[test]
@@ -214,15 +262,26 @@ fn a_record_is_written_before_the_layer_continues() {
     for (what, number) in [("keep x", "0"), ("keep y", "1")] {
         assert_eq!(command(&mut bench, now, what).unwrap(), number);
     }
-    assert_eq!(bench.keep, [(NUMBER, 0, Bytes::from_static(b"x")), (NUMBER, 1, Bytes::from_static(b"y"))]);
+    assert_eq!(
+        bench.keep,
+        [
+            (NUMBER, 0, Bytes::from_static(b"x")),
+            (NUMBER, 1, Bytes::from_static(b"y"))
+        ]
+    );
     bench.told.clear();
     bench.node.handle_kept(now, NUMBER, 0, Ok(()));
-    bench.node.handle_kept(now, NUMBER, 1, Err("the disk is full".into()));
+    bench
+        .node
+        .handle_kept(now, NUMBER, 1, Err("the disk is full".into()));
     // No layer is waiting for these results.
     bench.node.handle_kept(now, NUMBER, 1, Ok(()));
     bench.node.handle_kept(now, 33, 0, Ok(()));
     bench.collect();
-    assert_eq!(bench.told, ["kept 0 Ok(())", "kept 1 Err(\"the disk is full\")"]);
+    assert_eq!(
+        bench.told,
+        ["kept 0 Ok(())", "kept 1 Err(\"the disk is full\")"]
+    );
 }
 
 #[test]
@@ -239,28 +298,51 @@ fn no_layer_gets_more_than_its_share() {
         command(bench, now, &format!("timer {timer} 5000")).unwrap();
     }
     command(bench, now, "timer 7 10").expect("resetting a timer does not count toward the limit");
-    assert_eq!(refusal(bench, "timer 9999 10"), "too many timers: the limit is 1024");
+    assert_eq!(
+        refusal(bench, "timer 9999 10"),
+        "too many timers: the limit is 1024"
+    );
     for _ in 0..limits::KEEPING_MAX {
         command(bench, now, "keep x").unwrap();
     }
-    assert_eq!(refusal(bench, "keep x"), "too many pending record writes: the limit is 1024");
+    assert_eq!(
+        refusal(bench, "keep x"),
+        "too many pending record writes: the limit is 1024"
+    );
     for _ in 0..limits::TALKS_MAX {
         command(bench, now, "open n1 a").unwrap();
     }
-    assert_eq!(refusal(bench, "open n1 a"), "too many conversations: the limit is 256");
+    assert_eq!(
+        refusal(bench, "open n1 a"),
+        "too many conversations: the limit is 256"
+    );
     for number in 0..limits::SPREADING_MAX + 100 {
         command(bench, now, &format!("spread {number}")).unwrap();
     }
-    let held = |what| bench.node.occupancy().find(|size| size.what == what).unwrap();
+    let held = |what| {
+        bench
+            .node
+            .occupancy()
+            .find(|size| size.what == what)
+            .unwrap()
+    };
     let spreading = held("messages of one layer");
-    assert!(spreading.held <= spreading.limit && spreading.held > 0, "{spreading:?}");
+    assert!(
+        spreading.held <= spreading.limit && spreading.held > 0,
+        "{spreading:?}"
+    );
 }
 
 #[test]
 fn malformed_layer_messages_are_counted_and_not_forwarded() {
     let mut bench = with_puppet(quiet("a", addr_of(1)), 1);
     let dropped = |bench: &Bench| bench.node.counters().messages_dropped;
-    for (layer, message) in [(NUMBER, &b"nonsense"[..]), (33, b"hello"), (0, b""), (255, b"x")] {
+    for (layer, message) in [
+        (NUMBER, &b"nonsense"[..]),
+        (33, b"hello"),
+        (0, b""),
+        (255, b"x"),
+    ] {
         let before = dropped(&bench);
         bench.tell(&encode(&Message::Layer(LayerMessage { layer, message })));
         assert_eq!(dropped(&bench), before + 1, "{layer}");
@@ -269,7 +351,10 @@ fn malformed_layer_messages_are_counted_and_not_forwarded() {
         command(&mut bench, Time::ZERO, "dance"),
         Err(CommandError::Layer("a puppet does not know this".into()))
     );
-    assert_eq!(bench.node.command_layer(Time::ZERO, 33, b""), Err(CommandError::NoLayer { number: 33 }));
+    assert_eq!(
+        bench.node.command_layer(Time::ZERO, 33, b""),
+        Err(CommandError::NoLayer { number: 33 })
+    );
 }
 
 #[derive(Debug)]
@@ -284,10 +369,16 @@ impl Layer for Numbered {
 #[test]
 fn each_layer_has_a_number_of_its_own() {
     for numbers in [&[31][..], &[64], &[255], &[40, 40]] {
-        let layers = numbers.iter().map(|number| Box::new(Numbered(*number)) as Box<dyn Layer>).collect();
-        let errors =
-            Node::with_layers(quiet("a", addr_of(1)), Seed::from(1), Time::ZERO, layers).unwrap_err();
-        assert!(errors[0].to_string().contains("must be from 32 to 63"), "{numbers:?}: {errors:?}");
+        let layers = numbers
+            .iter()
+            .map(|number| Box::new(Numbered(*number)) as Box<dyn Layer>)
+            .collect();
+        let errors = Node::with_layers(quiet("a", addr_of(1)), Seed::from(1), Time::ZERO, layers)
+            .unwrap_err();
+        assert!(
+            errors[0].to_string().contains("must be from 32 to 63"),
+            "{numbers:?}: {errors:?}"
+        );
     }
 }
 
@@ -298,11 +389,18 @@ fn a_recording_is_played_again_with_its_layers() {
     let mut file = Vec::new();
     let mut recorder = Recorder::new(&header, &mut file);
     let mut node = Node::with_layers(header.config, header.seed, Time::ZERO, puppets()).unwrap();
-    let order = |command: &'static [u8]| Input::Layer { layer: NUMBER, command: Bytes::from_static(command) };
+    let order = |command: &'static [u8]| Input::Layer {
+        layer: NUMBER,
+        command: Bytes::from_static(command),
+    };
     let inputs = [
         order(b"keep x"),
         order(b"timer 3 1500"),
-        Input::Kept { layer: NUMBER, record: 0, result: Ok(()) },
+        Input::Kept {
+            layer: NUMBER,
+            record: 0,
+            result: Ok(()),
+        },
         Input::Timeout,
     ];
     let mut told = 0;
@@ -317,20 +415,29 @@ fn a_recording_is_played_again_with_its_layers() {
     }
     recorder.settle(&mut file);
     recorder.end(End::Stopped, &mut file);
-    assert_eq!(told, 3, "one message each for the join, the record and the timer");
+    assert_eq!(
+        told, 3,
+        "one message each for the join, the record and the timer"
+    );
     let play = |layers| {
         let mut replay = Replay::with_layers(&file, layers).unwrap();
         while replay.step()?.is_some() {}
         Ok::<u64, thane_core::recording::ReplayError>(replay.checked())
     };
     assert!(play(puppets()).unwrap() >= 4);
-    assert!(play(Vec::new()).is_err(), "without the layer, the replay diverges");
+    assert!(
+        play(Vec::new()).is_err(),
+        "without the layer, the replay diverges"
+    );
 }
 
 #[test]
 fn layers_exchange_nothing_with_a_member_whose_address_has_passed_to_another() {
     let often = |at: usize| {
-        let config = Config { push_pull_interval: ms(300), ..lan(at) };
+        let config = Config {
+            push_pull_interval: ms(300),
+            ..lan(at)
+        };
         with_puppet(config, at as u64)
     };
     let mut net = Net::of((0..2).map(often).collect()).all_join();
@@ -339,20 +446,44 @@ fn layers_exchange_nothing_with_a_member_whose_address_has_passed_to_another() {
         net.nodes[1] = with_puppet(heir(name), 9);
         net.nodes[0].told.clear();
         net.run(ms(900));
-        let has_heard = net.nodes[1].told.iter().any(|line| line.starts_with("exchanged"));
+        let has_heard = net.nodes[1]
+            .told
+            .iter()
+            .any(|line| line.starts_with("exchanged"));
         assert_eq!(has_heard, is_heard, "{name}: {:?}", net.nodes[1].told);
-        assert_eq!(net.nodes[1].noticed("state_for_another"), !is_heard, "{name}");
+        assert_eq!(
+            net.nodes[1].noticed("state_for_another"),
+            !is_heard,
+            "{name}"
+        );
     }
 }
 
 #[test]
 fn a_node_that_joined_only_serf_members_waits_for_no_layer_exchange() {
-    let serf = Config { abilities: Capabilities::NONE, ..lan(0) };
-    let mut net = Net::of(vec![Bench::seeded(serf, 1), with_puppet(lan(1), 2), with_puppet(lan(2), 3)]);
+    let serf = Config {
+        abilities: Capabilities::NONE,
+        ..lan(0)
+    };
+    let mut net = Net::of(vec![
+        Bench::seeded(serf, 1),
+        with_puppet(lan(1), 2),
+        with_puppet(lan(2), 3),
+    ]);
     net.join(1, 0);
     net.run(ms(2000));
     assert!(net.nodes[1].node.has_joined());
     net.join(2, 0);
-    assert!(net.run_until(ms(10_000), |net| net.nodes[2].node.has_joined()), "n1 has the layer too");
-    assert!(net.nodes[2].told.iter().any(|line| line.starts_with("exchanged")), "{:?}", net.nodes[2].told);
+    assert!(
+        net.run_until(ms(10_000), |net| net.nodes[2].node.has_joined()),
+        "n1 has the layer too"
+    );
+    assert!(
+        net.nodes[2]
+            .told
+            .iter()
+            .any(|line| line.starts_with("exchanged")),
+        "{:?}",
+        net.nodes[2].told
+    );
 }

@@ -1,6 +1,9 @@
 //! Tests of one complete node, and of small clusters, through the driver's interface.
 
-#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "tests should panic on unexpected results"
+)]
 
 mod calm;
 mod clones;

@@ -22,12 +22,14 @@ fn recreate(net: &mut Net, of: usize) -> usize {
 
 /// Whether all running nodes consider this name alive at this address.
 fn all_find(net: &Net, name: &str, at: SocketAddr) -> bool {
-    (0..net.nodes.len()).filter(|node| !net.down.contains(node)).all(|node| {
-        net.nodes[node]
-            .node
-            .member(name)
-            .is_some_and(|member| member.addr == at && member.status == Status::Alive)
-    })
+    (0..net.nodes.len())
+        .filter(|node| !net.down.contains(node))
+        .all(|node| {
+            net.nodes[node]
+                .node
+                .member(name)
+                .is_some_and(|member| member.addr == at && member.status == Status::Alive)
+        })
 }
 
 fn nobody_stopped(net: &Net) -> bool {
@@ -66,9 +68,15 @@ fn a_member_recreated_at_another_address_is_back_within_seconds() {
                 all_find(&net, "n1", at) && nobody_stopped(&net),
                 "{what}, {count} nodes: the new address is kept"
             );
-            let events: Vec<String> =
-                net.nodes.iter().flat_map(|bench| bench.events.iter().map(short)).collect();
-            let about_it: Vec<&String> = events.iter().filter(|event| event.ends_with(":n1")).collect();
+            let events: Vec<String> = net
+                .nodes
+                .iter()
+                .flat_map(|bench| bench.events.iter().map(short))
+                .collect();
+            let about_it: Vec<&String> = events
+                .iter()
+                .filter(|event| event.ends_with(":n1"))
+                .collect();
             assert!(about_it.is_empty(), "{what}, {count} nodes: {about_it:?}");
         }
     }
@@ -89,10 +97,15 @@ fn no_event_names_the_address_that_was_left() {
         let old = net.addr(1);
         let at = net.addr(new);
         for node in [0, 2, 3, 4] {
-            let joined = net.nodes[node].events.iter().filter_map(|event| match event {
-                Event::Joined(change) if *change.member.name == *"n1" => Some(change.member.addr),
-                _ => None,
-            });
+            let joined = net.nodes[node]
+                .events
+                .iter()
+                .filter_map(|event| match event {
+                    Event::Joined(change) if *change.member.name == *"n1" => {
+                        Some(change.member.addr)
+                    }
+                    _ => None,
+                });
             let joined: Vec<SocketAddr> = joined.collect();
             assert_eq!(joined, [at], "{node}, after {dead_ms} ms; it was at {old}");
         }
@@ -105,11 +118,24 @@ fn the_original_holder_keeps_a_name_that_two_live_machines_claim() {
         let mut net = Net::joined(count);
         let new = recreate(&mut net, 1);
         net.run(ms(30_000));
-        assert!(matches!(net.nodes[new].stops[..], [StopReason::NameConflict { .. }, ..]), "{count} nodes");
+        assert!(
+            matches!(
+                net.nodes[new].stops[..],
+                [StopReason::NameConflict { .. }, ..]
+            ),
+            "{count} nodes"
+        );
         assert!(net.nodes[1].stops.is_empty(), "{count} nodes");
         for at in (0..count).filter(|at| *at != 1) {
             assert_eq!(net.nodes[at].node.member("n1").unwrap().addr, net.addr(1));
-            assert_eq!(net.nodes[at].take_events().iter().filter(|event| *event == "failed:n1").count(), 0);
+            assert_eq!(
+                net.nodes[at]
+                    .take_events()
+                    .iter()
+                    .filter(|event| *event == "failed:n1")
+                    .count(),
+                0
+            );
         }
     }
 }
@@ -124,15 +150,24 @@ fn a_paused_holder_learns_that_its_name_is_taken() {
         net.run(ms(200));
         let new = recreate(&mut net, 1);
         let at = net.addr(new);
-        assert!(net.run_until(ms(5_000), |net| all_find(net, "n1", at)), "{count} nodes");
+        assert!(
+            net.run_until(ms(5_000), |net| all_find(net, "n1", at)),
+            "{count} nodes"
+        );
         net.run(ms(20_000));
         net.down.clear();
         net.silent.clear();
         let stopped = |net: &Net| !net.nodes[1].stops.is_empty();
-        assert!(net.run_until(ms(30_000), stopped), "{count} nodes: the old holder is stopped");
+        assert!(
+            net.run_until(ms(30_000), stopped),
+            "{count} nodes: the old holder is stopped"
+        );
         net.down.insert(1);
         net.run(ms(30_000));
-        assert!(all_find(&net, "n1", at) && net.nodes[new].stops.is_empty(), "{count} nodes");
+        assert!(
+            all_find(&net, "n1", at) && net.nodes[new].stops.is_empty(),
+            "{count} nodes"
+        );
     }
 }
 
@@ -147,11 +182,22 @@ fn a_name_does_not_move_back_and_forth() {
         net.silent.insert(net.addr(1));
         recreate(&mut net, 1);
         net.run(ms(120_000));
-        let stopped: Vec<usize> =
-            [1, new].into_iter().filter(|at| !net.nodes[*at].stops.is_empty()).collect();
-        assert_eq!(stopped.len(), 1, "exactly one of the two must stop: {stopped:?}");
+        let stopped: Vec<usize> = [1, new]
+            .into_iter()
+            .filter(|at| !net.nodes[*at].stops.is_empty())
+            .collect();
+        assert_eq!(
+            stopped.len(),
+            1,
+            "exactly one of the two must stop: {stopped:?}"
+        );
         for at in (0..count).filter(|at| *at != 1) {
-            let joined = net.nodes[at].events.iter().map(short).filter(|event| event == "join:n1").count();
+            let joined = net.nodes[at]
+                .events
+                .iter()
+                .map(short)
+                .filter(|event| event == "join:n1")
+                .count();
             assert!(joined <= 3, "{joined} times at {at}");
         }
     }
@@ -193,18 +239,29 @@ fn a_leave_message_and_a_new_address_must_arrive_together() {
     let mut bench = held();
     bench.tell(&dead("b", 5, "b"));
     bench.tell(&alive("b", 7, new));
-    assert_eq!(bench.node.member("b").unwrap().addr, old, "as with memberlist");
+    assert_eq!(
+        bench.node.member("b").unwrap().addr,
+        old,
+        "as with memberlist"
+    );
 
     let mut bench = held();
     bench.take_gossip();
     let goodbye = dead("b", 5, "b");
     let back = alive("b", 7, new);
-    let packet =
-        bench.codec.seal_packet(&[&goodbye, &back, &goodbye], thane_wire::packet::Checksum::Omit, [7; 12]);
+    let packet = bench.codec.seal_packet(
+        &[&goodbye, &back, &goodbye],
+        thane_wire::packet::Checksum::Omit,
+        [7; 12],
+    );
     bench.packet(addr_of(200), &packet);
     assert_eq!(bench.take_events(), ["join:b"]);
     let passed_on = bench.take_gossip();
-    assert_eq!(passed_on[..3], [goodbye.clone(), back, goodbye], "both messages are gossiped");
+    assert_eq!(
+        passed_on[..3],
+        [goodbye.clone(), back, goodbye],
+        "both messages are gossiped"
+    );
 
     let mut bench = held();
     let record = |at, incarnation, state| encode_record("b", incarnation, at, state, &VERSIONS);
@@ -214,7 +271,10 @@ fn a_leave_message_and_a_new_address_must_arrive_together() {
         record(new, 7, NodeStateKind::Alive),
     ];
     bench.push(false, &list);
-    assert_eq!((bench.take_events(), bench.node.member("b").unwrap().addr), (vec!["join:b".to_owned()], new));
+    assert_eq!(
+        (bench.take_events(), bench.node.member("b").unwrap().addr),
+        (vec!["join:b".to_owned()], new)
+    );
     bench.push(false, &list);
     assert_eq!(bench.take_events(), [""; 0], "a duplicate emits no event");
 }

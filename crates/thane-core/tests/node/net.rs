@@ -36,7 +36,11 @@ pub(crate) fn lan(at: usize) -> Config {
 impl Net {
     pub(crate) fn new(configs: impl IntoIterator<Item = Config>) -> Self {
         let nodes = configs.into_iter().enumerate();
-        Self::of(nodes.map(|(at, config)| Bench::seeded(config, at as u64 + 100)).collect())
+        Self::of(
+            nodes
+                .map(|(at, config)| Bench::seeded(config, at as u64 + 100))
+                .collect(),
+        )
     }
 
     pub(crate) fn of(nodes: Vec<Bench>) -> Self {
@@ -69,7 +73,10 @@ impl Net {
         for at in 1..count {
             net.join(at, 0);
         }
-        assert!(net.run_until(ms(20_000), |net| net.all_see(count)), "{count} nodes did not converge");
+        assert!(
+            net.run_until(ms(20_000), |net| net.all_see(count)),
+            "{count} nodes did not converge"
+        );
         net
     }
 
@@ -86,9 +93,16 @@ impl Net {
 
     /// Whether each running node considers `count` members alive.
     pub(crate) fn all_see(&self, count: usize) -> bool {
-        let alive =
-            |bench: &Bench| bench.node.members().filter(|member| member.status == Status::Alive).count();
-        (0..self.nodes.len()).filter(|at| !self.down.contains(at)).all(|at| alive(&self.nodes[at]) == count)
+        let alive = |bench: &Bench| {
+            bench
+                .node
+                .members()
+                .filter(|member| member.status == Status::Alive)
+                .count()
+        };
+        (0..self.nodes.len())
+            .filter(|at| !self.down.contains(at))
+            .all(|at| alive(&self.nodes[at]) == count)
     }
 
     pub(crate) fn status(&self, at: usize, name: &str) -> Option<Status> {
@@ -117,16 +131,25 @@ impl Net {
         let dials = std::mem::take(&mut bench.dials);
         let written = std::mem::take(&mut bench.written);
         let closed = std::mem::take(&mut bench.closed);
-        let busy = !(sent.is_empty() && dials.is_empty() && written.is_empty() && closed.is_empty());
+        let busy =
+            !(sent.is_empty() && dials.is_empty() && written.is_empty() && closed.is_empty());
         let from = self.addr(at);
         for (to, packet) in sent {
             self.packets.push((from, to, packet.clone()));
-            let cut = self.lost_between.is_some_and(|(a, b)| (a, b) == (from, to) || (b, a) == (from, to));
-            if cut || self.apart(from, to) || self.no_udp.contains(&from) || self.no_udp.contains(&to) {
+            let cut = self
+                .lost_between
+                .is_some_and(|(a, b)| (a, b) == (from, to) || (b, a) == (from, to));
+            if cut
+                || self.apart(from, to)
+                || self.no_udp.contains(&from)
+                || self.no_udp.contains(&to)
+            {
                 continue;
             }
             if let Some(peer) = self.at_address(to) {
-                self.nodes[peer].node.handle_packet(self.now, from, Bytes::from(packet.clone()));
+                self.nodes[peer]
+                    .node
+                    .handle_packet(self.now, from, Bytes::from(packet.clone()));
                 self.nodes[peer].collect();
             }
         }
@@ -135,7 +158,9 @@ impl Net {
         }
         for (stream, bytes) in written {
             if let Some((peer, theirs)) = self.links.get(&(at, stream)).copied() {
-                self.nodes[peer].node.handle_stream_data(self.now, theirs, &bytes);
+                self.nodes[peer]
+                    .node
+                    .handle_stream_data(self.now, theirs, &bytes);
                 self.nodes[peer].collect();
             }
         }
@@ -163,13 +188,17 @@ impl Net {
         }
         let reachable = self.at_address(to).filter(|_| !self.apart(from, to));
         let accepted = reachable.and_then(|peer| {
-            let theirs = self.nodes[peer].node.handle_stream_accepted(self.now, from)?;
+            let theirs = self.nodes[peer]
+                .node
+                .handle_stream_accepted(self.now, from)?;
             Some((peer, theirs))
         });
         if let Some((peer, theirs)) = accepted {
             self.links.insert((at, stream), (peer, theirs));
             self.links.insert((peer, theirs), (at, stream));
-            self.nodes[at].node.handle_stream_connected(self.now, stream);
+            self.nodes[at]
+                .node
+                .handle_stream_connected(self.now, stream);
         } else {
             // A machine without a running node refuses the connection; a partitioned machine does not respond.
             let failure = if self.apart(from, to) {
@@ -177,7 +206,9 @@ impl Net {
             } else {
                 StreamFailure::Refused("connection refused".into())
             };
-            self.nodes[at].node.handle_stream_failed(self.now, stream, failure);
+            self.nodes[at]
+                .node
+                .handle_stream_failed(self.now, stream, failure);
         }
         self.nodes[at].collect();
     }
@@ -196,7 +227,11 @@ impl Net {
                 return true;
             }
             let running = (0..self.nodes.len()).filter(|at| !self.down.contains(at));
-            let next = running.clone().map(|at| self.nodes[at].node.poll_timeout()).min().unwrap_or(end);
+            let next = running
+                .clone()
+                .map(|at| self.nodes[at].node.poll_timeout())
+                .min()
+                .unwrap_or(end);
             if next > end {
                 self.now = end;
                 return false;

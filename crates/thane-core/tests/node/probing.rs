@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use thane_core::{AnswerWay, Cause, Config, Detector, Event, Key, Keyring, State, StreamFailure, TcpProbe};
+use thane_core::{
+    AnswerWay, Cause, Config, Detector, Event, Key, Keyring, State, StreamFailure, TcpProbe,
+};
 use thane_wire::gossip::{Ack, IndirectPing, Message, Nack, ip_bytes};
 
 use super::net::{Net, lan};
@@ -13,7 +15,11 @@ use super::support::{
 
 /// Node `a`, which only probes: once a second, allowing half a second for a direct ack.
 pub(crate) fn prober() -> Config {
-    Config { probe_interval: ms(1000), probe_timeout: ms(500), ..quiet("a", addr_of(1)) }
+    Config {
+        probe_interval: ms(1000),
+        probe_timeout: ms(500),
+        ..quiet("a", addr_of(1))
+    }
 }
 
 /// A prober that knows members `b`, `c`, ... with these version bytes, and has nothing left to gossip.
@@ -32,9 +38,11 @@ pub(crate) fn knowing(config: Config, versions: &[[u8; 6]]) -> Bench {
 pub(crate) fn next_ping(bench: &mut Bench) -> (SocketAddr, u32) {
     for _ in 0..20_000 {
         let found =
-            bench.take_messages().into_iter().find_map(|(to, message)| match Message::decode(&message) {
-                Ok(Message::Ping(ping)) => Some((to, ping.seq)),
-                _ => None,
+            bench.take_messages().into_iter().find_map(|(to, message)| {
+                match Message::decode(&message) {
+                    Ok(Message::Ping(ping)) => Some((to, ping.seq)),
+                    _ => None,
+                }
             });
         if let Some(found) = found {
             return found;
@@ -60,7 +68,12 @@ pub(crate) fn asked(bench: &mut Bench) -> Vec<(SocketAddr, u32, bool)> {
 }
 
 pub(crate) fn state(bench: &Bench, at: SocketAddr) -> State {
-    bench.node.members().find(|member| member.addr == at).unwrap().state
+    bench
+        .node
+        .members()
+        .find(|member| member.addr == at)
+        .unwrap()
+        .state
 }
 
 #[test]
@@ -72,7 +85,14 @@ fn a_probe_pings_the_only_other_member_and_its_answer_settles_it() {
     bench.run(ms(400));
     assert_eq!(state(&bench, addr_of(2)), State::Alive);
     let counters = bench.node.counters();
-    assert_eq!((counters.probes, counters.probes_answered, counters.probes_failed), (1, 1, 0));
+    assert_eq!(
+        (
+            counters.probes,
+            counters.probes_answered,
+            counters.probes_failed
+        ),
+        (1, 1, 0)
+    );
     let (_, next) = next_ping(&mut bench);
     assert_eq!(next, seq.wrapping_add(1), "one sequence number per probe");
 }
@@ -82,9 +102,14 @@ fn a_probe_names_its_target_and_where_to_answer() {
     let mut bench = knowing(prober(), &[VERSIONS]);
     bench.run(ms(1000));
     let messages = bench.take_messages();
-    let Ok(Message::Ping(ping)) = Message::decode(&messages[0].1) else { panic!("{messages:?}") };
+    let Ok(Message::Ping(ping)) = Message::decode(&messages[0].1) else {
+        panic!("{messages:?}")
+    };
     assert_eq!((ping.node, ping.source_node), ("b", "a"));
-    assert_eq!((ping.source_addr, ping.source_port), (&[127, 0, 0, 1][..], 7946));
+    assert_eq!(
+        (ping.source_addr, ping.source_port),
+        (&[127, 0, 0, 1][..], 7946)
+    );
 }
 
 #[test]
@@ -126,21 +151,47 @@ fn silence_causes_a_suspicion_whose_evidence_lists_the_attempts() {
     }
     bench.tell_from(asked[0].0, &encode(&Message::Nack(Nack { seq })));
     bench.run(ms(499));
-    assert_eq!(state(&bench, target), State::Alive, "no verdict before the deadline");
+    assert_eq!(
+        state(&bench, target),
+        State::Alive,
+        "no verdict before the deadline"
+    );
     bench.run(ms(1));
     assert_eq!(state(&bench, target), State::Suspect);
-    let name = bench.node.members().find(|member| member.addr == target).unwrap().name;
+    let name = bench
+        .node
+        .members()
+        .find(|member| member.addr == target)
+        .unwrap()
+        .name;
     let evidence = bench.node.evidence(&name);
-    let Cause::ProbeFailed(failure) = &evidence.last().unwrap().cause else { panic!("{evidence:?}") };
+    let Cause::ProbeFailed(failure) = &evidence.last().unwrap().cause else {
+        panic!("{evidence:?}")
+    };
     assert_eq!((failure.relays.len(), failure.nacks), (3, 1));
-    let nacked: Vec<&str> = failure.relays.iter().filter(|it| it.nacked).map(|it| &*it.name).collect();
-    let name_at = |addr| bench.node.members().find(|member| member.addr == addr).unwrap().name;
+    let nacked: Vec<&str> = failure
+        .relays
+        .iter()
+        .filter(|it| it.nacked)
+        .map(|it| &*it.name)
+        .collect();
+    let name_at = |addr| {
+        bench
+            .node
+            .members()
+            .find(|member| member.addr == addr)
+            .unwrap()
+            .name
+    };
     assert_eq!(nacked, [&*name_at(asked[0].0)]);
     assert_eq!(failure.tcp, TcpProbe::NoAnswer);
     assert_eq!(failure.health, 2, "two nacks are missing");
     assert!(matches!(bench.events.last(), Some(Event::Suspected(_))));
     let ends = bench.node.suspicion_ends(&name).unwrap();
-    assert!(ends > bench.node.evidence(&name).last().unwrap().at, "the suspect has time to refute");
+    assert!(
+        ends > bench.node.evidence(&name).last().unwrap().at,
+        "the suspect has time to refute"
+    );
 }
 
 #[test]
@@ -155,7 +206,10 @@ fn the_last_answer_is_kept_with_its_time_way_and_round_trip() {
     let is_about = |rtt: Option<Duration>, wanted: u64| {
         rtt.is_some_and(|rtt| rtt >= ms(wanted) && rtt <= ms(wanted + 1))
     };
-    assert!(is_about(answer.rtt, 40) && answer.way == AnswerWay::Direct, "{answer:?}");
+    assert!(
+        is_about(answer.rtt, 40) && answer.way == AnswerWay::Direct,
+        "{answer:?}"
+    );
     // A late ack may have come through a relay, so it yields no round-trip time.
     let (_, seq) = next_ping(&mut bench);
     bench.run(ms(600));
@@ -170,7 +224,10 @@ fn the_last_answer_is_kept_with_its_time_way_and_round_trip() {
     next_ping(&mut bench);
     bench.run(ms(1000));
     let evidence = bench.node.evidence("b");
-    assert!(evidence[0].rtt.is_none() && is_about(evidence.last().unwrap().rtt, 30), "{evidence:?}");
+    assert!(
+        evidence[0].rtt.is_none() && is_about(evidence.last().unwrap().rtt, 30),
+        "{evidence:?}"
+    );
     assert_eq!(bench.node.suspicion_ends("a"), None);
 }
 
@@ -179,26 +236,49 @@ fn refutations_are_recorded_as_local_evidence() {
     let mut bench = knowing(prober(), &[VERSIONS]);
     bench.tell(&suspect("a", 1, "b"));
     let evidence = bench.node.evidence("a");
-    let Cause::Refuted { by, incarnation, .. } = &evidence.last().unwrap().cause else {
+    let Cause::Refuted {
+        by, incarnation, ..
+    } = &evidence.last().unwrap().cause
+    else {
         panic!("{evidence:?}")
     };
-    assert_eq!((by.as_deref(), *incarnation, evidence.last().unwrap().incarnation), (Some("b"), 1, 2));
+    assert_eq!(
+        (
+            by.as_deref(),
+            *incarnation,
+            evidence.last().unwrap().incarnation
+        ),
+        (Some("b"), 1, 2)
+    );
 }
 
 #[test]
 fn packets_that_cannot_be_used_are_counted_by_reason_and_the_last_one_is_kept() {
-    let mut bench = Bench::new(Config { label: "ours".into(), ..prober() });
+    let mut bench = Bench::new(Config {
+        label: "ours".into(),
+        ..prober()
+    });
     bench.packet(addr_of(7), &ack(1));
     let counters = bench.node.counters();
     assert_eq!(
-        (counters.packets_dropped, counters.packets_mislabeled, counters.packets_undecryptable),
+        (
+            counters.packets_dropped,
+            counters.packets_mislabeled,
+            counters.packets_undecryptable
+        ),
         (1, 1, 0)
     );
     assert_eq!(bench.node.last_dropped_packet().unwrap().from, addr_of(7));
-    let mut bench = Bench::new(Config { keyring: Keyring::new([Key::new(&[1; 32]).unwrap()]), ..prober() });
+    let mut bench = Bench::new(Config {
+        keyring: Keyring::new([Key::new(&[1; 32]).unwrap()]),
+        ..prober()
+    });
     bench.packet(addr_of(8), &[7; 64]);
     let counters = bench.node.counters();
-    assert_eq!((counters.packets_mislabeled, counters.packets_undecryptable), (0, 1));
+    assert_eq!(
+        (counters.packets_mislabeled, counters.packets_undecryptable),
+        (0, 1)
+    );
     assert_eq!(bench.node.last_dropped_packet().unwrap().from, addr_of(8));
 }
 
@@ -221,11 +301,23 @@ fn health_follows_from_nacks() {
     type Case<'a> = (&'a str, &'a [[u8; 6]], usize, u32, u32);
     let cases: [Case<'_>; 7] = [
         ("all nacks arrive", &[VERSIONS; 3], 2, 0, 0),
-        ("all nacks arrive, and the score was 1", &[VERSIONS; 3], 2, 1, 1),
+        (
+            "all nacks arrive, and the score was 1",
+            &[VERSIONS; 3],
+            2,
+            1,
+            1,
+        ),
         ("one nack is missing", &[VERSIONS; 3], 1, 0, 1),
         ("both nacks are missing", &[VERSIONS; 3], 0, 0, 2),
         ("relays without nack support", &[OLD; 3], 0, 0, 1),
-        ("relays without nack support cannot send any", &[OLD; 3], 2, 0, 1),
+        (
+            "relays without nack support cannot send any",
+            &[OLD; 3],
+            2,
+            0,
+            1,
+        ),
         ("no relays", &[VERSIONS], 0, 0, 1),
     ];
     for (case, versions, nacks, before, after) in cases {
@@ -242,7 +334,11 @@ fn health_follows_from_nacks() {
             bench.tell_from(*relay, &encode(&Message::Nack(Nack { seq })));
         }
         bench.run(ms(500 + 1000 * u64::from(before) - 1));
-        assert_eq!(state(&bench, target), State::Alive, "{case}: an unhealthy node waits longer");
+        assert_eq!(
+            state(&bench, target),
+            State::Alive,
+            "{case}: an unhealthy node waits longer"
+        );
         bench.run(ms(1));
         assert_eq!(state(&bench, target), State::Suspect, "{case}");
         assert_eq!(bench.node.stats().health_score, after, "{case}");
@@ -270,14 +366,21 @@ fn only_nacks_from_the_chosen_relays_count_toward_health() {
     let relays: Vec<SocketAddr> = asked(&mut bench).iter().map(|(relay, ..)| *relay).collect();
     assert_eq!(relays.len(), 3);
     // The probed member, two members that are not relays, and an unknown address.
-    let others: Vec<SocketAddr> = (2..9).map(addr_of).filter(|addr| !relays.contains(addr)).collect();
+    let others: Vec<SocketAddr> = (2..9)
+        .map(addr_of)
+        .filter(|addr| !relays.contains(addr))
+        .collect();
     assert!(others.contains(&target) && others.len() == 4, "{others:?}");
     for other in others {
         bench.tell_from(other, &encode(&Message::Nack(Nack { seq })));
     }
     bench.tell_from(relays[0], &encode(&Message::Nack(Nack { seq })));
     bench.run(ms(500));
-    assert_eq!(bench.node.stats().health_score, 2, "two of the three have not answered");
+    assert_eq!(
+        bench.node.stats().health_score,
+        2,
+        "two of the three have not answered"
+    );
 }
 
 #[test]
@@ -296,11 +399,17 @@ fn a_packet_that_could_not_be_sent_asks_others_at_once() {
     bench.tell(&suspect("a", 1, "x"));
     bench.take_gossip();
     let (target, seq) = next_ping(&mut bench);
-    bench.node.handle_send_failed(bench.now, target, "host is unreachable");
+    bench
+        .node
+        .handle_send_failed(bench.now, target, "host is unreachable");
     bench.collect();
     assert_eq!(asked(&mut bench).len(), 2);
     bench.tell(&ack(seq));
-    assert_eq!(bench.node.stats().health_score, 1, "such a success says nothing about our own health");
+    assert_eq!(
+        bench.node.stats().health_score,
+        1,
+        "such a success says nothing about our own health"
+    );
     assert_eq!(state(&bench, target), State::Alive);
 }
 
@@ -308,7 +417,10 @@ fn a_packet_that_could_not_be_sent_asks_others_at_once() {
 #[test]
 fn a_ping_to_a_suspect_carries_only_the_accusation() {
     // The default detector would check the suspect before the probe.
-    let config = Config { detector: Detector::lifeguard(), ..prober() };
+    let config = Config {
+        detector: Detector::lifeguard(),
+        ..prober()
+    };
     let mut bench = knowing(config, &[VERSIONS]);
     bench.tell(&suspect("b", 1, "x"));
     bench.tell(&alive("z", 1, addr_of(99)));
@@ -316,9 +428,16 @@ fn a_ping_to_a_suspect_carries_only_the_accusation() {
     let found = (0..3000).find_map(|_| {
         bench.run(ms(1));
         let messages = bench.take_messages();
-        messages.iter().any(|(to, _)| *to == addr_of(2)).then_some(messages)
+        messages
+            .iter()
+            .any(|(to, _)| *to == addr_of(2))
+            .then_some(messages)
     });
-    let to_b: Vec<_> = found.unwrap().into_iter().filter(|(to, _)| *to == addr_of(2)).collect();
+    let to_b: Vec<_> = found
+        .unwrap()
+        .into_iter()
+        .filter(|(to, _)| *to == addr_of(2))
+        .collect();
     assert_eq!(to_b.len(), 2, "{to_b:?}");
     assert_eq!(to_b[0].1[0], 0, "first the ping");
     assert_eq!(to_b[1].1, accusation);
@@ -329,9 +448,20 @@ fn an_accused_member_that_lives_refutes_and_nobody_fails() {
     let mut net = Net::joined(3);
     let incarnation = net.nodes[0].node.member("n1").unwrap().incarnation;
     net.nodes[0].tell(&suspect("n1", incarnation, "n2"));
-    assert_eq!(net.nodes[0].node.member("n1").unwrap().state, State::Suspect);
-    assert!(net.run_until(ms(5000), |net| net.nodes[0].node.member("n1").unwrap().state == State::Alive));
-    assert!(net.nodes[0].events.iter().any(|event| short(event) == "refute:n1"));
+    assert_eq!(
+        net.nodes[0].node.member("n1").unwrap().state,
+        State::Suspect
+    );
+    assert!(net.run_until(
+        ms(5000),
+        |net| net.nodes[0].node.member("n1").unwrap().state == State::Alive
+    ));
+    assert!(
+        net.nodes[0]
+            .events
+            .iter()
+            .any(|event| short(event) == "refute:n1")
+    );
     net.run(ms(60_000));
     assert!(net.all_see(3));
 }
@@ -344,12 +474,16 @@ fn an_answer_over_tcp_saves_a_member_whose_packets_are_lost() {
     let mut bench = knowing(prober(), &[VERSIONS]);
     let (target, seq) = next_ping(&mut bench);
     bench.run(ms(500));
-    let [(stream, to)] = bench.dials[..] else { panic!("one dial: {:?}", bench.dials) };
+    let [(stream, to)] = bench.dials[..] else {
+        panic!("one dial: {:?}", bench.dials)
+    };
     assert_eq!(to, target);
     bench.node.handle_stream_connected(bench.now, stream);
     bench.collect();
     let written = bench.written[&stream].clone();
-    let Ok(Message::Ping(ping)) = Message::decode(&written) else { panic!("{written:?}") };
+    let Ok(Message::Ping(ping)) = Message::decode(&written) else {
+        panic!("{written:?}")
+    };
     assert_eq!((ping.seq, ping.node), (seq, "b"));
     bench.node.handle_stream_data(bench.now, stream, &ack(seq));
     bench.run(ms(600));
@@ -368,30 +502,44 @@ fn a_tcp_ping_without_an_ack_does_not_save_the_member() {
             "refuses",
             |bench, _| {
                 let refused = StreamFailure::Refused("connection refused".into());
-                bench.node.handle_stream_failed(bench.now, bench.dials[0].0, refused);
+                bench
+                    .node
+                    .handle_stream_failed(bench.now, bench.dials[0].0, refused);
             },
             TcpProbe::Refused,
         ),
         (
             "answers another ping",
             |bench, seq| {
-                bench.node.handle_stream_connected(bench.now, bench.dials[0].0);
-                bench.node.handle_stream_data(bench.now, bench.dials[0].0, &ack(seq.wrapping_add(1)));
+                bench
+                    .node
+                    .handle_stream_connected(bench.now, bench.dials[0].0);
+                bench.node.handle_stream_data(
+                    bench.now,
+                    bench.dials[0].0,
+                    &ack(seq.wrapping_add(1)),
+                );
             },
             TcpProbe::NoAnswer,
         ),
         (
             "answers with something else",
             |bench, _| {
-                bench.node.handle_stream_connected(bench.now, bench.dials[0].0);
-                bench.node.handle_stream_data(bench.now, bench.dials[0].0, &ping("a", 1));
+                bench
+                    .node
+                    .handle_stream_connected(bench.now, bench.dials[0].0);
+                bench
+                    .node
+                    .handle_stream_data(bench.now, bench.dials[0].0, &ping("a", 1));
             },
             TcpProbe::NoAnswer,
         ),
         (
             "closes",
             |bench, _| {
-                bench.node.handle_stream_connected(bench.now, bench.dials[0].0);
+                bench
+                    .node
+                    .handle_stream_connected(bench.now, bench.dials[0].0);
                 bench.node.handle_stream_ended(bench.now, bench.dials[0].0);
             },
             TcpProbe::NoAnswer,
@@ -405,14 +553,19 @@ fn a_tcp_ping_without_an_ack_does_not_save_the_member() {
         bench.run(ms(500));
         assert_eq!(state(&bench, target), State::Suspect, "the peer {case}");
         let evidence = bench.node.evidence("b");
-        let Cause::ProbeFailed(failure) = &evidence.last().unwrap().cause else { panic!("{evidence:?}") };
+        let Cause::ProbeFailed(failure) = &evidence.last().unwrap().cause else {
+            panic!("{evidence:?}")
+        };
         assert_eq!(failure.tcp, wanted, "the peer {case}");
     }
 }
 
 #[test]
 fn no_ping_goes_over_tcp_where_it_is_off_or_not_understood() {
-    let off = Config { tcp_pings: false, ..prober() };
+    let off = Config {
+        tcp_pings: false,
+        ..prober()
+    };
     for (config, versions) in [(off, VERSIONS), (prober(), [1, 2, 2, 2, 5, 5])] {
         let mut bench = knowing(config, &[versions]);
         let (target, _) = next_ping(&mut bench);
@@ -420,7 +573,9 @@ fn no_ping_goes_over_tcp_where_it_is_off_or_not_understood() {
         assert_eq!(bench.dials, []);
         assert_eq!(state(&bench, target), State::Suspect);
         let evidence = bench.node.evidence("b");
-        let Cause::ProbeFailed(failure) = &evidence.last().unwrap().cause else { panic!("{evidence:?}") };
+        let Cause::ProbeFailed(failure) = &evidence.last().unwrap().cause else {
+            panic!("{evidence:?}")
+        };
         assert_eq!(failure.tcp, TcpProbe::NotTried);
     }
 }
@@ -437,7 +592,8 @@ fn a_member_that_loses_only_packets_stays_alive_in_its_cluster() {
 #[test]
 fn a_member_that_only_relays_can_reach_is_noticed_until_the_link_works_again() {
     let mut net = Net::joined(3);
-    let indirect = |net: &Net| ["n1", "n2"].map(|name| net.nodes[0].node.is_reached_only_indirectly(name));
+    let indirect =
+        |net: &Net| ["n1", "n2"].map(|name| net.nodes[0].node.is_reached_only_indirectly(name));
     net.lost_between = Some((net.addr(0), net.addr(2)));
     net.run(ms(40_000));
     assert!(net.all_see(3));
@@ -464,7 +620,11 @@ fn pings_are_answered_where_they_ask_for_it() {
         ("for us", own, Some(from)),
         ("without a target name", ping("", 7), Some(from)),
         ("for another node", ping("b", 7), None),
-        ("for us, to be answered elsewhere", named, Some(addr("127.0.0.50:9999"))),
+        (
+            "for us, to be answered elsewhere",
+            named,
+            Some(addr("127.0.0.50:9999")),
+        ),
     ];
     for (case, message, answered) in cases {
         let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -481,10 +641,17 @@ fn pings_are_answered_where_they_ask_for_it() {
 fn three_pings_in_one_packet_get_three_answers() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     let pings = [ping("a", 1), ping("a", 2), ping("a", 3)];
-    let packet = bench.codec.seal_packet(&pings, thane_wire::packet::Checksum::Omit, [0; 12]);
+    let packet = bench
+        .codec
+        .seal_packet(&pings, thane_wire::packet::Checksum::Omit, [0; 12]);
     bench.packet(addr_of(9), &packet);
-    let acks = bench.take_messages().into_iter().filter(|(_, message)| message[0] == 2);
-    let seqs: Vec<u32> = acks.map(|(_, message)| Ack::decode(&message[1..]).unwrap().seq).collect();
+    let acks = bench
+        .take_messages()
+        .into_iter()
+        .filter(|(_, message)| message[0] == 2);
+    let seqs: Vec<u32> = acks
+        .map(|(_, message)| Ack::decode(&message[1..]).unwrap().seq)
+        .collect();
     assert_eq!(seqs, [1, 2, 3]);
 }
 
@@ -505,8 +672,12 @@ pub(crate) fn indirect_ping(seq: u32, target: SocketAddr, nack: bool) -> Vec<u8>
 #[test]
 fn a_ping_is_relayed_and_its_answer_or_silence_reported() {
     // Whether the target responds, whether a nack is requested, and what the requester receives.
-    let cases =
-        [(true, true, Some(2)), (true, false, Some(2)), (false, true, Some(11)), (false, false, None)];
+    let cases = [
+        (true, true, Some(2)),
+        (true, false, Some(2)),
+        (false, true, Some(11)),
+        (false, false, None),
+    ];
     for (answers, nack, heard) in cases {
         let case = format!("target answers: {answers}, nack wanted: {nack}");
         let mut bench = knowing(prober(), &[VERSIONS; 2]);
@@ -523,7 +694,11 @@ fn a_ping_is_relayed_and_its_answer_or_silence_reported() {
             .into_iter()
             .filter(|(to, m)| *to == addr_of(3) && [2, 11].contains(&m[0]))
             .collect();
-        assert_eq!(reports.first().map(|(_, message)| message[0]), heard, "{case}");
+        assert_eq!(
+            reports.first().map(|(_, message)| message[0]),
+            heard,
+            "{case}"
+        );
         assert!(reports.len() <= 1, "{case}");
         if let Some((_, report)) = reports.first() {
             let seq = if report[0] == 2 {
@@ -540,12 +715,21 @@ fn a_ping_is_relayed_and_its_answer_or_silence_reported() {
 
 #[test]
 fn a_relay_that_lives_saves_a_member_that_we_cannot_reach() {
-    let mut net = Net::joined_with((0..4).map(|at| Config { tcp_pings: false, ..lan(at) }));
+    let mut net = Net::joined_with((0..4).map(|at| Config {
+        tcp_pings: false,
+        ..lan(at)
+    }));
     // Only between these two: their packets to each other are lost.
     net.lost_between = Some((addr_of(1), addr_of(2)));
     net.run(ms(60_000));
     assert!(net.all_see(4));
-    assert_eq!(net.nodes.iter().map(|bench| bench.node.counters().probes_failed).sum::<u64>(), 0);
+    assert_eq!(
+        net.nodes
+            .iter()
+            .map(|bench| bench.node.counters().probes_failed)
+            .sum::<u64>(),
+        0
+    );
     assert!(
         net.nodes[2].node.counters().indirect_probes_relayed
             + net.nodes[3].node.counters().indirect_probes_relayed
@@ -586,16 +770,28 @@ fn a_dogpile_of_accusers_shortens_the_wait() {
             bench.tell(&suspect("b", 1, &format!("accuser{accuser}")));
         }
         bench.run(ms(wanted_ms - 25));
-        assert_eq!(bench.node.member("b").unwrap().state, State::Suspect, "{case}: too early");
+        assert_eq!(
+            bench.node.member("b").unwrap().state,
+            State::Suspect,
+            "{case}: too early"
+        );
         bench.run(ms(50));
-        assert_eq!(bench.node.member("b").unwrap().state, State::Dead, "{case}: too late");
+        assert_eq!(
+            bench.node.member("b").unwrap().state,
+            State::Dead,
+            "{case}: too late"
+        );
     }
 }
 
 /// memberlist: `suspicion_test.go`, `TestSuspicion_Timer_Immediate`, and a confirmation after the end.
 #[test]
 fn a_confirmation_that_comes_late_enough_ends_the_suspicion_at_once_and_only_once() {
-    let config = Config { probe_interval: ms(30_000), probe_timeout: ms(500), ..quiet("a", addr_of(1)) };
+    let config = Config {
+        probe_interval: ms(30_000),
+        probe_timeout: ms(500),
+        ..quiet("a", addr_of(1))
+    };
     let mut bench = knowing(config, &[VERSIONS; 5]);
     bench.tell(&suspect("b", 1, "a"));
     // With mult 4 and 30 s, the shortest suspicion is 120 s and the longest 720 s; with one confirmation it is 341 s.
@@ -606,5 +802,12 @@ fn a_confirmation_that_comes_late_enough_ends_the_suspicion_at_once_and_only_onc
     assert_eq!(bench.node.member("b").unwrap().state, State::Dead);
     bench.tell(&suspect("b", 1, "f"));
     bench.run(ms(1_000_000));
-    assert_eq!(bench.take_events().iter().filter(|event| *event == "failed:b").count(), 1);
+    assert_eq!(
+        bench
+            .take_events()
+            .iter()
+            .filter(|event| *event == "failed:b")
+            .count(),
+        1
+    );
 }

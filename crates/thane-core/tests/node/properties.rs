@@ -16,7 +16,8 @@ use thane_wire::serf::{
 use thane_wire::stream::{PushPull, Role};
 
 use super::support::{
-    VERSIONS, addr_of, alive_with, codec_of, dead, encode, encode_record, ping, quiet, suspect, user,
+    VERSIONS, addr_of, alive_with, codec_of, dead, encode, encode_record, ping, quiet, suspect,
+    user,
 };
 
 /// A small set of names, so that they collide often. It includes the node's own name.
@@ -85,9 +86,11 @@ fn serf_message() -> impl Strategy<Value = Vec<u8>> {
         user(&out)
     };
     prop_oneof![
-        (ltime(), name(), any::<bool>())
-            .prop_map(move |(ltime, node, prune)| encoded(SerfMessage::Leave(Leave { ltime, node, prune }))),
-        (ltime(), name()).prop_map(move |(ltime, node)| encoded(SerfMessage::Join(Join { ltime, node }))),
+        (ltime(), name(), any::<bool>()).prop_map(move |(ltime, node, prune)| encoded(
+            SerfMessage::Leave(Leave { ltime, node, prune })
+        )),
+        (ltime(), name())
+            .prop_map(move |(ltime, node)| encoded(SerfMessage::Join(Join { ltime, node }))),
         (ltime(), name(), prop::collection::vec(any::<u8>(), 0..60)).prop_map(
             move |(ltime, name, payload)| {
                 encoded(SerfMessage::UserEvent(UserEvent {
@@ -98,9 +101,20 @@ fn serf_message() -> impl Strategy<Value = Vec<u8>> {
                 }))
             }
         ),
-        (ltime(), 0..4_u32, any::<u8>(), prop::collection::vec(any::<u8>(), 0..10), 0..4_usize).prop_map(
-            move |(ltime, id, relay_factor, bytes, name)| {
-                let names = ["deploy", "_serf_ping", "_serf_conflict", "_serf_install-key"];
+        (
+            ltime(),
+            0..4_u32,
+            any::<u8>(),
+            prop::collection::vec(any::<u8>(), 0..10),
+            0..4_usize
+        )
+            .prop_map(move |(ltime, id, relay_factor, bytes, name)| {
+                let names = [
+                    "deploy",
+                    "_serf_ping",
+                    "_serf_conflict",
+                    "_serf_install-key",
+                ];
                 encoded(SerfMessage::Query(Query {
                     ltime,
                     id,
@@ -114,17 +128,30 @@ fn serf_message() -> impl Strategy<Value = Vec<u8>> {
                     name: names[name],
                     payload: Some(&bytes),
                 }))
-            }
-        ),
-        (ltime(), 0..4_u32, name(), prop::collection::vec(any::<u8>(), 0..10)).prop_map(
-            move |(ltime, id, from, payload)| {
+            }),
+        (
+            ltime(),
+            0..4_u32,
+            name(),
+            prop::collection::vec(any::<u8>(), 0..10)
+        )
+            .prop_map(move |(ltime, id, from, payload)| {
                 let payload = Some(&payload[..]);
-                encoded(SerfMessage::QueryResponse(QueryResponse { ltime, id, from, flags: id & 1, payload }))
-            }
-        ),
+                encoded(SerfMessage::QueryResponse(QueryResponse {
+                    ltime,
+                    id,
+                    from,
+                    flags: id & 1,
+                    payload,
+                }))
+            }),
         (name(), place(), prop::collection::vec(any::<u8>(), 0..10)).prop_map(
             move |(dest_name, dest, inner)| {
-                encoded(SerfMessage::Relay(Relay { dest: Some(dest), dest_name, inner: &inner }))
+                encoded(SerfMessage::Relay(Relay {
+                    dest: Some(dest),
+                    dest_name,
+                    inner: &inner,
+                }))
             }
         ),
         prop::collection::vec(any::<u8>(), 0..40).prop_map(|bytes| user(&bytes)),
@@ -153,7 +180,9 @@ fn state() -> impl Strategy<Value = Vec<u8>> {
         NodeStateKind::Left,
     ]);
     let record = (name(), incarnation(), place(), kind, versions()).prop_map(
-        |(name, incarnation, at, kind, versions)| encode_record(name, incarnation, at, kind, &versions),
+        |(name, incarnation, at, kind, versions)| {
+            encode_record(name, incarnation, at, kind, &versions)
+        },
     );
     let serf = (
         ltime(),
@@ -165,7 +194,10 @@ fn state() -> impl Strategy<Value = Vec<u8>> {
         let (ltime, status_ltimes, left, event_ltime) = serf;
         let events = Some(vec![
             None,
-            Some(UserEvents { ltime: event_ltime, events: vec![("e", None), ("f", Some(b"x"))] }),
+            Some(UserEvents {
+                ltime: event_ltime,
+                events: vec![("e", None), ("f", Some(b"x"))],
+            }),
         ]);
         let state = PushPullState {
             ltime,
@@ -178,7 +210,13 @@ fn state() -> impl Strategy<Value = Vec<u8>> {
         let mut user_state = Vec::new();
         SerfMessage::PushPull(state).encode(&mut user_state);
         let mut out = Vec::new();
-        PushPull::encode(join, records.len(), &records.concat(), &user_state, &mut out);
+        PushPull::encode(
+            join,
+            records.len(),
+            &records.concat(),
+            &user_state,
+            &mut out,
+        );
         out
     })
 }
@@ -230,7 +268,13 @@ impl Run {
     fn new(config: Config, seed: u64) -> Self {
         let codec = codec_of(&config);
         let node = Node::new(config, Seed::from(seed), Time::ZERO).unwrap();
-        Self { node, codec, now: Time::ZERO, dialed: None, trace: String::new() }
+        Self {
+            node,
+            codec,
+            now: Time::ZERO,
+            dialed: None,
+            trace: String::new(),
+        }
     }
 
     fn step(&mut self, step: &Step) {
@@ -245,10 +289,21 @@ impl Run {
                 let packet = self.codec.seal_packet(messages, Checksum::Add, [3; 12]);
                 self.node.handle_packet(now, addr_of(9), packet.into());
             }
-            Step::Garbage(bytes) => self.node.handle_packet(now, addr_of(9), Bytes::copy_from_slice(bytes)),
-            Step::Stream { request, piece, cut } => self.stream(request, *piece, *cut),
+            Step::Garbage(bytes) => {
+                self.node
+                    .handle_packet(now, addr_of(9), Bytes::copy_from_slice(bytes))
+            }
+            Step::Stream {
+                request,
+                piece,
+                cut,
+            } => self.stream(request, *piece, *cut),
             Step::Dialed(fate) => self.dialed(fate),
-            Step::Join(peer) => drop(self.node.join(now, &[addr_of(*peer), addr_of(77)], Replay::Ignore)),
+            Step::Join(peer) => drop(self.node.join(
+                now,
+                &[addr_of(*peer), addr_of(77)],
+                Replay::Ignore,
+            )),
             Step::Leave => drop(self.node.leave(now)),
             Step::ForceLeave(name, prune) => {
                 let prune = if *prune { Prune::Erase } else { Prune::Keep };
@@ -256,9 +311,15 @@ impl Run {
             }
             Step::UserEvent(len) => drop(self.node.user_event(now, "deploy", &vec![1; *len], true)),
             Step::SetTags(len) => {
-                drop(self.node.set_tags(now, Tags::from([("role".to_owned(), "x".repeat(*len))])));
+                drop(
+                    self.node
+                        .set_tags(now, Tags::from([("role".to_owned(), "x".repeat(*len))])),
+                );
             }
-            Step::SendFailed(peer) => self.node.handle_send_failed(now, addr_of(*peer), "unreachable"),
+            Step::SendFailed(peer) => {
+                self.node
+                    .handle_send_failed(now, addr_of(*peer), "unreachable")
+            }
         }
         self.collect();
         self.node.check_invariants();
@@ -275,7 +336,9 @@ impl Run {
     }
 
     fn stream(&mut self, request: &[u8], piece: usize, cut: usize) {
-        let Some(stream) = self.node.handle_stream_accepted(self.now, addr_of(9)) else { return };
+        let Some(stream) = self.node.handle_stream_accepted(self.now, addr_of(9)) else {
+            return;
+        };
         let sealed = self.codec.seal_stream(Role::Dialer, request, [4; 12]);
         let whole = &sealed[..sealed.len().min(cut)];
         for piece in whole.chunks(piece) {
@@ -283,7 +346,11 @@ impl Run {
         }
         match cut % 3 {
             0 => self.node.handle_stream_ended(self.now, stream),
-            1 => self.node.handle_stream_failed(self.now, stream, StreamFailure::Other("reset".into())),
+            1 => self.node.handle_stream_failed(
+                self.now,
+                stream,
+                StreamFailure::Other("reset".into()),
+            ),
             _ => {}
         }
     }
@@ -292,7 +359,11 @@ impl Run {
         let Some(stream) = self.dialed else { return };
         match fate {
             Fate::Refused => {
-                self.node.handle_stream_failed(self.now, stream, StreamFailure::Refused("no".into()));
+                self.node.handle_stream_failed(
+                    self.now,
+                    stream,
+                    StreamFailure::Refused("no".into()),
+                );
             }
             Fate::Connected => self.node.handle_stream_connected(self.now, stream),
             Fate::Answered(answer) => {
@@ -309,10 +380,19 @@ impl Run {
         while let Some(output) = self.node.poll_output() {
             match &output {
                 Output::Send { packet, .. } => {
-                    assert!(packet.len() <= self.node.config().udp_buffer_size + 5, "{} bytes", packet.len());
+                    assert!(
+                        packet.len() <= self.node.config().udp_buffer_size + 5,
+                        "{} bytes",
+                        packet.len()
+                    );
                     let opened = self.codec.open_packet(packet.clone().into()).unwrap();
                     assert_eq!(opened.dropped, []);
-                    assert!(opened.messages.iter().all(|message| Message::decode(message).is_ok()));
+                    assert!(
+                        opened
+                            .messages
+                            .iter()
+                            .all(|message| Message::decode(message).is_ok())
+                    );
                 }
                 Output::Dial { stream, .. } => self.dialed = Some(*stream),
                 _ => {}
@@ -323,10 +403,18 @@ impl Run {
 }
 
 fn config(encrypted: bool) -> Config {
-    let keyring = if encrypted { Keyring::new([Key::new(&[6; 16]).unwrap()]) } else { Keyring::default() };
+    let keyring = if encrypted {
+        Keyring::new([Key::new(&[6; 16]).unwrap()])
+    } else {
+        Keyring::default()
+    };
     Config {
         keyring,
-        label: if encrypted { "blue".into() } else { String::new() },
+        label: if encrypted {
+            "blue".into()
+        } else {
+            String::new()
+        },
         compression: encrypted,
         probe_interval: Duration::from_secs(1),
         gossip_interval: Duration::from_millis(200),
@@ -365,7 +453,13 @@ proptest! {
 fn another_seed_gives_other_outputs() {
     let trace = |seed| {
         let mut run = Run::new(config(false), seed);
-        run.step(&Step::Packet(vec![alive_with("b", 1, addr_of(2), b"", &VERSIONS)]));
+        run.step(&Step::Packet(vec![alive_with(
+            "b",
+            1,
+            addr_of(2),
+            b"",
+            &VERSIONS,
+        )]));
         run.wait(Duration::from_secs(10));
         run.trace
     };

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 use thane_core::{
-    Config, Event, QueryEnd, QueryEvent, QueryId, QueryParams, QueryReply, QueryToken, RespondError, Tags,
+    Config, Event, QueryEnd, QueryEvent, QueryId, QueryParams, QueryReply, QueryToken,
+    RespondError, Tags,
 };
 use thane_wire::filter::Filter;
 use thane_wire::gossip::Message;
@@ -21,7 +22,11 @@ const META: &[u8] = b"\xff\x81\xa4role\xa3web";
 /// The recorded node. It spoke Serf's protocol 4.
 fn recorded_node() -> Bench {
     let tags = Tags::from([("role".to_owned(), "web".to_owned())]);
-    let mut bench = Bench::new(Config { protocol: 4, tags, ..quiet("self", addr("127.0.0.1:27946")) });
+    let mut bench = Bench::new(Config {
+        protocol: 4,
+        tags,
+        ..quiet("self", addr("127.0.0.1:27946"))
+    });
     bench.take_gossip();
     bench.clear();
     bench
@@ -46,7 +51,12 @@ struct Play {
 
 impl Play {
     fn new() -> Self {
-        Self { bench: recorded_node(), last: None, asked: None, relay: addr_of(77) }
+        Self {
+            bench: recorded_node(),
+            last: None,
+            asked: None,
+            relay: addr_of(77),
+        }
     }
 
     fn meet(&mut self, name: &str, at: SocketAddr, versions: [u8; 6]) {
@@ -80,7 +90,10 @@ impl Play {
             }
             "respond_to_last_query" => {
                 let payload = unhex(step["payload"].as_str().unwrap_or_default());
-                Some(self.respond(&payload).map_or_else(in_serfs_words, |()| json!("ok")))
+                Some(
+                    self.respond(&payload)
+                        .map_or_else(in_serfs_words, |()| json!("ok")),
+                )
             }
             "start_query" => Some(self.ask(step)),
             "query_size_probe" => Some(json!(largest_payload())),
@@ -96,7 +109,10 @@ impl Play {
 
     /// A response without a payload equals a response with an empty payload.
     fn respond(&mut self, payload: &[u8]) -> Result<(), RespondError> {
-        let result = self.bench.node.respond(self.bench.now, self.last.unwrap(), payload);
+        let result = self
+            .bench
+            .node
+            .respond(self.bench.now, self.last.unwrap(), payload);
         self.bench.collect();
         result
     }
@@ -110,12 +126,19 @@ impl Play {
             end: QueryEnd::AtDeadline,
             ..QueryParams::default()
         };
-        let asked = self.bench.node.query(self.bench.now, "load", payload, &params);
+        let asked = self
+            .bench
+            .node
+            .query(self.bench.now, "load", payload, &params);
         self.bench.collect();
         match asked {
             Ok(query) => {
                 let recorded = step["result"]["id"].as_u64().unwrap() as u32;
-                self.asked = Some(SentQuery { query, recorded, ours: 0 });
+                self.asked = Some(SentQuery {
+                    query,
+                    recorded,
+                    ours: 0,
+                });
                 let ltime = self.bench.node.stats().query_time - 1;
                 let mut result = json!({ "ltime": ltime, "id": recorded });
                 if params.request_ack {
@@ -131,8 +154,14 @@ impl Play {
     fn in_our_number(&self, message: &[u8]) -> Vec<u8> {
         match (self.asked, SerfMessage::decode(message)) {
             (Some(asked), Ok(SerfMessage::QueryResponse(response))) => {
-                let id = response.id.wrapping_sub(asked.recorded).wrapping_add(asked.ours);
-                encode(&SerfMessage::QueryResponse(QueryResponse { id, ..response }))
+                let id = response
+                    .id
+                    .wrapping_sub(asked.recorded)
+                    .wrapping_add(asked.ours);
+                encode(&SerfMessage::QueryResponse(QueryResponse {
+                    id,
+                    ..response
+                }))
             }
             _ => message.to_vec(),
         }
@@ -143,7 +172,10 @@ impl Play {
         match (&mut self.asked, SerfMessage::decode(message)) {
             (Some(asked), Ok(SerfMessage::Query(query))) if query.source_node == "self" => {
                 asked.ours = query.id;
-                encode(&SerfMessage::Query(Query { id: asked.recorded, ..query }))
+                encode(&SerfMessage::Query(Query {
+                    id: asked.recorded,
+                    ..query
+                }))
             }
             _ => message.to_vec(),
         }
@@ -174,11 +206,18 @@ impl Play {
         let events: Vec<Value> = events.iter().map(|event| self.query_event(event)).collect();
         let sent = self.bench.take_messages();
         let to = |to: SocketAddr| -> Vec<String> {
-            sent.iter().filter(|(receiver, _)| *receiver == to).map(|(_, message)| hex(message)).collect()
+            sent.iter()
+                .filter(|(receiver, _)| *receiver == to)
+                .map(|(_, message)| hex(message))
+                .collect()
         };
         let to_originator = to(addr(ORIGINATOR));
         let to_relay = to(self.relay);
-        assert_eq!(sent.len(), to_originator.len() + to_relay.len(), "nothing goes elsewhere");
+        assert_eq!(
+            sent.len(),
+            to_originator.len() + to_relay.len(),
+            "nothing goes elsewhere"
+        );
         let gossip = self.bench.take_gossip();
         // Each is gossiped several times.
         let queued: BTreeSet<Vec<u8>> = gossip
@@ -198,7 +237,15 @@ impl Play {
     }
 
     fn query_event(&mut self, event: &Event) -> Value {
-        let Event::Query(QueryEvent { token, ltime, name, payload, source, .. }) = event else {
+        let Event::Query(QueryEvent {
+            token,
+            ltime,
+            name,
+            payload,
+            source,
+            ..
+        }) = event
+        else {
             panic!("expected a query, but got {event:?}")
         };
         self.last = Some(*token);
@@ -220,9 +267,16 @@ fn in_serfs_words(error: RespondError) -> Value {
 fn largest_payload() -> usize {
     // The gossip interval determines the timeout, which is encoded in the query.
     let config = quiet("self", addr("127.0.0.1:27946"));
-    let mut bench = Bench::new(Config { gossip_interval: ms(200), ..config });
-    let mut fits =
-        |size: &usize| bench.node.query(bench.now, "q", &vec![0; *size], &QueryParams::default()).is_ok();
+    let mut bench = Bench::new(Config {
+        gossip_interval: ms(200),
+        ..config
+    });
+    let mut fits = |size: &usize| {
+        bench
+            .node
+            .query(bench.now, "q", &vec![0; *size], &QueryParams::default())
+            .is_ok()
+    };
     let largest = (900..1024).take_while(&mut fits).last().unwrap();
     assert!(!fits(&(largest + 1)));
     largest
@@ -276,8 +330,18 @@ fn every_recorded_step_goes_the_same_way() {
             different += usize::from(is_different);
             play.prepare(name, at);
             let got = play.step(step);
-            let fields = ["result", "events", "to_originator", "to_relay", "queued", "query_clock"];
-            for field in fields.iter().filter(|field| wanted[**field] != got[**field]) {
+            let fields = [
+                "result",
+                "events",
+                "to_originator",
+                "to_relay",
+                "queued",
+                "query_clock",
+            ];
+            for field in fields
+                .iter()
+                .filter(|field| wanted[**field] != got[**field])
+            {
                 wrong.push(format!(
                     "{name} {at} {} {field}\n  want {}\n  got  {}",
                     step["desc"], wanted[*field], got[*field]
@@ -285,9 +349,17 @@ fn every_recorded_step_goes_the_same_way() {
             }
         }
     }
-    assert!(wrong.is_empty(), "{} fields differ:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} fields differ:\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
     assert_eq!((steps, different), (60, 4));
-    eprintln!("compat: queries | cases={steps} same={} listed={different}", steps - different);
+    eprintln!(
+        "compat: queries | cases={steps} same={} listed={different}",
+        steps - different
+    );
 }
 
 /// The last step of the recorded relays, when its receiver is a member.
@@ -306,7 +378,8 @@ fn an_answer_is_passed_on_unchanged_to_a_member() {
 /// announced.
 #[test]
 fn queries_are_filtered_by_the_configured_tags() {
-    let tags = [("role", "web"), ("dc", "north")].map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let tags =
+        [("role", "web"), ("dc", "north")].map(|(key, value)| (key.to_owned(), value.to_owned()));
     let ask = |ltime, expr| {
         let mut filter = Vec::new();
         Filter::Tag { tag: "dc", expr }.encode(&mut filter);
@@ -325,11 +398,23 @@ fn queries_are_filtered_by_the_configured_tags() {
         }))
     };
     for protocol in [2, 3, 4, 5] {
-        let mut bench = Bench::new(Config { tags: tags.clone().into(), protocol, ..quiet("a", addr_of(1)) });
-        for (ltime, expr, meant) in [(1, "^north$", true), (2, "^south$", false), (3, "^$", false)] {
+        let mut bench = Bench::new(Config {
+            tags: tags.clone().into(),
+            protocol,
+            ..quiet("a", addr_of(1))
+        });
+        for (ltime, expr, meant) in [
+            (1, "^north$", true),
+            (2, "^south$", false),
+            (3, "^$", false),
+        ] {
             bench.clear();
             bench.tell(&user(&ask(ltime, expr)));
-            assert_eq!(bench.take_messages().len(), usize::from(meant), "protocol {protocol}, {expr}");
+            assert_eq!(
+                bench.take_messages().len(),
+                usize::from(meant),
+                "protocol {protocol}, {expr}"
+            );
         }
         // New tags take effect immediately.
         bench.node.set_tags(bench.now, Tags::new()).unwrap();
@@ -342,20 +427,34 @@ fn queries_are_filtered_by_the_configured_tags() {
 
 /// Node 0 queries all nodes, and each node in `answering` responds immediately.
 fn ask_all(net: &mut Net, answering: &[usize]) -> QueryId {
-    let params = QueryParams { request_ack: true, timeout: Some(ms(600_000)), ..QueryParams::default() };
+    let params = QueryParams {
+        request_ack: true,
+        timeout: Some(ms(600_000)),
+        ..QueryParams::default()
+    };
     let now = net.now;
     let query = net.nodes[0].node.query(now, "load", b"", &params).unwrap();
     net.pump();
-    let heard =
-        |net: &Net, at: &usize| net.nodes[*at].events.iter().any(|event| matches!(event, Event::Query(_)));
-    assert!(net.run_until(ms(10_000), |net| answering.iter().all(|at| heard(net, at))), "the query spreads");
+    let heard = |net: &Net, at: &usize| {
+        net.nodes[*at]
+            .events
+            .iter()
+            .any(|event| matches!(event, Event::Query(_)))
+    };
+    assert!(
+        net.run_until(ms(10_000), |net| answering.iter().all(|at| heard(net, at))),
+        "the query spreads"
+    );
     for at in answering {
         let token = net.nodes[*at].events.iter().find_map(|event| match event {
             Event::Query(query) => Some(query.token),
             _ => None,
         });
         let now = net.now;
-        net.nodes[*at].node.respond(now, token.unwrap(), b"0.42").unwrap();
+        net.nodes[*at]
+            .node
+            .respond(now, token.unwrap(), b"0.42")
+            .unwrap();
     }
     net.pump();
     query
@@ -366,20 +465,30 @@ fn is_over(net: &Net, query: QueryId) -> bool {
 }
 
 fn responses(net: &Net) -> usize {
-    net.nodes[0].replies.iter().filter(|(_, reply)| matches!(reply, QueryReply::Response { .. })).count()
+    net.nodes[0]
+        .replies
+        .iter()
+        .filter(|(_, reply)| matches!(reply, QueryReply::Response { .. }))
+        .count()
 }
 
 #[test]
 fn sf_398_a_query_ends_when_all_who_can_answer_have() {
     let mut net = Net::joined(3);
     let query = ask_all(&mut net, &[0, 1]);
-    assert!(!net.run_until(ms(30_000), |net| is_over(net, query)), "one has not answered");
+    assert!(
+        !net.run_until(ms(30_000), |net| is_over(net, query)),
+        "one has not answered"
+    );
     assert_eq!(responses(&net), 2);
 
     let mut net = Net::joined(3);
     let asked = net.now;
     let query = ask_all(&mut net, &[0, 1, 2]);
-    assert!(net.run_until(ms(10_000), |net| is_over(net, query)), "all have answered");
+    assert!(
+        net.run_until(ms(10_000), |net| is_over(net, query)),
+        "all have answered"
+    );
     assert!(net.now.since(asked) < ms(20_000) && responses(&net) == 3);
 }
 
@@ -388,10 +497,16 @@ fn sf_398_a_member_that_fails_during_the_query_is_not_waited_for() {
     let mut net = Net::joined(3);
     net.down.insert(2);
     let query = ask_all(&mut net, &[0, 1]);
-    assert!(!is_over(&net, query), "the member is still considered alive");
+    assert!(
+        !is_over(&net, query),
+        "the member is still considered alive"
+    );
     let failed = |net: &Net| net.status(0, "n2") == Some(thane_core::Status::Failed);
     assert!(net.run_until(ms(60_000), |net| failed(net) || is_over(net, query)));
-    assert!(failed(&net) && is_over(&net, query), "its failure ends the query");
+    assert!(
+        failed(&net) && is_over(&net, query),
+        "its failure ends the query"
+    );
     assert_eq!(responses(&net), 2);
 }
 
@@ -403,29 +518,49 @@ fn sf_398_the_answer_of_a_member_that_joined_later_is_told_and_ends_nothing() {
         bench.take_gossip();
     };
     meet(&mut bench, "b", 2);
-    let params = QueryParams { timeout: Some(ms(60_000)), ..QueryParams::default() };
+    let params = QueryParams {
+        timeout: Some(ms(60_000)),
+        ..QueryParams::default()
+    };
     let ltime = bench.node.stats().query_time;
     let query = bench.node.query(bench.now, "load", b"", &params).unwrap();
     bench.collect();
-    let id = bench.take_gossip().iter().find_map(|message| match Message::decode(message).unwrap() {
-        Message::User(message) => match SerfMessage::decode(message).unwrap() {
-            SerfMessage::Query(query) => Some(query.id),
-            _ => None,
-        },
-        _ => None,
-    });
+    let id =
+        bench
+            .take_gossip()
+            .iter()
+            .find_map(|message| match Message::decode(message).unwrap() {
+                Message::User(message) => match SerfMessage::decode(message).unwrap() {
+                    SerfMessage::Query(query) => Some(query.id),
+                    _ => None,
+                },
+                _ => None,
+            });
     meet(&mut bench, "late", 3);
     bench.clear();
     let answer = |bench: &mut Bench, from: &str| {
-        let response = QueryResponse { ltime, id: id.unwrap(), from, flags: 0, payload: Some(b"x") };
+        let response = QueryResponse {
+            ltime,
+            id: id.unwrap(),
+            from,
+            flags: 0,
+            payload: Some(b"x"),
+        };
         bench.tell(&user(&encode(&SerfMessage::QueryResponse(response))));
         std::mem::take(&mut bench.replies)
     };
     // The query targets two members. Counting the latecomer, two have responded, but not those two.
     for from in ["late", "b"] {
         let replies = answer(&mut bench, from);
-        assert!(matches!(&replies[..], [(of, QueryReply::Response { .. })] if *of == query), "{replies:?}");
+        assert!(
+            matches!(&replies[..], [(of, QueryReply::Response { .. })] if *of == query),
+            "{replies:?}"
+        );
     }
     let replies = answer(&mut bench, "self");
-    assert_eq!(replies.last(), Some(&(query, QueryReply::Done)), "{replies:?}");
+    assert_eq!(
+        replies.last(),
+        Some(&(query, QueryReply::Done)),
+        "{replies:?}"
+    );
 }

@@ -11,7 +11,10 @@ use super::support::{Bench, VERSIONS, addr_of, alive, dead, encode, encode_recor
 
 /// State is exchanged only on a join, so everything else depends on gossip.
 fn by_gossip_alone(at: usize) -> Config {
-    Config { push_pull_interval: Duration::ZERO, ..lan(at) }
+    Config {
+        push_pull_interval: Duration::ZERO,
+        ..lan(at)
+    }
 }
 
 /// Starts a node that remembers nothing of its previous run.
@@ -33,7 +36,10 @@ fn kill(net: &mut Net, at: usize) {
             .filter(|other| !net.down.contains(other))
             .all(|other| net.status(other, &name) == Some(Status::Failed))
     };
-    assert!(net.run_until(ms(60_000), failed), "{name} is declared failed by all members");
+    assert!(
+        net.run_until(ms(60_000), failed),
+        "{name} is declared failed by all members"
+    );
 }
 
 /// Three members remember `n2` as failed at a high incarnation. It restarts at incarnation 1 and joins through a
@@ -55,12 +61,22 @@ fn restarted_behind_their_backs(pause: Duration) {
     start_anew(&mut net, 3);
     net.join(3, 0);
     assert!(net.run_until(ms(10_000), |net| net.status(0, "n3") == Some(Status::Alive)));
-    assert_eq!(net.status(3, "n2"), None, "dead members are not passed on to a newcomer");
+    assert_eq!(
+        net.status(3, "n2"),
+        None,
+        "dead members are not passed on to a newcomer"
+    );
     start_anew(&mut net, 2);
     assert_eq!(net.nodes[2].node.local().incarnation, 1);
     net.join(2, 3);
-    assert!(net.run_until(ms(5_000), |net| net.all_see(4)), "it is stuck as failed");
-    assert!(net.nodes[2].node.local().incarnation >= 7, "the member has refuted its death notice");
+    assert!(
+        net.run_until(ms(5_000), |net| net.all_see(4)),
+        "it is stuck as failed"
+    );
+    assert!(
+        net.nodes[2].node.local().incarnation >= 7,
+        "the member has refuted its death notice"
+    );
 }
 
 #[test]
@@ -76,7 +92,12 @@ fn ml_311_nor_when_the_detector_has_forgotten_it() {
 /// A member that was paused throughout still considers the departed member alive, and gossips that when it resumes.
 #[test]
 fn ml_312_a_member_that_is_gone_does_not_come_back_by_hearsay() {
-    for (leaves, asleep) in [(false, 20_000), (false, 600_000), (true, 20_000), (true, 600_000)] {
+    for (leaves, asleep) in [
+        (false, 20_000),
+        (false, 600_000),
+        (true, 20_000),
+        (true, 600_000),
+    ] {
         let mut net = Net::joined(4);
         net.down.insert(3);
         if leaves {
@@ -92,18 +113,32 @@ fn ml_312_a_member_that_is_gone_does_not_come_back_by_hearsay() {
             net.nodes[at].clear();
         }
         net.down.remove(&3);
-        assert_eq!(net.status(3, "n2"), Some(Status::Alive), "the paused member missed the departure");
+        assert_eq!(
+            net.status(3, "n2"),
+            Some(Status::Alive),
+            "the paused member missed the departure"
+        );
         let gone = if leaves { Status::Left } else { Status::Failed };
         net.run(ms(600_000));
         for at in [0, 1] {
             assert_eq!(net.status(at, "n2"), Some(gone), "n{at}");
-            let back =
-                |event: &&Event| matches!(event, Event::Joined(change) if &*change.member.name == "n2");
+            let back = |event: &&Event| matches!(event, Event::Joined(change) if &*change.member.name == "n2");
             let ghosts: Vec<&Event> = net.nodes[at].events.iter().filter(back).collect();
-            assert!(ghosts.is_empty(), "leaves {leaves}, asleep {asleep}: {ghosts:?}");
+            assert!(
+                ghosts.is_empty(),
+                "leaves {leaves}, asleep {asleep}: {ghosts:?}"
+            );
         }
-        assert_ne!(net.status(3, "n2"), Some(Status::Alive), "the paused member has caught up");
-        assert!((0..4).filter(|at| *at != 2).all(|at| net.status(at, "n3") == Some(Status::Alive)));
+        assert_ne!(
+            net.status(3, "n2"),
+            Some(Status::Alive),
+            "the paused member has caught up"
+        );
+        assert!(
+            (0..4)
+                .filter(|at| *at != 2)
+                .all(|at| net.status(at, "n3") == Some(Status::Alive))
+        );
     }
 }
 
@@ -122,8 +157,21 @@ fn ml_312_only_a_higher_incarnation_brings_a_member_back() {
         }
         bench.clear();
         bench.tell(&alive("b", 5, addr_of(2)));
-        bench.push(false, &[encode_record("b", 5, addr_of(2), NodeStateKind::Alive, &VERSIONS)]);
-        assert_eq!(bench.take_events(), Vec::<String>::new(), "forgotten {forgotten}");
+        bench.push(
+            false,
+            &[encode_record(
+                "b",
+                5,
+                addr_of(2),
+                NodeStateKind::Alive,
+                &VERSIONS,
+            )],
+        );
+        assert_eq!(
+            bench.take_events(),
+            Vec::<String>::new(),
+            "forgotten {forgotten}"
+        );
         assert_eq!(bench.node.member("b").unwrap().status, Status::Failed);
     }
     bench.tell(&alive("b", 6, addr_of(2)));
@@ -141,7 +189,16 @@ fn a_forgotten_member_that_peers_consider_alive_is_accused_by_gossip() {
     bench.run(ms(4 * 3_600_000));
     assert_eq!(bench.node.member("b").unwrap().state, State::Forgotten);
     bench.take_gossip();
-    bench.push(false, &[encode_record("b", 5, addr_of(2), NodeStateKind::Alive, &VERSIONS)]);
+    bench.push(
+        false,
+        &[encode_record(
+            "b",
+            5,
+            addr_of(2),
+            NodeStateKind::Alive,
+            &VERSIONS,
+        )],
+    );
     let accuses = |message: &bytes::Bytes| matches!(Message::decode(message), Ok(Message::Suspect(it)) if (it.node, it.incarnation, it.from) == ("b", 5, "a"));
     assert!(bench.take_gossip().iter().any(accuses));
 }
@@ -152,15 +209,20 @@ fn a_forgotten_member_that_peers_consider_alive_is_accused_by_gossip() {
 fn an_announcement_with_the_capabilities_of_a_previous_run_is_refuted() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     let gossip = bench.take_gossip();
-    let own = gossip.iter().find_map(|message| match Message::decode(message) {
-        Ok(Message::Alive(alive)) => Some(alive),
-        _ => None,
-    });
+    let own = gossip
+        .iter()
+        .find_map(|message| match Message::decode(message) {
+            Ok(Message::Alive(alive)) => Some(alive),
+            _ => None,
+        });
     let own = own.expect("it announces itself");
     let versions = own.versions.first_chunk().copied().unwrap();
     let earlier = Capabilities::SHORT_PINGS.behind(versions);
     for (heard, refutations) in [(own.versions, 0), (&versions[..], 0), (&earlier, 1)] {
-        bench.tell(&encode(&Message::Alive(Alive { versions: heard, ..own })));
+        bench.tell(&encode(&Message::Alive(Alive {
+            versions: heard,
+            ..own
+        })));
         assert_eq!(bench.node.counters().refutations, refutations, "{heard:?}");
     }
 }

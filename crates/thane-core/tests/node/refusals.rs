@@ -34,7 +34,10 @@ fn refused_once(bench: &mut Bench) -> u32 {
 /// Refuses the pending connections to `b`.
 fn refuse(bench: &mut Bench) {
     let dials = std::mem::take(&mut bench.dials);
-    assert!(!dials.is_empty() && dials.iter().all(|(_, to)| *to == addr_of(2)), "{dials:?}");
+    assert!(
+        !dials.is_empty() && dials.iter().all(|(_, to)| *to == addr_of(2)),
+        "{dials:?}"
+    );
     for (stream, _) in dials {
         let refused = StreamFailure::Refused("connection refused".into());
         bench.node.handle_stream_failed(bench.now, stream, refused);
@@ -57,7 +60,9 @@ fn refusals_until_failed(bench: &mut Bench, span_ms: u64) -> Option<u32> {
         }
         if bench.node.member("b").unwrap().state == State::Dead {
             let evidence = bench.node.evidence("b");
-            let Cause::Refused { refusals, .. } = evidence.last().unwrap().cause else { return None };
+            let Cause::Refused { refusals, .. } = evidence.last().unwrap().cause else {
+                return None;
+            };
             return Some(refusals);
         }
         if bench.dials.iter().any(|(_, to)| *to == addr_of(2)) {
@@ -73,7 +78,11 @@ fn state(bench: &Bench) -> State {
 }
 
 fn accusations(bench: &mut Bench) -> Vec<(SocketAddr, Bytes)> {
-    bench.take_messages().into_iter().filter(|(_, message)| message[0] == 3).collect()
+    bench
+        .take_messages()
+        .into_iter()
+        .filter(|(_, message)| message[0] == 3)
+        .collect()
 }
 
 #[test]
@@ -82,24 +91,48 @@ fn a_refusal_asks_others_then_accuses_and_tells_witnesses_directly() {
     let seq = refused_once(&mut bench);
     let relays = asked(&mut bench);
     assert_eq!(relays.len(), 3);
-    assert!(relays.iter().all(|(to, number, nack)| *to != addr_of(2) && *number != seq && !nack));
+    assert!(
+        relays
+            .iter()
+            .all(|(to, number, nack)| *to != addr_of(2) && *number != seq && !nack)
+    );
     bench.run(ms(120));
-    assert_eq!(state(&bench), State::Alive, "the relays have time to respond");
+    assert_eq!(
+        state(&bench),
+        State::Alive,
+        "the relays have time to respond"
+    );
     bench.run(ms(10));
     assert_eq!(state(&bench), State::Suspect);
     let evidence = bench.node.evidence("b");
-    let Cause::ProbeFailed(failure) = &evidence.last().unwrap().cause else { panic!("{evidence:?}") };
+    let Cause::ProbeFailed(failure) = &evidence.last().unwrap().cause else {
+        panic!("{evidence:?}")
+    };
     assert_eq!((failure.tcp, failure.relays.len()), (TcpProbe::Refused, 3));
-    assert!(failure.relays.iter().all(|relay| !relay.asked_to_nack), "silence from relays is not evidence");
+    assert!(
+        failure.relays.iter().all(|relay| !relay.asked_to_nack),
+        "silence from relays is not evidence"
+    );
     let told = accusations(&mut bench);
     assert_eq!(told.len(), 6, "{told:?}");
-    assert!(told.iter().all(|(to, message)| *to != addr_of(2) && *message == suspect("b", 1, "a")));
+    assert!(
+        told.iter()
+            .all(|(to, message)| *to != addr_of(2) && *message == suspect("b", 1, "a"))
+    );
 }
 
 #[test]
 fn it_takes_more_refusals_the_fewer_others_accuse() {
     // The number of other members, the accusers among them, and the refusals after which `b` is declared failed.
-    let cases = [(0, 0, 3), (1, 0, 6), (1, 1, 2), (8, 0, 6), (8, 1, 4), (8, 2, 2), (8, 4, 2)];
+    let cases = [
+        (0, 0, 3),
+        (1, 0, 6),
+        (1, 1, 2),
+        (8, 0, 6),
+        (8, 1, 4),
+        (8, 2, 2),
+        (8, 4, 2),
+    ];
     for (others, accusers, wanted) in cases {
         let case = format!("{others} others, of whom {accusers} accuse");
         let mut bench = knowing(prober(), &vec![VERSIONS; others + 1]);
@@ -107,11 +140,29 @@ fn it_takes_more_refusals_the_fewer_others_accuse() {
         for accuser in 0..accusers {
             bench.tell(&suspect("b", 1, &char::from(b'c' + accuser).to_string()));
         }
-        assert_eq!(refusals_until_failed(&mut bench, 3900), Some(wanted), "{case}");
+        assert_eq!(
+            refusals_until_failed(&mut bench, 3900),
+            Some(wanted),
+            "{case}"
+        );
         let evidence = bench.node.evidence("b");
-        let Cause::Refused { since, accusers: named, .. } = &evidence.last().unwrap().cause else { panic!() };
-        assert!(bench.now.since(*since) >= ms(275) * (wanted - 1), "{case}: the refusals are spaced out");
-        assert_eq!(named.len(), (usize::from(accusers) + 1).min(4), "{case}: {named:?}");
+        let Cause::Refused {
+            since,
+            accusers: named,
+            ..
+        } = &evidence.last().unwrap().cause
+        else {
+            panic!()
+        };
+        assert!(
+            bench.now.since(*since) >= ms(275) * (wanted - 1),
+            "{case}: the refusals are spaced out"
+        );
+        assert_eq!(
+            named.len(),
+            (usize::from(accusers) + 1).min(4),
+            "{case}: {named:?}"
+        );
         assert_eq!(bench.node.counters().verdicts_by_refusal, 1, "{case}");
     }
 }
@@ -139,9 +190,15 @@ fn a_sign_of_life_cancels_earlier_refusals() {
     type Sign = fn(&mut Bench, u32);
     let signs: [(&str, Sign); 6] = [
         ("nothing", |_, _| {}),
-        ("the probe's ping is answered", |bench, seq| bench.tell_from(addr_of(77), &ack(seq))),
-        ("a packet comes from its address", |bench, _| bench.tell_from(addr_of(2), &ping("a", 5))),
-        ("it announces itself", |bench, _| bench.tell(&alive("b", 2, addr_of(2)))),
+        ("the probe's ping is answered", |bench, seq| {
+            bench.tell_from(addr_of(77), &ack(seq))
+        }),
+        ("a packet comes from its address", |bench, _| {
+            bench.tell_from(addr_of(2), &ping("a", 5))
+        }),
+        ("it announces itself", |bench, _| {
+            bench.tell(&alive("b", 2, addr_of(2)))
+        }),
         ("a relay reaches it", |bench, _| {
             let relayed = asked(bench).first().expect("relays are asked").1;
             bench.tell_from(addr_of(77), &ack(relayed));
@@ -161,7 +218,9 @@ fn a_sign_of_life_cancels_earlier_refusals() {
         // Discard further dials, so that the first refusal is the only evidence.
         bench.dials.clear();
         bench.run(ms(126));
-        let accused = accusations(&mut bench).iter().any(|(_, message)| *message == suspect("b", 2, "a"));
+        let accused = accusations(&mut bench)
+            .iter()
+            .any(|(_, message)| *message == suspect("b", 2, "a"));
         assert_eq!(accused, case == "nothing", "{case}");
         assert_eq!(bench.node.counters().verdicts_by_refusal, 0, "{case}");
     }
@@ -172,11 +231,23 @@ fn a_direct_accusation_triggers_a_check_that_notifies_the_accused() {
     let mut bench = knowing(listener(), &[VERSIONS; 30]);
     bench.tell_from(addr_of(3), &suspect("b", 1, "c"));
     bench.run(ms(26));
-    let [(stream, to)] = bench.dials[..] else { panic!("one dial: {:?}", bench.dials) };
+    let [(stream, to)] = bench.dials[..] else {
+        panic!("one dial: {:?}", bench.dials)
+    };
     assert_eq!(to, addr_of(2));
-    let told: Vec<Bytes> = bench.take_messages().into_iter().map(|(_, message)| message).collect();
-    assert_eq!(told[0], suspect("b", 1, "c"), "the accusation comes first: the answer can refute it");
-    let Ok(Message::Ping(asked)) = Message::decode(&told[1]) else { panic!("{told:?}") };
+    let told: Vec<Bytes> = bench
+        .take_messages()
+        .into_iter()
+        .map(|(_, message)| message)
+        .collect();
+    assert_eq!(
+        told[0],
+        suspect("b", 1, "c"),
+        "the accusation comes first: the answer can refute it"
+    );
+    let Ok(Message::Ping(asked)) = Message::decode(&told[1]) else {
+        panic!("{told:?}")
+    };
     // It responds over TCP, so this node does not join the accusers.
     let seq = asked.seq;
     bench.node.handle_stream_connected(bench.now, stream);
@@ -184,7 +255,13 @@ fn a_direct_accusation_triggers_a_check_that_notifies_the_accused() {
     bench.run(ms(2000));
     let counters = bench.node.counters();
     assert_eq!((counters.looks, counters.looks_answered), (1, 1));
-    assert!(bench.node.evidence("b").iter().all(|piece| !matches!(piece.cause, Cause::ProbeFailed(_))));
+    assert!(
+        bench
+            .node
+            .evidence("b")
+            .iter()
+            .all(|piece| !matches!(piece.cause, Cause::ProbeFailed(_)))
+    );
 }
 
 /// An accusation against `b` starts a look, and the TCP ack arrives before the UDP ack.
@@ -205,12 +282,17 @@ fn an_answer_over_tcp_that_was_only_faster_says_nothing_about_udp() {
     bench.clear();
     bench.tell_from(addr_of(3), &suspect("b", 1, "c"));
     bench.run(ms(26));
-    let [(stream, _)] = bench.dials[..] else { panic!("one dial: {:?}", bench.dials) };
+    let [(stream, _)] = bench.dials[..] else {
+        panic!("one dial: {:?}", bench.dials)
+    };
     let look = pinged(&mut bench, addr_of(2)).unwrap();
     bench.node.handle_stream_connected(bench.now, stream);
     bench.node.handle_stream_data(bench.now, stream, &ack(look));
     let answer = bench.node.last_answer("b").unwrap();
-    assert_eq!((answer.at, answer.way, answer.rtt), (bench.now, AnswerWay::Tcp, None));
+    assert_eq!(
+        (answer.at, answer.way, answer.rtt),
+        (bench.now, AnswerWay::Tcp, None)
+    );
     bench.tell(&alive("b", 2, addr_of(2)));
     bench.clear();
     // Its round-trip time is still known, so the next lost ping is noticed just as quickly.
@@ -222,10 +304,13 @@ fn an_answer_over_tcp_that_was_only_faster_says_nothing_about_udp() {
 
 /// The sequence number of a ping to this address, if a ping was sent.
 fn pinged(bench: &mut Bench, at: SocketAddr) -> Option<u32> {
-    bench.take_messages().into_iter().find_map(|(to, message)| match Message::decode(&message) {
-        Ok(Message::Ping(ping)) if to == at => Some(ping.seq),
-        _ => None,
-    })
+    bench
+        .take_messages()
+        .into_iter()
+        .find_map(|(to, message)| match Message::decode(&message) {
+            Ok(Message::Ping(ping)) if to == at => Some(ping.seq),
+            _ => None,
+        })
 }
 
 /// Any TCP response other than the matching ack is no evidence about the member, or about this node's streams.
@@ -235,20 +320,35 @@ fn a_wrong_answer_to_a_ping_over_tcp_is_counted_as_that() {
         let mut bench = knowing(listener(), &[VERSIONS; 30]);
         bench.tell_from(addr_of(3), &suspect("b", 1, "c"));
         bench.run(ms(26));
-        let [(stream, _)] = bench.dials[..] else { panic!("one dial: {:?}", bench.dials) };
+        let [(stream, _)] = bench.dials[..] else {
+            panic!("one dial: {:?}", bench.dials)
+        };
         let look = pinged(&mut bench, addr_of(2)).unwrap();
         bench.node.handle_stream_connected(bench.now, stream);
-        bench.node.handle_stream_data(bench.now, stream, &ack(look.wrapping_add(answer)));
+        bench
+            .node
+            .handle_stream_data(bench.now, stream, &ack(look.wrapping_add(answer)));
         bench.collect();
         let counters = bench.node.counters();
-        assert_eq!((counters.tcp_pings_failed, counters.looks_answered), (failed, 1 - failed));
-        assert_eq!((counters.streams_failed, counters.messages_dropped), (0, failed));
+        assert_eq!(
+            (counters.tcp_pings_failed, counters.looks_answered),
+            (failed, 1 - failed)
+        );
+        assert_eq!(
+            (counters.streams_failed, counters.messages_dropped),
+            (0, failed)
+        );
         assert_eq!(bench.noticed("message_dropped"), failed > 0);
     }
 }
 
 fn look_connections(bench: &Bench) -> usize {
-    bench.node.occupancy().find(|size| size.what == "connections of looks").unwrap().held
+    bench
+        .node
+        .occupancy()
+        .find(|size| size.what == "connections of looks")
+        .unwrap()
+        .held
 }
 
 #[test]
@@ -263,7 +363,9 @@ fn a_pending_connection_ends_with_its_check() {
     bench.tell_from(addr_of(4), &suspect("c", 1, "d"));
     bench.dials.clear();
     bench.run(ms(26));
-    let [(stream, _)] = bench.dials[..] else { panic!("one dial: {:?}", bench.dials) };
+    let [(stream, _)] = bench.dials[..] else {
+        panic!("one dial: {:?}", bench.dials)
+    };
     bench.node.handle_stream_connected(bench.now, stream);
     bench.run(ms(5_000));
     assert_eq!(look_connections(&bench), 1);
@@ -293,7 +395,10 @@ fn however_often_a_member_is_accused_connections_to_it_are_few() {
     assert_eq!((dials, most), (128, 128));
     assert!(bench.node.occupancy().all(|size| size.held <= size.limit));
     let counters = bench.node.counters();
-    assert_eq!((counters.looks, counters.looks_over_limit), (349, 349 - 128));
+    assert_eq!(
+        (counters.looks, counters.looks_over_limit),
+        (349, 349 - 128)
+    );
 }
 
 #[test]
@@ -324,7 +429,10 @@ fn few_members_check_after_a_secondhand_accusation() {
         lookers += bench.dials.len();
     }
     // Three of the 59 others on average: 15 of 300.
-    assert!((5..32).contains(&lookers), "{lookers} of 300 members checked");
+    assert!(
+        (5..32).contains(&lookers),
+        "{lookers} of 300 members checked"
+    );
 }
 
 #[test]
@@ -338,15 +446,29 @@ fn an_accused_member_refutes_with_its_answer() {
         [0; 12],
     );
     bench.packet(addr_of(1), &packet);
-    let answer: Vec<Bytes> = bench.take_messages().into_iter().map(|(_, message)| message).collect();
-    assert_eq!(answer[0], encode(&Message::Ack(Ack { seq: 9, payload: None })));
-    let Ok(Message::Alive(refutation)) = Message::decode(&answer[1]) else { panic!("{answer:?}") };
+    let answer: Vec<Bytes> = bench
+        .take_messages()
+        .into_iter()
+        .map(|(_, message)| message)
+        .collect();
+    assert_eq!(
+        answer[0],
+        encode(&Message::Ack(Ack {
+            seq: 9,
+            payload: None
+        }))
+    );
+    let Ok(Message::Alive(refutation)) = Message::decode(&answer[1]) else {
+        panic!("{answer:?}")
+    };
     assert_eq!((refutation.node, refutation.incarnation), ("b", 2));
 }
 
 #[test]
 fn many_simultaneous_refusals_are_blamed_on_the_network() {
-    let names: Vec<String> = (2..11).map(|n| char::from(b'b' + n - 2).to_string()).collect();
+    let names: Vec<String> = (2..11)
+        .map(|n| char::from(b'b' + n - 2).to_string())
+        .collect();
     // How many of nine members refuse, and whether they are declared failed before their suspicions could expire.
     for (refusing, failed) in [(3, true), (6, false)] {
         let mut bench = knowing(prober(), &[VERSIONS; 9]);
@@ -364,22 +486,39 @@ fn many_simultaneous_refusals_are_blamed_on_the_network() {
                 }
             }
         }
-        let gone = names.iter().filter(|name| bench.node.member(name).unwrap().state == State::Dead).count();
+        let gone = names
+            .iter()
+            .filter(|name| bench.node.member(name).unwrap().state == State::Dead)
+            .count();
         assert_eq!(gone, if failed { refusing } else { 0 }, "{refusing} refuse");
     }
 }
 
 #[test]
 fn no_checks_run_without_the_rule_or_without_tcp() {
-    let off = |detector| Config { detector, ..prober() };
+    let off = |detector| Config {
+        detector,
+        ..prober()
+    };
     let cases = [
         ("Serf's rules", off(Detector::lifeguard()), VERSIONS),
         (
             "both rules off",
-            off(Detector { refusals: false, look_for_yourself: false, ..Detector::thane() }),
+            off(Detector {
+                refusals: false,
+                look_for_yourself: false,
+                ..Detector::thane()
+            }),
             VERSIONS,
         ),
-        ("no pings over TCP", Config { tcp_pings: false, ..prober() }, VERSIONS),
+        (
+            "no pings over TCP",
+            Config {
+                tcp_pings: false,
+                ..prober()
+            },
+            VERSIONS,
+        ),
         ("a member without TCP pings", prober(), [1, 2, 2, 2, 5, 5]),
     ];
     for (case, config, versions) in cases {
@@ -395,8 +534,15 @@ fn no_checks_run_without_the_rule_or_without_tcp() {
 #[test]
 fn death_notices_are_sent_immediately_but_rate_limited() {
     for spread_at_once in [true, false] {
-        let detector = Detector { spread_at_once, ..Detector::thane() };
-        let config = Config { gossip_interval: ms(200), detector, ..quiet("a", addr_of(1)) };
+        let detector = Detector {
+            spread_at_once,
+            ..Detector::thane()
+        };
+        let config = Config {
+            gossip_interval: ms(200),
+            detector,
+            ..quiet("a", addr_of(1))
+        };
         let mut bench = knowing(config, &[VERSIONS; 30]);
         bench.run(ms(1));
         for n in 0..20 {
@@ -430,7 +576,10 @@ fn a_restart_within_a_moment_fails_nobody() {
             net.run(ms(7_000));
             for at in [0, 1, 3, 4] {
                 let events = net.nodes[at].take_events();
-                assert!(!events.contains(&"failed:n2".to_owned()), "down {down} ms, node {at}: {events:?}");
+                assert!(
+                    !events.contains(&"failed:n2".to_owned()),
+                    "down {down} ms, node {at}: {events:?}"
+                );
             }
         }
     }
@@ -450,12 +599,22 @@ fn a_peer_that_accuses_a_dead_member_receives_the_death_notice() {
     ];
     for (detector, from, incarnation, told) in cases {
         let case = format!("{detector:?}, from {from}, incarnation {incarnation}");
-        let mut bench = knowing(Config { detector, ..listener() }, &[VERSIONS; 9]);
+        let mut bench = knowing(
+            Config {
+                detector,
+                ..listener()
+            },
+            &[VERSIONS; 9],
+        );
         bench.tell_from(addr_of(3), &dead("b", 1, "c"));
         bench.clear();
         bench.tell_from(addr_of(from), &suspect("b", incarnation, "d"));
         let sent = bench.take_messages();
-        assert_eq!(sent == [(addr_of(4), dead("b", 1, "a").into())], told, "{case}: {sent:?}");
+        assert_eq!(
+            sent == [(addr_of(4), dead("b", 1, "a").into())],
+            told,
+            "{case}: {sent:?}"
+        );
         assert_eq!(sent.is_empty(), !told, "{case}: {sent:?}");
     }
 }

@@ -62,7 +62,10 @@ fn sf_305_a_cluster_that_moved_is_found_by_its_names() {
     assert!(net.run_until(ms(5_000), |net| {
         net.status(2, "n3") == Some(Status::Alive) && net.status(3, "n2") == Some(Status::Alive)
     }));
-    assert!(count_lookups(&mut net, 2, &[3], 60) <= 2, "a seed is alive again");
+    assert!(
+        count_lookups(&mut net, 2, &[3], 60) <= 2,
+        "a seed is alive again"
+    );
 }
 
 #[test]
@@ -76,11 +79,16 @@ fn a_name_that_resolves_only_to_this_node_finds_no_members() {
     // On none of its networks.
     let mut config = lan(0);
     let at = "192.0.2.7:7946".parse().unwrap();
-    config.networks = vec![Network { name: "site".to_owned(), addr: at }];
+    config.networks = vec![Network {
+        name: "site".to_owned(),
+        addr: at,
+    }];
     let mut multihomed = Net::new([config]);
     multihomed.nodes[0].node.seeds_changed(multihomed.now, 1);
     multihomed.pump();
-    multihomed.nodes[0].node.handle_seeds_looked_up(multihomed.now, &[at]);
+    multihomed.nodes[0]
+        .node
+        .handle_seeds_looked_up(multihomed.now, &[at]);
     multihomed.pump();
     assert!(multihomed.nodes[0].noticed("seeds_failed"));
     assert_eq!(multihomed.nodes[0].node.counters().streams_dialed, 0);
@@ -90,8 +98,14 @@ fn a_name_that_resolves_only_to_this_node_finds_no_members() {
         pause
     });
     let longest = longest.max().unwrap();
-    assert!((90_000..=150_000).contains(&longest), "the maximum backoff is about two minutes: {longest} ms");
-    assert!(net.nodes[0].done.is_empty(), "internal joins report no result to the application");
+    assert!(
+        (90_000..=150_000).contains(&longest),
+        "the maximum backoff is about two minutes: {longest} ms"
+    );
+    assert!(
+        net.nodes[0].done.is_empty(),
+        "internal joins report no result to the application"
+    );
 }
 
 /// Old events are only for members that were in the cluster before.
@@ -99,7 +113,10 @@ fn a_name_that_resolves_only_to_this_node_finds_no_members() {
 fn the_first_join_through_seeds_brings_no_history() {
     let mut net = Net::new([lan(0), lan(1)]);
     let now = net.now;
-    net.nodes[0].node.user_event(now, "history", b"", false).unwrap();
+    net.nodes[0]
+        .node
+        .user_event(now, "history", b"", false)
+        .unwrap();
     net.nodes[1].node.seeds_changed(now, 1);
     net.pump();
     answer(&mut net, 1, &[0]);
@@ -115,7 +132,10 @@ fn events_during_a_slow_join_are_not_history() {
     let mut net = Net::new((0..4).map(lan));
     net.join(1, 0);
     let now = net.now;
-    net.nodes[0].node.user_event(now, "history", b"", false).unwrap();
+    net.nodes[0]
+        .node
+        .user_event(now, "history", b"", false)
+        .unwrap();
     net.run(ms(2_000));
     net.silent.insert(net.addr(3));
     let now = net.now;
@@ -126,7 +146,10 @@ fn events_during_a_slow_join_are_not_history() {
     // The event arrives not by gossip, but in an exchange that a member starts.
     net.no_udp.insert(net.addr(2));
     let now = net.now;
-    net.nodes[0].node.user_event(now, "news", b"", false).unwrap();
+    net.nodes[0]
+        .node
+        .user_event(now, "news", b"", false)
+        .unwrap();
     net.join(0, 2);
     assert_eq!(net.nodes[2].done, [], "the join is still in progress");
     let user = |event: &thane_core::Event| match event {
@@ -171,7 +194,10 @@ fn connected_members_look_for_their_lost_seeds() {
     for at in 1..3 {
         net.nodes[at].node.seeds_changed(net.now, 1);
     }
-    assert!(count_lookups(&mut net, 1, &[0], 60) <= 2, "the seed is there");
+    assert!(
+        count_lookups(&mut net, 1, &[0], 60) <= 2,
+        "the seed is there"
+    );
     net.down.insert(0);
     next_lookup(&mut net, 1, 20_000).expect("no seed is there");
     // The name still resolves to an unused address.
@@ -236,7 +262,10 @@ fn the_only_seed_does_not_look_for_itself() {
     assert!(net.run_until(ms(5_000), |net| net.all_see(2)));
     let dialed = net.nodes[0].node.counters().streams_seed_unreachable;
     assert!(count_lookups(&mut net, 0, &[0], 600) <= 21);
-    assert_eq!(net.nodes[0].node.counters().streams_seed_unreachable, dialed);
+    assert_eq!(
+        net.nodes[0].node.counters().streams_seed_unreachable,
+        dialed
+    );
     assert!(!net.nodes[0].noticed("seeds_joined") && net.nodes[0].node.foreign_seeds().is_empty());
 }
 
@@ -250,7 +279,8 @@ fn members_of_a_large_cluster_take_turns() {
         bench.collect();
         let members: Vec<Vec<u8>> = (0..1000u32)
             .map(|n| {
-                let at = std::net::SocketAddr::from(([10, 0, (n / 250) as u8, (n % 250) as u8], 7946));
+                let at =
+                    std::net::SocketAddr::from(([10, 0, (n / 250) as u8, (n % 250) as u8], 7946));
                 encode_record(&format!("m{n}"), 1, at, NodeStateKind::Alive, &VERSIONS)
             })
             .collect();
@@ -266,9 +296,15 @@ fn members_of_a_large_cluster_take_turns() {
         }
         first_lookups.push(seconds);
     }
-    let at_once = first_lookups.iter().filter(|seconds| **seconds <= 10).count();
+    let at_once = first_lookups
+        .iter()
+        .filter(|seconds| **seconds <= 10)
+        .count();
     assert!(at_once <= 10, "{first_lookups:?}");
-    assert!(first_lookups.iter().all(|seconds| *seconds <= 1_300), "{first_lookups:?}");
+    assert!(
+        first_lookups.iter().all(|seconds| *seconds <= 1_300),
+        "{first_lookups:?}"
+    );
 }
 
 /// An application that waits for [`thane_core::Node::has_joined`] must neither wait forever nor continue too early.
@@ -277,14 +313,23 @@ fn a_node_with_new_seeds_has_not_joined_yet() {
     let mut net = Net::new([lan(0)]);
     net.nodes[0].node.seeds_changed(net.now, 1);
     answer(&mut net, 0, &[0]);
-    assert!(net.nodes[0].node.has_joined(), "the only seed bootstraps the cluster");
+    assert!(
+        net.nodes[0].node.has_joined(),
+        "the only seed bootstraps the cluster"
+    );
     net.nodes[0].node.seeds_changed(net.now, 1);
-    assert!(!net.nodes[0].node.has_joined(), "the new names have not been resolved yet");
+    assert!(
+        !net.nodes[0].node.has_joined(),
+        "the new names have not been resolved yet"
+    );
 }
 
 #[test]
 fn a_seed_address_that_leads_to_namesakes_is_not_joined_again() {
-    let namesake = |at: usize| thane_core::Config { name: format!("n{}", at - 3), ..lan(at) };
+    let namesake = |at: usize| thane_core::Config {
+        name: format!("n{}", at - 3),
+        ..lan(at)
+    };
     let mut net = Net::new((0..3).map(lan).chain((3..6).map(namesake)));
     for (at, seed) in [(1, 0), (2, 0), (4, 3), (5, 3)] {
         net.join(at, seed);
@@ -296,6 +341,10 @@ fn a_seed_address_that_leads_to_namesakes_is_not_joined_again() {
     answer(&mut net, 2, &[3]);
     net.run(ms(30_000));
     assert_eq!(net.nodes[2].node.counters().reconnects_refused, 1);
-    assert!(net.nodes.iter().all(|bench| bench.node.counters().name_conflicts == 0));
+    assert!(
+        net.nodes
+            .iter()
+            .all(|bench| bench.node.counters().name_conflicts == 0)
+    );
     assert_eq!(net.status(2, "n0"), Some(Status::Failed));
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use thane_core::{
-    CommandError, Config, Event, Key, KeyCommand, Keyring, Node, Outcome, QueryParams, QueryReply, Seed,
-    Status, Tags, Time,
+    CommandError, Config, Event, Key, KeyCommand, Keyring, Node, Outcome, QueryParams, QueryReply,
+    Seed, Status, Tags, Time,
 };
 use thane_wire::filter::Filter;
 use thane_wire::serf::{KeyResponse, Leave, PushPullState, Query, QueryResponse, SerfMessage};
@@ -33,12 +33,32 @@ fn the_defaults_are_those_of_serfs_agent() {
         assert_eq!(span, expected, "number {at}");
     }
     assert_eq!(
-        (config.event_buffer_size, config.query_buffer_size, config.query_timeout_mult),
+        (
+            config.event_buffer_size,
+            config.query_buffer_size,
+            config.query_timeout_mult
+        ),
         (512, 512, 16)
     );
-    assert_eq!((config.query_size_limit, config.query_response_size_limit), (1024, 1024));
-    assert_eq!((config.user_event_size_limit, thane_core::USER_EVENT_BYTES_MAX), (512, 9216));
-    assert_eq!((config.queue_depth_warning, config.max_queue_depth, config.min_queue_depth), (128, 4096, 0));
+    assert_eq!(
+        (config.query_size_limit, config.query_response_size_limit),
+        (1024, 1024)
+    );
+    assert_eq!(
+        (
+            config.user_event_size_limit,
+            thane_core::USER_EVENT_BYTES_MAX
+        ),
+        (512, 9216)
+    );
+    assert_eq!(
+        (
+            config.queue_depth_warning,
+            config.max_queue_depth,
+            config.min_queue_depth
+        ),
+        (128, 4096, 0)
+    );
     assert!(config.name_conflict_resolution && config.coordinates && config.tags.is_empty());
     assert_eq!(config.protocol, 5);
 }
@@ -46,7 +66,10 @@ fn the_defaults_are_those_of_serfs_agent() {
 /// Serf: `serf.go`, `Create`: protocols 2 to 5, and what memberlist announces for each.
 #[test]
 fn a_node_speaks_protocols_2_to_5_and_announces_them_as_serf_does() {
-    let config = |protocol| Config { protocol, ..quiet("a", addr_of(1)) };
+    let config = |protocol| Config {
+        protocol,
+        ..quiet("a", addr_of(1))
+    };
     for protocol in 2..=5 {
         let mut bench = Bench::new(config(protocol));
         assert_eq!(bench.table()["a"].versions[..6], [1, 5, 2, 2, 5, protocol]);
@@ -60,11 +83,20 @@ fn a_node_speaks_protocols_2_to_5_and_announces_them_as_serf_does() {
 /// Serf: `serf.go`, `Query`: queries require protocol 4; an older node still forwards other members' queries.
 #[test]
 fn a_node_below_protocol_4_asks_nothing_and_takes_part_in_queries() {
-    let mut bench = Bench::new(Config { protocol: 3, ..quiet("a", addr_of(1)) });
-    let refused = bench.node.query(bench.now, "q", b"", &QueryParams::default());
+    let mut bench = Bench::new(Config {
+        protocol: 3,
+        ..quiet("a", addr_of(1))
+    });
+    let refused = bench
+        .node
+        .query(bench.now, "q", b"", &QueryParams::default());
     assert_eq!(refused, Err(CommandError::NotSupported));
     bench.take_events();
-    bench.tell(&user(&query_message(&Query { ltime: 4, name: "q", ..from_b() })));
+    bench.tell(&user(&query_message(&Query {
+        ltime: 4,
+        name: "q",
+        ..from_b()
+    })));
     assert!(matches!(bench.events.as_slice(), [Event::Query(query)] if &*query.name == "q"));
     assert_eq!(bench.node.stats().query_queue, 1);
 }
@@ -98,11 +130,23 @@ fn a_fresh_node_reports_its_own_join_first_and_starts_its_clocks_at_one() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     assert_eq!(bench.take_events(), ["join:a"]);
     let own = bench.node.local();
-    assert_eq!((own.status, own.status_ltime, own.incarnation), (Status::Alive, 0, 1));
+    assert_eq!(
+        (own.status, own.status_ltime, own.incarnation),
+        (Status::Alive, 0, 1)
+    );
     let stats = bench.node.stats();
-    assert_eq!((stats.member_time, stats.event_time, stats.query_time), (1, 1, 1));
-    assert_eq!((stats.members, stats.failed, stats.left, stats.health_score), (1, 0, 0, 0));
-    assert_eq!((stats.intent_queue, stats.event_queue, stats.query_queue), (0, 0, 0));
+    assert_eq!(
+        (stats.member_time, stats.event_time, stats.query_time),
+        (1, 1, 1)
+    );
+    assert_eq!(
+        (stats.members, stats.failed, stats.left, stats.health_score),
+        (1, 0, 0, 0)
+    );
+    assert_eq!(
+        (stats.intent_queue, stats.event_queue, stats.query_queue),
+        (0, 0, 0)
+    );
     assert_eq!((stats.encrypted, stats.coordinate_resets), (false, Some(0)));
 }
 
@@ -112,11 +156,23 @@ fn a_fresh_node_reports_its_own_join_first_and_starts_its_clocks_at_one() {
 fn two_equal_events_in_a_row_are_two() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.take_events();
-    let first = bench.node.user_event(bench.now, "deploy", b"1", false).unwrap();
-    let second = bench.node.user_event(bench.now, "deploy", b"1", false).unwrap();
+    let first = bench
+        .node
+        .user_event(bench.now, "deploy", b"1", false)
+        .unwrap();
+    let second = bench
+        .node
+        .user_event(bench.now, "deploy", b"1", false)
+        .unwrap();
     bench.collect();
     assert!(second > first);
-    assert_eq!(bench.take_events(), [format!("user:deploy@{first}"), format!("user:deploy@{second}")]);
+    assert_eq!(
+        bench.take_events(),
+        [
+            format!("user:deploy@{first}"),
+            format!("user:deploy@{second}")
+        ]
+    );
 }
 
 /// Serf: `serf.go`, `Query`: two concurrent queries can share a Lamport time, which is the only key for collecting
@@ -128,7 +184,10 @@ fn concurrent_queries_have_distinct_lamport_times_and_ids() {
     bench.take_gossip();
     let count = 64;
     for _ in 0..count {
-        bench.node.query(bench.now, "q", b"", &QueryParams::default()).unwrap();
+        bench
+            .node
+            .query(bench.now, "q", b"", &QueryParams::default())
+            .unwrap();
     }
     bench.collect();
     let mut seen = BTreeSet::new();
@@ -141,7 +200,10 @@ fn concurrent_queries_have_distinct_lamport_times_and_ids() {
     }
     let times: BTreeSet<u64> = seen.iter().map(|(ltime, _)| *ltime).collect();
     assert_eq!((seen.len(), times.len()), (count, count));
-    assert!(seen.iter().any(|(_, id)| *id > i32::MAX as u32), "half of the numbers need the 32nd bit");
+    assert!(
+        seen.iter().any(|(_, id)| *id > i32::MAX as u32),
+        "half of the numbers need the 32nd bit"
+    );
 }
 
 /// Serf: `query.go`, encodeFilters: the names come first, then one filter per tag.
@@ -152,18 +214,30 @@ fn a_query_carries_a_filter_of_names_and_one_for_each_tag() {
     bench.take_gossip();
     let params = QueryParams {
         filter_nodes: vec!["b".into(), "c".into()],
-        filter_tags: vec![("role".into(), "^web".into()), ("datacenter".into(), "aws$".into())],
+        filter_tags: vec![
+            ("role".into(), "^web".into()),
+            ("datacenter".into(), "aws$".into()),
+        ],
         ..QueryParams::default()
     };
     bench.node.query(bench.now, "q", b"", &params).unwrap();
     bench.collect();
     let gossip = bench.take_gossip();
     let message = gossip.iter().find(|message| message[0] == 8).unwrap();
-    let Ok(SerfMessage::Query(query)) = SerfMessage::decode(&message[1..]) else { panic!("no query") };
-    let filters: Vec<Filter<'_>> =
-        query.filters.unwrap().into_iter().map(|filter| Filter::decode(filter).unwrap()).collect();
+    let Ok(SerfMessage::Query(query)) = SerfMessage::decode(&message[1..]) else {
+        panic!("no query")
+    };
+    let filters: Vec<Filter<'_>> = query
+        .filters
+        .unwrap()
+        .into_iter()
+        .map(|filter| Filter::decode(filter).unwrap())
+        .collect();
     assert_eq!(filters.len(), 3);
-    assert!(matches!(&filters[0], Filter::Nodes(names) if *names == ["b", "c"]), "{filters:?}");
+    assert!(
+        matches!(&filters[0], Filter::Nodes(names) if *names == ["b", "c"]),
+        "{filters:?}"
+    );
     for (filter, (key, expression)) in filters[1..].iter().zip(&params.filter_tags) {
         assert!(
             matches!(filter, Filter::Tag { tag, expr } if tag == key && expr == expression),
@@ -176,24 +250,45 @@ fn a_query_carries_a_filter_of_names_and_one_for_each_tag() {
 /// never sent.
 #[test]
 fn many_intents_do_not_keep_a_large_event_waiting() {
-    let mut bench = Bench::new(Config { gossip_interval: ms(100), ..quiet("a", addr_of(1)) });
+    let mut bench = Bench::new(Config {
+        gossip_interval: ms(100),
+        ..quiet("a", addr_of(1))
+    });
     for n in 2..5 {
         bench.tell(&alive(&format!("m{n}"), 1, addr_of(n)));
     }
     for n in 0..600_u32 {
         let mut intent = Vec::new();
         let node = format!("unknown-{n}-{}", "x".repeat(80));
-        SerfMessage::Leave(Leave { ltime: u64::from(n) + 1, node: &node, prune: false }).encode(&mut intent);
+        SerfMessage::Leave(Leave {
+            ltime: u64::from(n) + 1,
+            node: &node,
+            prune: false,
+        })
+        .encode(&mut intent);
         bench.tell(&user(&intent));
     }
     for n in 5..250 {
-        bench.tell(&alive_with(&format!("member-{n}"), 1, addr_of(n), &[b'x'; 200], &VERSIONS));
+        bench.tell(&alive_with(
+            &format!("member-{n}"),
+            1,
+            addr_of(n),
+            &[b'x'; 200],
+            &VERSIONS,
+        ));
     }
     bench.clear();
-    bench.node.user_event(bench.now, "deploy", &[1; 450], false).unwrap();
+    bench
+        .node
+        .user_event(bench.now, "deploy", &[1; 450], false)
+        .unwrap();
     bench.run(ms(200));
     let is_event = |message: &[u8]| message.starts_with(&[8, 3]);
-    let sent = bench.take_messages().into_iter().filter(|(_, message)| is_event(message)).count();
+    let sent = bench
+        .take_messages()
+        .into_iter()
+        .filter(|(_, message)| is_event(message))
+        .count();
     assert!(sent >= 1, "two rounds to three members each");
     assert!(bench.node.stats().intent_queue > 0, "intents still wait");
 }
@@ -220,7 +315,11 @@ fn a_stale_list_of_those_who_left_does_not_touch_a_member_that_lives() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.tell(&alive("b", 1, addr_of(2)));
     let mut join = Vec::new();
-    SerfMessage::Join(thane_wire::serf::Join { ltime: 9, node: "b" }).encode(&mut join);
+    SerfMessage::Join(thane_wire::serf::Join {
+        ltime: 9,
+        node: "b",
+    })
+    .encode(&mut join);
     bench.tell(&user(&join));
     assert_eq!(bench.node.member("b").unwrap().status_ltime, 9);
     let listed = |ltime| {
@@ -238,17 +337,28 @@ fn a_stale_list_of_those_who_left_does_not_touch_a_member_that_lives() {
     };
     for ltime in [3, 8, 9] {
         bench.push_with(false, &[], &listed(ltime));
-        assert_eq!(bench.node.member("b").unwrap().status, Status::Alive, "listed at {ltime}");
+        assert_eq!(
+            bench.node.member("b").unwrap().status,
+            Status::Alive,
+            "listed at {ltime}"
+        );
     }
     bench.push_with(false, &[], &listed(10));
-    assert_eq!(bench.node.member("b").unwrap().status, Status::Leaving, "a newer leave counts");
+    assert_eq!(
+        bench.node.member("b").unwrap().status,
+        Status::Leaving,
+        "a newer leave counts"
+    );
 }
 
 /// Serf: `serf_test.go`, the names of statuses; `internal_query.go`, the prefix of internal queries.
 #[test]
 fn statuses_have_serfs_names() {
     let all = [Status::Alive, Status::Leaving, Status::Left, Status::Failed];
-    assert_eq!(all.map(|status| status.to_string()), ["alive", "leaving", "left", "failed"]);
+    assert_eq!(
+        all.map(|status| status.to_string()),
+        ["alive", "leaving", "left", "failed"]
+    );
 }
 
 /// Serf: `internal_query.go`: internal queries are hidden from the application, and a ping gets only an ack.
@@ -257,15 +367,38 @@ fn internal_queries_are_not_delivered() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.clear();
-    let own =
-        query_message(&Query { ltime: 2, id: 1, name: "_serf_conflict", payload: Some(b"a"), ..from_b() });
-    let ping = query_message(&Query { ltime: 3, id: 2, name: "_serf_ping", ..from_b() });
+    let own = query_message(&Query {
+        ltime: 2,
+        id: 1,
+        name: "_serf_conflict",
+        payload: Some(b"a"),
+        ..from_b()
+    });
+    let ping = query_message(&Query {
+        ltime: 3,
+        id: 2,
+        name: "_serf_ping",
+        ..from_b()
+    });
     for message in [&own, &ping] {
         bench.tell(&user(message));
     }
-    assert!(bench.events.is_empty() && bench.sent.is_empty(), "{:?}", bench.events);
-    assert_eq!(bench.node.marks().query, 3, "internal queries still count for the snapshot");
-    bench.tell(&user(&query_message(&Query { ltime: 4, id: 3, name: "foo", ..from_b() })));
+    assert!(
+        bench.events.is_empty() && bench.sent.is_empty(),
+        "{:?}",
+        bench.events
+    );
+    assert_eq!(
+        bench.node.marks().query,
+        3,
+        "internal queries still count for the snapshot"
+    );
+    bench.tell(&user(&query_message(&Query {
+        ltime: 4,
+        id: 3,
+        name: "foo",
+        ..from_b()
+    })));
     assert_eq!(bench.events.len(), 1);
 }
 
@@ -275,12 +408,22 @@ fn tags_take_512_bytes_and_not_one_more() {
     let tags = |bytes: usize| -> Tags { [("k".to_owned(), "v".repeat(bytes))].into() };
     // The frame, the map's header, the key with its header, and the value's header.
     let largest = 512 - 1 - 1 - 2 - 3;
-    let config = |bytes| Config { tags: tags(bytes), ..quiet("a", addr_of(1)) };
+    let config = |bytes| Config {
+        tags: tags(bytes),
+        ..quiet("a", addr_of(1))
+    };
     let mut bench = Bench::new(config(largest));
     assert_eq!(bench.table()["a"].meta.len(), 512);
     assert!(Node::new(config(largest + 1), Seed::from(1), Time::ZERO).is_err());
-    assert_eq!(bench.node.set_tags(bench.now, tags(largest + 1)), Err(CommandError::TagsTooLarge));
-    assert_eq!(bench.node.local().tags(), tags(largest), "nothing has changed");
+    assert_eq!(
+        bench.node.set_tags(bench.now, tags(largest + 1)),
+        Err(CommandError::TagsTooLarge)
+    );
+    assert_eq!(
+        bench.node.local().tags(),
+        tags(largest),
+        "nothing has changed"
+    );
 }
 
 /// Fields added by newer versions survive forwarding, because the received bytes are forwarded unchanged.
@@ -309,7 +452,12 @@ fn an_intent_without_a_name_is_dropped() {
     bench.take_gossip();
     for (node, passed_on) in [("", 0), ("somebody", 1)] {
         let mut leave = Vec::new();
-        SerfMessage::Leave(Leave { ltime: 5, node, prune: false }).encode(&mut leave);
+        SerfMessage::Leave(Leave {
+            ltime: 5,
+            node,
+            prune: false,
+        })
+        .encode(&mut leave);
         bench.tell(&user(&leave));
         assert_eq!(bench.node.stats().intent_queue, passed_on, "{node:?}");
     }
@@ -325,7 +473,12 @@ fn two_leaves_with_an_unnoticed_return_in_between_do_not_circulate() {
     for round in 0..3 {
         for ltime in [5, 7] {
             let mut leave = Vec::new();
-            SerfMessage::Leave(Leave { ltime, node: "b", prune: false }).encode(&mut leave);
+            SerfMessage::Leave(Leave {
+                ltime,
+                node: "b",
+                prune: false,
+            })
+            .encode(&mut leave);
             bench.tell(&user(&leave));
         }
         let expected = if round == 0 { 2 } else { 0 };
@@ -347,7 +500,13 @@ fn asked(bench: &mut Bench) -> (u64, u32) {
 
 fn answer(bench: &mut Bench, (ltime, id): (u64, u32), flags: u32, payload: Option<&[u8]>) {
     let mut message = Vec::new();
-    let response = QueryResponse { ltime, id, from: "b", flags, payload };
+    let response = QueryResponse {
+        ltime,
+        id,
+        from: "b",
+        flags,
+        payload,
+    };
     SerfMessage::QueryResponse(response).encode(&mut message);
     bench.tell(&user(&message));
 }
@@ -388,12 +547,25 @@ fn a_response_is_never_relayed_through_the_querying_node() {
     bench.take_gossip();
     for id in 1..50 {
         bench.clear();
-        let query = Query { ltime: 4, id, flags: 1, relay_factor: 2, name: "q", ..from_b() };
+        let query = Query {
+            ltime: 4,
+            id,
+            flags: 1,
+            relay_factor: 2,
+            name: "q",
+            ..from_b()
+        };
         bench.tell(&user(&query_message(&query)));
         let sent = bench.take_messages();
-        let relayed: Vec<_> = sent.iter().filter(|(_, message)| message.starts_with(&[8, 9])).collect();
+        let relayed: Vec<_> = sent
+            .iter()
+            .filter(|(_, message)| message.starts_with(&[8, 9]))
+            .collect();
         assert_eq!(relayed.len(), 2);
-        assert!(relayed.iter().all(|(to, _)| *to != addr_of(2)), "query {id}");
+        assert!(
+            relayed.iter().all(|(to, _)| *to != addr_of(2)),
+            "query {id}"
+        );
     }
 }
 
@@ -401,20 +573,40 @@ fn a_response_is_never_relayed_through_the_querying_node() {
 #[test]
 fn only_a_list_of_keys_names_a_primary() {
     let key = Key::new(&[7; 16]).unwrap();
-    let config = Config { keyring: Keyring::new([key.clone()]), ..quiet("a", addr_of(1)) };
+    let config = Config {
+        keyring: Keyring::new([key.clone()]),
+        ..quiet("a", addr_of(1))
+    };
     let mut bench = Bench::new(config);
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.take_gossip();
-    bench.node.keys(bench.now, &KeyCommand::Install(Key::new(&[8; 16]).unwrap()), 0).unwrap();
+    bench
+        .node
+        .keys(
+            bench.now,
+            &KeyCommand::Install(Key::new(&[8; 16]).unwrap()),
+            0,
+        )
+        .unwrap();
     bench.collect();
     let query = asked(&mut bench);
     let mut body = Vec::new();
-    let response = KeyResponse { result: true, message: "", keys: None, primary_key: "" };
+    let response = KeyResponse {
+        result: true,
+        message: "",
+        keys: None,
+        primary_key: "",
+    };
     SerfMessage::KeyResponse(response).encode(&mut body);
     answer(&mut bench, query, 0, Some(&body));
     bench.run(ms(10_000));
-    let Some((_, Outcome::Keys(report))) = bench.done.first() else { panic!("{:?}", bench.done) };
-    assert!(report.primary_keys.is_empty() && report.keys.is_empty(), "{report:?}");
+    let Some((_, Outcome::Keys(report))) = bench.done.first() else {
+        panic!("{:?}", bench.done)
+    };
+    assert!(
+        report.primary_keys.is_empty() && report.keys.is_empty(),
+        "{report:?}"
+    );
     assert!(report.responses >= 1 && report.errors == 0, "{report:?}");
 }
 
@@ -422,7 +614,10 @@ fn only_a_list_of_keys_names_a_primary() {
 fn with_two_keys() -> (Bench, Key, Key) {
     let [used, other] = [7, 8].map(|byte| Key::new(&[byte; 16]).unwrap());
     let keyring = Keyring::new([used.clone(), other.clone()]);
-    let mut bench = Bench::new(Config { keyring, ..quiet("a", addr_of(1)) });
+    let mut bench = Bench::new(Config {
+        keyring,
+        ..quiet("a", addr_of(1))
+    });
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.take_gossip();
     (bench, used, other)
@@ -444,12 +639,16 @@ fn look_first(bench: &mut Bench, command: &KeyCommand, ring: Option<&KeyResponse
 #[track_caller]
 fn check_refused(bench: &mut Bench, result: &str, words: &str) {
     bench.run(ms(10_000));
-    let Some((_, Outcome::Keys(report))) = bench.done.first() else { panic!("{:?}", bench.done) };
+    let Some((_, Outcome::Keys(report))) = bench.done.first() else {
+        panic!("{:?}", bench.done)
+    };
     assert_eq!(report.result(), Err(result.to_owned()), "{report:?}");
     assert!(report.messages["b"].contains(words), "{report:?}");
     assert_eq!(report.messages.len(), 1, "{report:?}");
     let more: Vec<_> = bench.take_gossip();
-    let asks = more.iter().filter_map(|message| SerfMessage::decode(message.strip_prefix(&[8])?).ok());
+    let asks = more
+        .iter()
+        .filter_map(|message| SerfMessage::decode(message.strip_prefix(&[8])?).ok());
     let names: Vec<_> = asks
         .filter_map(|message| match message {
             SerfMessage::Query(query) => Some(query.name.to_owned()),
@@ -461,7 +660,12 @@ fn check_refused(bench: &mut Bench, result: &str, words: &str) {
 }
 
 fn ring<'a>(keys: &[&'a str], primary_key: &'a str, message: &'a str) -> KeyResponse<'a> {
-    KeyResponse { result: true, message, keys: Some(keys.to_vec()), primary_key }
+    KeyResponse {
+        result: true,
+        message,
+        keys: Some(keys.to_vec()),
+        primary_key,
+    }
 }
 
 /// Differs from Serf, where every member except `b` removes the key and can no longer decrypt messages from `b`.
@@ -472,8 +676,16 @@ fn a_key_that_a_live_member_encrypts_with_is_not_removed() {
     // An old Serf release does not name the primary key, but lists it first.
     for primary in [other, ""] {
         let (mut bench, _, key) = with_two_keys();
-        look_first(&mut bench, &KeyCommand::Remove(key), Some(&ring(&[other, used], primary, "")));
-        check_refused(&mut bench, "1/2 nodes reported failure", "removing the primary key is not allowed");
+        look_first(
+            &mut bench,
+            &KeyCommand::Remove(key),
+            Some(&ring(&[other, used], primary, "")),
+        );
+        check_refused(
+            &mut bench,
+            "1/2 nodes reported failure",
+            "removing the primary key is not allowed",
+        );
     }
 }
 
@@ -491,7 +703,11 @@ fn with_a_silent_member_no_key_is_removed_or_used() {
 #[test]
 fn a_key_missing_from_a_truncated_list_cannot_become_primary() {
     let texts = [7, 8].map(|byte| Key::new(&[byte; 16]).unwrap().to_base64());
-    let cut = ring(&[&texts[0]], &texts[0], "truncated key list response, showing first 1 of 30 keys");
+    let cut = ring(
+        &[&texts[0]],
+        &texts[0],
+        "truncated key list response, showing first 1 of 30 keys",
+    );
     let (mut bench, _, key) = with_two_keys();
     look_first(&mut bench, &KeyCommand::Use(key), Some(&cut));
     check_refused(&mut bench, "1/2 nodes reported failure", "truncated");
@@ -506,10 +722,20 @@ fn a_key_missing_from_a_truncated_list_cannot_become_primary() {
 fn check_goes_on(bench: &mut Bench) {
     let query = asked(bench);
     let mut body = Vec::new();
-    SerfMessage::KeyResponse(KeyResponse { result: true, ..KeyResponse::default() }).encode(&mut body);
+    SerfMessage::KeyResponse(KeyResponse {
+        result: true,
+        ..KeyResponse::default()
+    })
+    .encode(&mut body);
     answer(bench, query, 0, Some(&body));
-    let Some((_, Outcome::Keys(report))) = bench.done.first() else { panic!("{:?}", bench.done) };
-    assert_eq!((report.result(), report.responses), (Ok(()), 2), "{report:?}");
+    let Some((_, Outcome::Keys(report))) = bench.done.first() else {
+        panic!("{:?}", bench.done)
+    };
+    assert_eq!(
+        (report.result(), report.responses),
+        (Ok(()), 2),
+        "{report:?}"
+    );
 }
 
 #[test]
@@ -528,19 +754,33 @@ fn responses_from_unknown_names_are_limited() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.take_gossip();
-    bench.node.query(bench.now, "q", b"", &QueryParams::default()).unwrap();
+    bench
+        .node
+        .query(bench.now, "q", b"", &QueryParams::default())
+        .unwrap();
     bench.collect();
     let (ltime, id) = asked(&mut bench);
     for at in 0..200 {
         let from = format!("invented-{at}");
         let mut message = Vec::new();
-        SerfMessage::QueryResponse(QueryResponse { ltime, id, from: &from, flags: 0, payload: None })
-            .encode(&mut message);
+        SerfMessage::QueryResponse(QueryResponse {
+            ltime,
+            id,
+            from: &from,
+            flags: 0,
+            payload: None,
+        })
+        .encode(&mut message);
         bench.tell(&user(&message));
     }
     let taken = 64 + 2 * 2;
     assert_eq!(bench.replies.len(), taken);
-    assert_eq!(bench.node.counters().query_responses_over_limit, 200 - taken as u64);
+    assert_eq!(
+        bench.node.counters().query_responses_over_limit,
+        200 - taken as u64
+    );
     answer(&mut bench, (ltime, id), 0, Some(b"here"));
-    assert!(matches!(bench.replies.last(), Some((_, QueryReply::Response { from, .. })) if &**from == "b"));
+    assert!(
+        matches!(bench.replies.last(), Some((_, QueryReply::Response { from, .. })) if &**from == "b")
+    );
 }

@@ -13,18 +13,30 @@ const FACTOR_MAX: u32 = 10_000;
 fn problems(change: impl Fn(&mut Config)) -> Vec<&'static str> {
     let mut config = Config::lan("a", addr_of(1));
     change(&mut config);
-    config.validate().err().unwrap_or_default().into_iter().map(|problem| problem.field).collect()
+    config
+        .validate()
+        .err()
+        .unwrap_or_default()
+        .into_iter()
+        .map(|problem| problem.field)
+        .collect()
 }
 
 #[test]
 fn numbers_that_no_cluster_needs_are_refused() {
     assert_eq!(problems(|_config| {}), [""; 0]);
-    assert_eq!(problems(|config| config.gossip_nodes = usize::MAX), ["gossip_nodes"]);
+    assert_eq!(
+        problems(|config| config.gossip_nodes = usize::MAX),
+        ["gossip_nodes"]
+    );
     assert_eq!(
         problems(|config| config.suspicion_max_timeout_mult = FACTOR_MAX + 1),
         ["suspicion_max_timeout_mult"]
     );
-    assert_eq!(problems(|config| config.reconnect_interval = Duration::MAX), ["reconnect_interval"]);
+    assert_eq!(
+        problems(|config| config.reconnect_interval = Duration::MAX),
+        ["reconnect_interval"]
+    );
 }
 
 /// All durations and factors are at their maximum, except that the probe and gossip intervals may be short.

@@ -12,7 +12,13 @@ use super::support::{Bench, VERSIONS, addr_of, alive, dead, ms, suspect, user};
 
 /// Node `a` with `others` other members, the first of which is `b`.
 fn among(others: usize, detector: Detector) -> Bench {
-    knowing(Config { detector, ..prober() }, &vec![VERSIONS; others])
+    knowing(
+        Config {
+            detector,
+            ..prober()
+        },
+        &vec![VERSIONS; others],
+    )
 }
 
 fn complaint(of: &str, by: &str) -> Vec<u8> {
@@ -20,13 +26,22 @@ fn complaint(of: &str, by: &str) -> Vec<u8> {
 }
 
 fn view(bench: &Bench, name: &str) -> (Option<Status>, State) {
-    let member = bench.node.members().find(|member| &*member.name == name).unwrap();
+    let member = bench
+        .node
+        .members()
+        .find(|member| &*member.name == name)
+        .unwrap();
     (Some(member.status), member.state)
 }
 
 /// Acknowledges each ping after `late`. A ping to `b` is acknowledged only if `answers` returns true for its number.
 /// Returns the complaints that were gossiped meanwhile.
-fn run(bench: &mut Bench, span: Duration, late: Duration, answers: impl FnMut(usize) -> bool) -> usize {
+fn run(
+    bench: &mut Bench,
+    span: Duration,
+    late: Duration,
+    answers: impl FnMut(usize) -> bool,
+) -> usize {
     run_with(bench, &[addr_of(2)], span, late, answers)
 }
 
@@ -55,7 +70,10 @@ fn run_with(
                 _ => {}
             }
         }
-        for (_, seq) in waiting.extract_if(.., |(due, _)| *due <= bench.now).collect::<Vec<_>>() {
+        for (_, seq) in waiting
+            .extract_if(.., |(due, _)| *due <= bench.now)
+            .collect::<Vec<_>>()
+        {
             bench.tell(&ack(seq));
         }
         let told = bench.take_gossip();
@@ -92,7 +110,11 @@ fn five_complaints_fail_a_member_despite_its_refutation() {
         bench.tell(&complaint("b", "b"));
         bench.tell(&complaint("b", "nobody"));
         let wanted = if fails { Status::Failed } else { Status::Alive };
-        assert_eq!(view(&bench, "b").0, Some(Status::Alive), "{case}: this node has run no trial");
+        assert_eq!(
+            view(&bench, "b").0,
+            Some(Status::Alive),
+            "{case}: this node has run no trial"
+        );
         run(&mut bench, TRIED, AT_ONCE, |ping| ping % 5 >= 3);
         assert_eq!(view(&bench, "b").0, Some(wanted), "{case}");
         let failed = bench.events.iter().find_map(|event| match event {
@@ -100,19 +122,33 @@ fn five_complaints_fail_a_member_despite_its_refutation() {
             _ => None,
         });
         if fails {
-            let Some(Cause::Unsteady { by }) = failed else { panic!("{case}: {failed:?}") };
+            let Some(Cause::Unsteady { by }) = failed else {
+                panic!("{case}: {failed:?}")
+            };
             assert_eq!(by.len(), complainers, "{case}");
         } else {
             assert_eq!(failed, None, "{case}");
         }
         bench.clear();
         bench.tell(&alive("b", 2, addr_of(2)));
-        assert_eq!(view(&bench, "b").0, Some(wanted), "{case}: a refutation alone changes nothing");
+        assert_eq!(
+            view(&bench, "b").0,
+            Some(wanted),
+            "{case}: a refutation alone changes nothing"
+        );
         run(&mut bench, ms(52_000), AT_ONCE, |_| true);
-        assert_eq!(view(&bench, "b").0, Some(wanted), "{case}: the status holds for sixty seconds");
+        assert_eq!(
+            view(&bench, "b").0,
+            Some(wanted),
+            "{case}: the status holds for sixty seconds"
+        );
         run(&mut bench, ms(10_000), AT_ONCE, |_| true);
         assert_eq!(view(&bench, "b").0, Some(Status::Alive), "{case}");
-        let back = bench.take_events().iter().filter(|event| *event == "join:b").count();
+        let back = bench
+            .take_events()
+            .iter()
+            .filter(|event| *event == "join:b")
+            .count();
         assert_eq!(back, usize::from(fails), "{case}");
     }
 }
@@ -126,7 +162,11 @@ fn two_lost_local_pings_confirm_eight_complaints() {
             bench.tell(&complaint("b", by));
         }
         run(&mut bench, TRIED, AT_ONCE, |ping| ping % 5 >= lost);
-        assert_eq!(view(&bench, "b").0, Some(Status::Alive), "seven, and {lost} lost");
+        assert_eq!(
+            view(&bench, "b").0,
+            Some(Status::Alive),
+            "seven, and {lost} lost"
+        );
         bench.tell(&complaint("b", "j"));
         let wanted = if fails { Status::Failed } else { Status::Alive };
         assert_eq!(view(&bench, "b").0, Some(wanted), "eight, and {lost} lost");
@@ -143,7 +183,12 @@ fn an_unsteady_member_that_is_force_left_comes_back() {
     run(&mut bench, TRIED, AT_ONCE, |ping| ping % 5 >= 3);
     assert_eq!(view(&bench, "b"), (Some(Status::Failed), State::Alive));
     let mut leave = Vec::new();
-    SerfMessage::Leave(Leave { ltime: 50, node: "b", prune: false }).encode(&mut leave);
+    SerfMessage::Leave(Leave {
+        ltime: 50,
+        node: "b",
+        prune: false,
+    })
+    .encode(&mut leave);
     bench.tell(&user(&leave));
     assert_eq!(view(&bench, "b"), (Some(Status::Left), State::Alive));
     run(&mut bench, ms(3_000), AT_ONCE, |_| true);
@@ -152,7 +197,11 @@ fn an_unsteady_member_that_is_force_left_comes_back() {
         let mut join = Vec::new();
         SerfMessage::Join(Join { ltime, node: "b" }).encode(&mut join);
         bench.tell(&user(&join));
-        assert_eq!(view(&bench, "b"), (Some(status), State::Alive), "a join intent of {ltime}");
+        assert_eq!(
+            view(&bench, "b"),
+            (Some(status), State::Alive),
+            "a join intent of {ltime}"
+        );
     }
     assert_eq!(bench.take_events(), ["join:b"]);
 }
@@ -170,7 +219,11 @@ fn complaints_from_members_that_are_complained_about_are_ignored() {
         bench.tell(&complaint("b", by));
     }
     run(&mut bench, TRIED, AT_ONCE, |ping| ping % 5 >= 3);
-    assert_eq!(view(&bench, "b").0, Some(Status::Alive), "only four of seven count");
+    assert_eq!(
+        view(&bench, "b").0,
+        Some(Status::Alive),
+        "only four of seven count"
+    );
     bench.tell(&complaint("b", "j"));
     assert_eq!(view(&bench, "b").0, Some(Status::Failed));
 }
@@ -185,7 +238,11 @@ fn many_unsteady_members_are_blamed_on_the_network() {
     }
     let those: Vec<_> = (2..=6).map(addr_of).collect();
     run_with(&mut bench, &those, TRIED, AT_ONCE, |_| false);
-    assert_eq!(bench.node.stats().failed, 3, "at most a quarter of the thirteen members are failed");
+    assert_eq!(
+        bench.node.stats().failed,
+        3,
+        "at most a quarter of the thirteen members are failed"
+    );
 }
 
 /// Four of five pings lost, plus a sign of life, cause a complaint. Total silence does not, and a late ack is not a
@@ -202,10 +259,19 @@ fn only_a_live_member_that_loses_most_pings_draws_complaints() {
     for (case, late, answers, complains) in cases {
         for (detector, on) in [(Detector::steady(), true), (Detector::thane(), false)] {
             // Disable relays, which would mask the loss.
-            let config = Config { detector, indirect_checks: 0, tcp_pings: false, ..prober() };
+            let config = Config {
+                detector,
+                indirect_checks: 0,
+                tcp_pings: false,
+                ..prober()
+            };
             let mut bench = knowing(config, &[VERSIONS; 12]);
             let complaints = run(&mut bench, ms(40_000), late, answers);
-            assert_eq!(complaints > 0, complains && on, "{case}, {on}: {complaints}");
+            assert_eq!(
+                complaints > 0,
+                complains && on,
+                "{case}, {on}: {complaints}"
+            );
             assert!(complaints <= 2, "{case}: {complaints} in forty seconds");
         }
     }
@@ -216,7 +282,11 @@ fn only_a_live_member_that_loses_most_pings_draws_complaints() {
 #[test]
 fn a_member_that_sends_but_receives_nothing_draws_complaints() {
     for (from, complains) in [(addr_of(2), true), (addr_of(3), false)] {
-        let config = Config { detector: Detector::steady(), tcp_pings: false, ..prober() };
+        let config = Config {
+            detector: Detector::steady(),
+            tcp_pings: false,
+            ..prober()
+        };
         let mut bench = knowing(config, &[VERSIONS; 12]);
         bench.tell(&suspect("b", 1, "e"));
         bench.tell_from(from, &speech(from));
@@ -275,7 +345,11 @@ fn a_dead_member_is_judged_when_it_comes_back() {
             bench.tell(&complaint("b", by));
         }
         run(&mut bench, TRIED, AT_ONCE, |_| false);
-        assert_eq!(view(&bench, "b"), (Some(Status::Failed), State::Dead), "{case}");
+        assert_eq!(
+            view(&bench, "b"),
+            (Some(Status::Failed), State::Dead),
+            "{case}"
+        );
         assert_eq!(bench.node.counters().unsteady_verdicts, 0, "{case}");
         bench.clear();
         bench.tell(&alive("b", 2, addr_of(2)));
@@ -283,8 +357,16 @@ fn a_dead_member_is_judged_when_it_comes_back() {
         assert_eq!(view(&bench, "b"), (Some(wanted), State::Alive), "{case}");
         let told: &[&str] = if back { &["join:b"] } else { &[] };
         assert_eq!(bench.take_events(), told, "{case}");
-        assert_eq!(bench.node.counters().unsteady_verdicts, u64::from(!back), "{case}");
+        assert_eq!(
+            bench.node.counters().unsteady_verdicts,
+            u64::from(!back),
+            "{case}"
+        );
         run(&mut bench, ms(65_000), AT_ONCE, |_| true);
-        assert_eq!(view(&bench, "b"), (Some(Status::Alive), State::Alive), "{case}");
+        assert_eq!(
+            view(&bench, "b"),
+            (Some(Status::Alive), State::Alive),
+            "{case}"
+        );
     }
 }

@@ -13,7 +13,13 @@ fn with_heir(gap_ms: u64) -> Net {
         net.join(at, seed);
     }
     net.run(ms(10_000));
-    assert_eq!((net.nodes[0].node.stats().live, net.nodes[3].node.stats().live), (3, 2));
+    assert_eq!(
+        (
+            net.nodes[0].node.stats().live,
+            net.nodes[3].node.stats().live
+        ),
+        (3, 2)
+    );
     net.down.insert(2);
     net.run(ms(gap_ms));
     let heir = Config::lan("heir", net.addr(2));
@@ -26,7 +32,11 @@ fn with_heir(gap_ms: u64) -> Net {
 }
 
 fn names(net: &Net, at: usize) -> Vec<String> {
-    net.nodes[at].node.members().map(|member| member.name.to_string()).collect()
+    net.nodes[at]
+        .node
+        .members()
+        .map(|member| member.name.to_string())
+        .collect()
 }
 
 #[test]
@@ -35,12 +45,18 @@ fn a_failed_member_is_asked_for_its_name_before_state_is_exchanged() {
         let mut net = with_heir(gap_ms);
         // A member has an update to gossip while the dead member still receives gossip.
         let now = net.now;
-        net.nodes[1].node.set_tags(now, Tags::from([("role".to_owned(), "db".to_owned())])).unwrap();
+        net.nodes[1]
+            .node
+            .set_tags(now, Tags::from([("role".to_owned(), "db".to_owned())]))
+            .unwrap();
         net.run(ms(1_200_000));
         assert_eq!(names(&net, 0), ["n0", "n1", "n2"], "after {gap_ms} ms");
         assert_eq!(names(&net, 2), ["heir", "n3", "n4"], "after {gap_ms} ms");
         assert_eq!(net.status(0, "n2"), Some(Status::Failed));
-        assert!(net.nodes[2].noticed("ping_for_another"), "it was asked by name");
+        assert!(
+            net.nodes[2].noticed("ping_for_another"),
+            "it was asked by name"
+        );
     }
 }
 
@@ -59,9 +75,15 @@ fn the_new_owner_of_an_address_ignores_updates_for_the_previous_owner() {
     for wait_ms in [1_500, 2_000, 2_500, 3_000] {
         let mut net = with_heir(50);
         net.run(ms(wait_ms));
-        assert!(net.nodes[2].noticed("ping_for_another"), "somebody has pinged the former owner");
+        assert!(
+            net.nodes[2].noticed("ping_for_another"),
+            "somebody has pinged the former owner"
+        );
         let now = net.now;
-        net.nodes[1].node.set_tags(now, Tags::from([("role".to_owned(), "db".to_owned())])).unwrap();
+        net.nodes[1]
+            .node
+            .set_tags(now, Tags::from([("role".to_owned(), "db".to_owned())]))
+            .unwrap();
         net.run(ms(1_200_000));
         assert_eq!(names(&net, 0), ["n0", "n1", "n2"], "after {wait_ms} ms");
         assert_eq!(names(&net, 2), ["heir", "n3", "n4"], "after {wait_ms} ms");
@@ -71,8 +93,14 @@ fn the_new_owner_of_an_address_ignores_updates_for_the_previous_owner() {
 #[test]
 fn a_snapshot_leads_to_the_members_it_names_and_to_nobody_else_at_their_addresses() {
     let mut net = with_heir(20_000);
-    let known = |at: usize| Peer { name: format!("n{at}").into(), addr: net.addr(at) };
-    let restored = Restored { alive: vec![known(0), known(2)], ..Restored::default() };
+    let known = |at: usize| Peer {
+        name: format!("n{at}").into(),
+        addr: net.addr(at),
+    };
+    let restored = Restored {
+        alive: vec![known(0), known(2)],
+        ..Restored::default()
+    };
     let fresh = lan(1);
     net.nodes[1].node = Node::new(fresh, Seed::from(79), net.now).unwrap();
     let now = net.now;

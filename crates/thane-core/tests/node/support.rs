@@ -8,9 +8,12 @@ use bytes::Bytes;
 use serde_json::Value;
 use thane_core::layer::Layer;
 use thane_core::{
-    Config, Event, Node, Notice, OpId, Outcome, Output, QueryId, QueryReply, Seed, StopReason, StreamId, Time,
+    Config, Event, Node, Notice, OpId, Outcome, Output, QueryId, QueryReply, Seed, StopReason,
+    StreamId, Time,
 };
-use thane_wire::gossip::{Ack, Alive, Dead, Message, NodeState, NodeStateKind, Ping, Suspect, ip_bytes};
+use thane_wire::gossip::{
+    Ack, Alive, Dead, Message, NodeState, NodeStateKind, Ping, Suspect, ip_bytes,
+};
 use thane_wire::packet::{Checksum, Codec, CodecConfig};
 use thane_wire::stream::{PushPull, Role, StreamDecoder, StreamMessage};
 
@@ -32,7 +35,10 @@ pub(crate) fn addr_of(n: u8) -> SocketAddr {
 
 pub(crate) fn unhex(text: &str) -> Vec<u8> {
     assert_eq!(text.len() % 2, 0, "whole bytes");
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+    (0..text.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
+        .collect()
 }
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
@@ -44,7 +50,9 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 }
 
 pub(crate) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_else(|| panic!("{value} is not a string"))
+    value
+        .as_str()
+        .unwrap_or_else(|| panic!("{value} is not a string"))
 }
 
 /// A configuration with no background activity: probes are rare (their interval also sets how long suspicions last),
@@ -99,15 +107,29 @@ pub(crate) fn alive_with(
 }
 
 pub(crate) fn suspect(name: &str, incarnation: u32, from: &str) -> Vec<u8> {
-    encode(&Message::Suspect(Suspect { incarnation, node: name, from }))
+    encode(&Message::Suspect(Suspect {
+        incarnation,
+        node: name,
+        from,
+    }))
 }
 
 pub(crate) fn dead(name: &str, incarnation: u32, from: &str) -> Vec<u8> {
-    encode(&Message::Dead(Dead { incarnation, node: name, from }))
+    encode(&Message::Dead(Dead {
+        incarnation,
+        node: name,
+        from,
+    }))
 }
 
 pub(crate) fn ping(node: &str, seq: u32) -> Vec<u8> {
-    encode(&Message::Ping(Ping { seq, node, source_addr: &[], source_port: 0, source_node: "" }))
+    encode(&Message::Ping(Ping {
+        seq,
+        node,
+        source_addr: &[],
+        source_port: 0,
+        source_node: "",
+    }))
 }
 
 pub(crate) fn user(payload: &[u8]) -> Vec<u8> {
@@ -129,8 +151,16 @@ pub(crate) fn encode_record(
 ) -> Vec<u8> {
     let (ip, len) = ip_bytes(at.ip());
     let mut out = Vec::new();
-    NodeState { name, addr: &ip[..len], port: at.port(), meta: None, incarnation, state, versions }
-        .encode(&mut out);
+    NodeState {
+        name,
+        addr: &ip[..len],
+        port: at.port(),
+        meta: None,
+        incarnation,
+        state,
+        versions,
+    }
+    .encode(&mut out);
     out
 }
 
@@ -148,7 +178,11 @@ pub(crate) struct Row {
 /// Strips the payload from an ack, and leaves other messages unchanged.
 fn without_payload(message: Bytes) -> Bytes {
     match Message::decode(&message) {
-        Ok(Message::Ack(ack)) => encode(&Message::Ack(Ack { seq: ack.seq, payload: None })).into(),
+        Ok(Message::Ack(ack)) => encode(&Message::Ack(Ack {
+            seq: ack.seq,
+            payload: None,
+        }))
+        .into(),
         _ => message,
     }
 }
@@ -215,7 +249,9 @@ impl Bench {
             match output {
                 Output::Send { to, packet } => self.sent.push((to, packet)),
                 Output::Dial { stream, to, .. } => self.dials.push((stream, to)),
-                Output::Write { stream, bytes } => self.written.entry(stream).or_default().extend(bytes),
+                Output::Write { stream, bytes } => {
+                    self.written.entry(stream).or_default().extend(bytes)
+                }
                 Output::Close { stream } => {
                     self.closed.insert(stream);
                 }
@@ -225,8 +261,14 @@ impl Bench {
                 Output::Notice(notice) => self.notices.push(notice),
                 Output::Stop(reason) => self.stops.push(reason),
                 Output::LookUpSeeds => self.seed_lookups += 1,
-                Output::Told { what, .. } => self.told.push(String::from_utf8(what.to_vec()).unwrap()),
-                Output::Keep { layer, record, bytes } => self.keep.push((layer, record, bytes)),
+                Output::Told { what, .. } => {
+                    self.told.push(String::from_utf8(what.to_vec()).unwrap())
+                }
+                Output::Keep {
+                    layer,
+                    record,
+                    bytes,
+                } => self.keep.push((layer, record, bytes)),
                 other => panic!("unexpected output: {other:?}"),
             }
         }
@@ -259,7 +301,8 @@ impl Bench {
 
     /// Raw bytes as they would come from the network.
     pub(crate) fn packet(&mut self, from: SocketAddr, packet: &[u8]) {
-        self.node.handle_packet(self.now, from, Bytes::copy_from_slice(packet));
+        self.node
+            .handle_packet(self.now, from, Bytes::copy_from_slice(packet));
         self.collect();
     }
 
@@ -292,7 +335,12 @@ impl Bench {
         for (to, packet) in std::mem::take(&mut self.sent) {
             let opened = self.codec.open_packet(packet.into()).unwrap();
             assert_eq!(opened.dropped, [], "the node's own packets are valid");
-            messages.extend(opened.messages.into_iter().map(|message| (to, without_payload(message))));
+            messages.extend(
+                opened
+                    .messages
+                    .into_iter()
+                    .map(|message| (to, without_payload(message))),
+            );
         }
         messages
     }
@@ -302,20 +350,30 @@ impl Bench {
         let mut gossip = Vec::new();
         loop {
             let stats = self.node.stats();
-            if stats.membership_queue + stats.intent_queue + stats.event_queue + stats.query_queue == 0 {
+            if stats.membership_queue + stats.intent_queue + stats.event_queue + stats.query_queue
+                == 0
+            {
                 return gossip;
             }
             let before = std::mem::take(&mut self.sent);
             self.tell(&ping("", 99));
             let answer = self.take_messages();
             self.sent = before;
-            gossip.extend(answer.into_iter().map(|(_, message)| message).filter(|message| message[0] != 2));
+            gossip.extend(
+                answer
+                    .into_iter()
+                    .map(|(_, message)| message)
+                    .filter(|message| message[0] != 2),
+            );
         }
     }
 
     /// Feeds the node a complete inbound stream. Returns the node's response, if the node closed the stream.
     pub(crate) fn stream(&mut self, request: &[u8]) -> Option<Vec<u8>> {
-        let id = self.node.handle_stream_accepted(self.now, addr_of(201)).unwrap();
+        let id = self
+            .node
+            .handle_stream_accepted(self.now, addr_of(201))
+            .unwrap();
         self.node.handle_stream_data(self.now, id, request);
         self.collect();
         let reply = self.written.remove(&id).unwrap_or_default();
@@ -332,12 +390,26 @@ impl Bench {
         self.push_with(join, records, &[])
     }
 
-    pub(crate) fn push_with(&mut self, join: bool, records: &[Vec<u8>], user_state: &[u8]) -> PushPull {
+    pub(crate) fn push_with(
+        &mut self,
+        join: bool,
+        records: &[Vec<u8>],
+        user_state: &[u8],
+    ) -> PushPull {
         let mut request = Vec::new();
-        PushPull::encode(join, records.len(), &records.concat(), user_state, &mut request);
+        PushPull::encode(
+            join,
+            records.len(),
+            &records.concat(),
+            user_state,
+            &mut request,
+        );
         let sealed = self.codec.seal_stream(Role::Dialer, &request, [8; 12]);
         let reply = self.stream(&sealed).unwrap();
-        match StreamDecoder::new(Role::Dialer).push(&self.codec, &reply).unwrap() {
+        match StreamDecoder::new(Role::Dialer)
+            .push(&self.codec, &reply)
+            .unwrap()
+        {
             Some(StreamMessage::PushPull(state)) => state,
             other => panic!("expected a push/pull, but got {other:?}"),
         }

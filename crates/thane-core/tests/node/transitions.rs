@@ -60,15 +60,26 @@ struct Installed {
 
 impl Delegate for Installed {
     fn admit_member(&self, member: &Candidate<'_>) -> Result<(), Veto> {
-        if self.alive_veto.as_deref() == Some(member.name) { Err(Veto::new("no")) } else { Ok(()) }
+        if self.alive_veto.as_deref() == Some(member.name) {
+            Err(Veto::new("no"))
+        } else {
+            Ok(())
+        }
     }
 
     fn admit_merge(&self, _: &[Candidate<'_>]) -> Result<(), Veto> {
-        if self.merge_veto { Err(Veto::new("no")) } else { Ok(()) }
+        if self.merge_veto {
+            Err(Veto::new("no"))
+        } else {
+            Ok(())
+        }
     }
 
     fn name_conflict(&self, holder: &Member, claimant: &Candidate<'_>) {
-        let conflict = format!("{} existing={} other={}", holder.name, holder.addr, claimant.addr);
+        let conflict = format!(
+            "{} existing={} other={}",
+            holder.name, holder.addr, claimant.addr
+        );
         self.conflicts.lock().unwrap().push(conflict);
     }
 }
@@ -82,21 +93,29 @@ fn installed(row: &Value) -> Option<Arc<Installed>> {
         conflicts: Mutex::default(),
     };
     let is_asked = installed.alive_veto.is_some() || installed.merge_veto;
-    let is_told = row["after"]["conflicts"].as_array().is_some_and(|told| !told.is_empty());
+    let is_told = row["after"]["conflicts"]
+        .as_array()
+        .is_some_and(|told| !told.is_empty());
     (is_asked || is_told).then(|| Arc::new(installed))
 }
 
 /// Replaces a message's version bytes with the values of a node that runs Serf.
 fn with_serf(hexed: &str) -> String {
-    ["010502", "010503", "010403", "010509"].iter().fold(hexed.to_owned(), |hexed, core| {
-        hexed.replace(&format!("a356736ea6{core}000000"), &format!("a356736ea6{core}020502"))
-    })
+    ["010502", "010503", "010403", "010509"]
+        .iter()
+        .fold(hexed.to_owned(), |hexed, core| {
+            hexed.replace(
+                &format!("a356736ea6{core}000000"),
+                &format!("a356736ea6{core}020502"),
+            )
+        })
 }
 
 fn set_up(row: &Value, installed: Option<&Arc<Installed>>) -> Bench {
     let wanted = &row["node_config"];
     let mut config = Config {
-        delegate: installed.map(|installed| Arc::<Installed>::clone(installed) as Arc<dyn Delegate>),
+        delegate: installed
+            .map(|installed| Arc::<Installed>::clone(installed) as Arc<dyn Delegate>),
         retransmit_mult: 1,
         protocol: 2,
         abilities: Capabilities::NONE,
@@ -139,10 +158,17 @@ fn after(bench: &mut Bench) -> Value {
         .into_iter()
         // memberlist has one event for both failing and leaving, and no events for suspicion or refutation.
         .filter(|event| !event.starts_with("suspect:") && !event.starts_with("refute:"))
-        .map(|event| event.replace("failed:", "leave:").replace("left:", "leave:"))
+        .map(|event| {
+            event
+                .replace("failed:", "leave:")
+                .replace("left:", "leave:")
+        })
         .collect();
-    let mut queue: Vec<Value> =
-        bench.take_gossip().iter().filter_map(|message| queued(&Message::decode(message).unwrap())).collect();
+    let mut queue: Vec<Value> = bench
+        .take_gossip()
+        .iter()
+        .filter_map(|message| queued(&Message::decode(message).unwrap()))
+        .collect();
     queue.sort_by_key(Value::to_string);
     let state: BTreeMap<String, Value> = bench
         .table()
@@ -218,7 +244,8 @@ fn recorded(row: &Value) -> Value {
 
 #[test]
 fn every_recorded_transition_matches() {
-    let all: Value = serde_json::from_str(include_str!("../vectors/gossip/transitions.json")).unwrap();
+    let all: Value =
+        serde_json::from_str(include_str!("../vectors/gossip/transitions.json")).unwrap();
     let rows = all["transitions"].as_array().unwrap();
     assert_eq!(rows.len(), 281);
     let mut wrong = Vec::new();
@@ -253,7 +280,12 @@ fn every_recorded_transition_matches() {
             wrong.push(format!("{id}\n   want {wanted}\n   got  {got}"));
         }
     }
-    assert!(wrong.is_empty(), "{} rows differ:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} rows differ:\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
     assert_eq!(different, 12, "every listed difference has its row");
     let cases = rows.len();
     let same = rows.len() - different;
@@ -263,16 +295,23 @@ fn every_recorded_transition_matches() {
 /// Announcements that Thane rejects, regardless of the order of their bytes.
 #[test]
 fn versions_that_do_not_fit_are_not_admitted() {
-    for versions in
-        [&[][..], &[1, 5, 9, 2, 5, 5], &[1, 5, 2, 3, 4, 4], &[0, 0, 0, 0, 0, 0], &[1, 5, 2, 2, 5, 6]]
-    {
+    for versions in [
+        &[][..],
+        &[1, 5, 9, 2, 5, 5],
+        &[1, 5, 2, 3, 4, 4],
+        &[0, 0, 0, 0, 0, 0],
+        &[1, 5, 2, 2, 5, 6],
+    ] {
         let mut bench = Bench::new(quiet("node-a", addr_of(1)));
         bench.tell(&alive_with("node-b", 1, addr_of(2), b"", versions));
         assert_eq!(bench.node.members().count(), 1, "{versions:?}");
         assert_eq!(bench.node.counters().members_refused, 1, "{versions:?}");
         let record = encode_record("node-c", 1, addr_of(3), NodeStateKind::Alive, &VERSIONS);
         bench.push(true, &[record]);
-        assert!(bench.node.member("node-c").is_some(), "a join still succeeds after {versions:?}");
+        assert!(
+            bench.node.member("node-c").is_some(),
+            "a join still succeeds after {versions:?}"
+        );
     }
 }
 
@@ -287,7 +326,11 @@ fn a_member_that_comes_back_elsewhere_with_an_old_number_is_asked_to_refute() {
     bench.tell(&alive("node-b", 1, addr_of(22)));
     bench.tell(&alive("node-b", 1, addr_of(22)));
     let told = bench.take_messages();
-    assert_eq!(told, [(addr_of(22), dead("node-b", 5, "node-a").into())], "once per interval");
+    assert_eq!(
+        told,
+        [(addr_of(22), dead("node-b", 5, "node-a").into())],
+        "once per interval"
+    );
     bench.tell(&alive("node-b", 6, addr_of(22)));
     assert_eq!(bench.take_events(), ["join:node-b"]);
     assert_eq!(bench.node.member("node-b").unwrap().addr, addr_of(22));

@@ -38,20 +38,37 @@ impl AccessSettings {
     pub(super) fn read(config: &Layer) -> anyhow::Result<Self> {
         let is_enforced = config.bool("acl");
         let decode = |text: &String| {
-            Record::decode(&base64_key::decode(text).ok()?).ok().filter(Record::has_valid_signature)
+            Record::decode(&base64_key::decode(text).ok()?)
+                .ok()
+                .filter(Record::has_valid_signature)
         };
-        let Some(records) = config.list("operator_records").iter().map(decode).collect::<Option<Vec<_>>>()
+        let Some(records) = config
+            .list("operator_records")
+            .iter()
+            .map(decode)
+            .collect::<Option<Vec<_>>>()
         else {
-            bail!("Invalid operator_records: a record is damaged; copy the file from 'thane init' again");
+            bail!(
+                "Invalid operator_records: a record is damaged; copy the file from 'thane init' again"
+            );
         };
         let required = [
-            ("operator_public_keys", !config.list("operator_public_keys").is_empty()),
+            (
+                "operator_public_keys",
+                !config.list("operator_public_keys").is_empty(),
+            ),
             ("data_dir", config.text("data_dir").is_some()),
         ];
-        let missing: Vec<_> =
-            required.into_iter().filter(|(_, is_set)| !is_set).map(|(key, _)| key).collect();
+        let missing: Vec<_> = required
+            .into_iter()
+            .filter(|(_, is_set)| !is_set)
+            .map(|(key, _)| key)
+            .collect();
         if is_enforced && !missing.is_empty() {
-            bail!("Error: acl requires operator_public_keys and data_dir; set {}", missing.join(" and "));
+            bail!(
+                "Error: acl requires operator_public_keys and data_dir; set {}",
+                missing.join(" and ")
+            );
         }
         Ok(Self {
             is_enforced,
@@ -63,11 +80,17 @@ impl AccessSettings {
     }
 
     pub(super) const fn enforcement(&self) -> Enforcement {
-        if self.is_enforced { Enforcement::Enforced } else { Enforcement::Open }
+        if self.is_enforced {
+            Enforcement::Enforced
+        } else {
+            Enforcement::Open
+        }
     }
 
     async fn open_audit_log(&self) -> anyhow::Result<Option<Arc<AuditLog>>> {
-        let Some(path) = self.audit_log.clone() else { return Ok(None) };
+        let Some(path) = self.audit_log.clone() else {
+            return Ok(None);
+        };
         let failed = format!("Error opening the audit log {}", path.display());
         match timeout(DISK_TIMEOUT, spawn_blocking(move || AuditLog::open(&path))).await {
             Ok(Ok(Ok(log))) => Ok(Some(Arc::new(log))),
@@ -116,21 +139,33 @@ impl AccessControl {
         root_token: Option<&str>,
         node: &Node,
     ) -> anyhow::Result<Self> {
-        let access = settings
-            .is_enforced
-            .then(|| node.access().ok_or_else(|| anyhow!("Error: acl requires operator_public_keys")));
+        let access = settings.is_enforced.then(|| {
+            node.access()
+                .ok_or_else(|| anyhow!("Error: acl requires operator_public_keys"))
+        });
         if let Some(access) = node.access() {
             // After the operator key has been replaced, the cluster has these records with a new signature.
             let known = access.snapshot();
-            let trusted: Vec<_> =
-                settings.records.iter().filter(|record| known.trusts(record)).cloned().collect();
+            let trusted: Vec<_> = settings
+                .records
+                .iter()
+                .filter(|record| known.trusts(record))
+                .cloned()
+                .collect();
             access.preload(&trusted).await?;
         }
         let audit_log = settings.open_audit_log().await?;
-        let authorizer =
-            Authorizer::new(access.transpose()?, settings.for_authorizer(root_token, audit_log.clone()));
-        node.services().prepared_queries().set_authorizer(&authorizer);
-        Ok(Self { authorizer, audit_log })
+        let authorizer = Authorizer::new(
+            access.transpose()?,
+            settings.for_authorizer(root_token, audit_log.clone()),
+        );
+        node.services()
+            .prepared_queries()
+            .set_authorizer(&authorizer);
+        Ok(Self {
+            authorizer,
+            audit_log,
+        })
     }
 
     /// Applies new settings and reopens the audit log. Returns a message for each setting that keeps its old value.
@@ -149,11 +184,13 @@ impl AccessControl {
         let current = self.authorizer.settings();
         if root_token.is_none() && current.root_token.is_some() {
             warnings.push(
-                "Warning: rpc_auth is no longer set; the old token stays in use until a restart".to_owned(),
+                "Warning: rpc_auth is no longer set; the old token stays in use until a restart"
+                    .to_owned(),
             );
         }
         let root_token = root_token.or(current.root_token.as_deref());
-        self.authorizer.reconfigure(settings.for_authorizer(root_token, self.audit_log.clone()));
+        self.authorizer
+            .reconfigure(settings.for_authorizer(root_token, self.audit_log.clone()));
         warnings
     }
 

@@ -21,9 +21,13 @@ async fn resolve(text: &str) -> anyhow::Result<SocketAddr> {
     if host.is_empty() {
         return Ok(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port));
     }
-    let found = thane::look_up(host, port).await.map_err(anyhow::Error::msg)?;
+    let found = thane::look_up(host, port)
+        .await
+        .map_err(anyhow::Error::msg)?;
     let ipv4 = found.iter().find(|addr| addr.is_ipv4());
-    ipv4.or(found.first()).copied().ok_or_else(|| anyhow!("lookup {host}: no such host"))
+    ipv4.or(found.first())
+        .copied()
+        .ok_or_else(|| anyhow!("lookup {host}: no such host"))
 }
 
 /// Like [`resolve`], but the host may also name a network or an interface on which this machine has an address.
@@ -33,7 +37,10 @@ async fn resolve(text: &str) -> anyhow::Result<SocketAddr> {
 pub(super) async fn resolve_own(text: &str) -> anyhow::Result<SocketAddr> {
     let (host, port) = hostport::split(text)?;
     match thane::machine_ip(host).map_err(anyhow::Error::msg)? {
-        Some(ip) => Ok(SocketAddr::new(ip, port.map_or(Ok(DEFAULT_PORT), hostport::port)?)),
+        Some(ip) => Ok(SocketAddr::new(
+            ip,
+            port.map_or(Ok(DEFAULT_PORT), hostport::port)?,
+        )),
         None => resolve(text).await,
     }
 }
@@ -54,8 +61,12 @@ pub(super) fn for_node(text: &str, resolved: SocketAddr) -> String {
 ///
 /// # Errors
 /// Serf's message, if the interface has no suitable address.
-pub(super) fn on_interface(interface: &str, bind: SocketAddr) -> anyhow::Result<(SocketAddr, bool)> {
-    let own = addresses_of(interface).map_err(|reason| anyhow!("Invalid network interface: {reason}"))?;
+pub(super) fn on_interface(
+    interface: &str,
+    bind: SocketAddr,
+) -> anyhow::Result<(SocketAddr, bool)> {
+    let own =
+        addresses_of(interface).map_err(|reason| anyhow!("Invalid network interface: {reason}"))?;
     if own.is_empty() {
         bail!(
             "Interface '{interface}' has no addresses; assign one, or choose a different interface with -iface"
@@ -70,11 +81,16 @@ pub(super) fn on_interface(interface: &str, bind: SocketAddr) -> anyhow::Result<
 /// Go's message for an unknown interface, followed by the names of the existing interfaces.
 pub(super) fn addresses_of(interface: &str) -> anyhow::Result<Vec<IpAddr>> {
     let all = interfaces::addresses()?;
-    let on_it = all.iter().filter(|addr| interfaces::is_on(&addr.name, interface));
+    let on_it = all
+        .iter()
+        .filter(|addr| interfaces::is_on(&addr.name, interface));
     let own: Vec<IpAddr> = on_it.map(if_addrs::Interface::ip).collect();
     // The system lists only interfaces with an address.
     if own.is_empty() && !interfaces::exists(interface) {
-        let names: BTreeSet<&str> = all.iter().map(|addr| interfaces::device(&addr.name)).collect();
+        let names: BTreeSet<&str> = all
+            .iter()
+            .map(|addr| interfaces::device(&addr.name))
+            .collect();
         let names = Vec::from_iter(names).join(", ");
         bail!("route ip+net: no such network interface; '{interface}' is not one of {names}");
     }
@@ -108,7 +124,11 @@ fn choose(interface: &str, own: &[IpAddr], bind: SocketAddr) -> anyhow::Result<(
 }
 
 fn listed(addresses: &[IpAddr]) -> String {
-    addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(", ")
+    addresses
+        .iter()
+        .map(IpAddr::to_string)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 #[cfg(test)]
@@ -133,17 +153,31 @@ mod tests {
             ("127.0.0.1:99999", Err("address 99999: invalid port")),
             ("::1", Err("address ::1: too many colons in address")),
         ] {
-            let expected = expected.map(|addr| addr.parse().unwrap()).map_err(str::to_owned);
-            assert_eq!(resolve(text).await.map_err(|error| error.to_string()), expected, "{text}");
+            let expected = expected
+                .map(|addr| addr.parse().unwrap())
+                .map_err(str::to_owned);
+            assert_eq!(
+                resolve(text).await.map_err(|error| error.to_string()),
+                expected,
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn an_interface_chooses_for_a_wildcard_and_checks_an_address() {
-        let own: Vec<IpAddr> = ["169.254.0.9", "10.0.0.5", "fe80::1"].map(|ip| ip.parse().unwrap()).to_vec();
+        let own: Vec<IpAddr> = ["169.254.0.9", "10.0.0.5", "fe80::1"]
+            .map(|ip| ip.parse().unwrap())
+            .to_vec();
         let chosen = |bind: &str| choose("v0", &own, bind.parse().unwrap());
-        assert_eq!(chosen("0.0.0.0:7999").unwrap(), ("10.0.0.5:7999".parse().unwrap(), true));
-        assert_eq!(chosen("10.0.0.5:1").unwrap(), ("10.0.0.5:1".parse().unwrap(), false));
+        assert_eq!(
+            chosen("0.0.0.0:7999").unwrap(),
+            ("10.0.0.5:7999".parse().unwrap(), true)
+        );
+        assert_eq!(
+            chosen("10.0.0.5:1").unwrap(),
+            ("10.0.0.5:1".parse().unwrap(), false)
+        );
         assert_eq!(
             chosen("127.0.0.1:1").unwrap_err().to_string(),
             "Interface 'v0' has no '127.0.0.1' address; -bind must be one of its addresses: 169.254.0.9, 10.0.0.5, fe80::1"

@@ -10,12 +10,18 @@ pub(super) struct Row {
 
 impl Row {
     pub(super) fn new(label: &'static str, value: impl Into<String>) -> Self {
-        Self { label, value: value.into() }
+        Self {
+            label,
+            value: value.into(),
+        }
     }
 
     /// Creates a row with a quoted value.
     pub(super) fn quoted(label: &'static str, value: impl std::fmt::Display) -> Self {
-        Self { label, value: format!("'{value}'") }
+        Self {
+            label,
+            value: format!("'{value}'"),
+        }
     }
 }
 
@@ -27,7 +33,11 @@ const NOT_ALIGNED: &str = "Advertise addr";
 
 pub(super) fn show(console: &Console, rows: &[Row]) {
     for row in rows {
-        let width = if row.label == NOT_ALIGNED { 0 } else { LABEL_WIDTH };
+        let width = if row.label == NOT_ALIGNED {
+            0
+        } else {
+            LABEL_WIDTH
+        };
         console.info(&format!("{:>width$}: {}", row.label, row.value));
     }
 }

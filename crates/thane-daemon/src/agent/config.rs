@@ -63,13 +63,18 @@ pub(super) fn add_flags(set: FlagSet) -> FlagSet {
             "Start from settings for development: loopback only, HTTP and the web UI on port 8500, DNS on port 8600, this \
              agent as the only voter, and a temporary data directory.",
         );
-    let mut flags: Vec<_> = KEYS.iter().filter_map(|key| Some((key, key.flag?))).collect();
+    let mut flags: Vec<_> = KEYS
+        .iter()
+        .filter_map(|key| Some((key, key.flag?)))
+        .collect();
     flags.sort_by_key(|(_, flag)| flag.topic);
     let set = flags.into_iter().fold(set, |set, (key, flag)| {
         let set = set.section(flag.topic.heading());
         match (key.kind, flag.form) {
             (Kind::List, _) | (Kind::Map, Form::Pairs) => set.list(flag.name, key.help),
-            (Kind::Bool, _) | (Kind::Switch, Form::Opposite) => set.bool(flag.name, false, key.help),
+            (Kind::Bool, _) | (Kind::Switch, Form::Opposite) => {
+                set.bool(flag.name, false, key.help)
+            }
             (Kind::Int | Kind::PositiveInt, _) => set.int(flag.name, 0, key.help),
             _ => set.string(flag.name, key.default, key.help),
         }
@@ -95,7 +100,9 @@ pub(super) fn read(given: &Parsed) -> anyhow::Result<(Layer, Specs)> {
     config.merge(flags);
     config.origins.clear();
     if is_dev && config.list("voters").is_empty() && config.list("order_voters").is_empty() {
-        let name = config.text("node_name").map_or_else(host::name, str::to_owned);
+        let name = config
+            .text("node_name")
+            .map_or_else(host::name, str::to_owned);
         config.set("voters", Setting::List(vec![name]));
     }
     if is_dev && config.text("kv").or(config.text("http_kv")).is_none() {
@@ -122,7 +129,10 @@ fn dev_defaults() -> Layer {
     for (name, value) in dev::DEFAULTS {
         layer.set(name, Setting::Text(value.to_owned()));
     }
-    layer.set("data_dir", Setting::Text(dev::DATA_DIR.display().to_string()));
+    layer.set(
+        "data_dir",
+        Setting::Text(dev::DATA_DIR.display().to_string()),
+    );
     layer.set("leave_on_terminate", Setting::Bool(true));
     layer
 }
@@ -149,7 +159,10 @@ fn from_flags(given: &Parsed) -> anyhow::Result<Layer> {
             (Kind::Duration, _) => match given.string(flag.name) {
                 "" => continue,
                 text => Setting::Duration(parse_duration(text).map_err(|reason| {
-                    anyhow!("Error: {reason}; write -{} with a unit, such as 30s or 1m30s", flag.name)
+                    anyhow!(
+                        "Error: {reason}; write -{} with a unit, such as 30s or 1m30s",
+                        flag.name
+                    )
                 })?),
             },
             (Kind::Text | Kind::Addresses | Kind::Secret, _) => {
@@ -162,11 +175,17 @@ fn from_flags(given: &Parsed) -> anyhow::Result<Layer> {
 }
 
 fn pairs(given: &Parsed, flag: &str) -> anyhow::Result<BTreeMap<String, String>> {
-    let pairs = given.tags(flag).map_err(|invalid| anyhow!("{invalid}; write KEY=VALUE"))?;
+    let pairs = given
+        .tags(flag)
+        .map_err(|invalid| anyhow!("{invalid}; write KEY=VALUE"))?;
     for (name, value) in &pairs {
         if let Some(secret) = decode::secret_tag(name, &Value::Text(value.clone())) {
-            let own_flag = keys::key(secret).flag.map_or(secret.to_owned(), |flag| format!("-{}", flag.name));
-            bail!("Error: -{flag} {name}=... sets a tag, which is visible to all members; write {own_flag}");
+            let own_flag = keys::key(secret)
+                .flag
+                .map_or(secret.to_owned(), |flag| format!("-{}", flag.name));
+            bail!(
+                "Error: -{flag} {name}=... sets a tag, which is visible to all members; write {own_flag}"
+            );
         }
     }
     Ok(pairs)
@@ -179,9 +198,10 @@ fn pairs(given: &Parsed, flag: &str) -> anyhow::Result<BTreeMap<String, String>>
 pub(super) fn text_map(file: &[u8]) -> anyhow::Result<BTreeMap<String, String>> {
     match only_value(file)? {
         Value::Null => Ok(BTreeMap::new()),
-        Value::Map(entries) => {
-            entries.into_iter().map(|entry| Ok((entry.name, text_of(entry.tree.value)?))).collect()
-        }
+        Value::Map(entries) => entries
+            .into_iter()
+            .map(|entry| Ok((entry.name, text_of(entry.tree.value)?)))
+            .collect(),
         other => Err(cannot_be(&other, "map[string]string")),
     }
 }
@@ -193,7 +213,10 @@ pub(super) fn text_map(file: &[u8]) -> anyhow::Result<BTreeMap<String, String>> 
 pub(super) fn text_list(file: &[u8]) -> anyhow::Result<Vec<String>> {
     match only_value(file)? {
         Value::Null => Ok(Vec::new()),
-        Value::List(elements) => elements.into_iter().map(|element| text_of(element.value)).collect(),
+        Value::List(elements) => elements
+            .into_iter()
+            .map(|element| text_of(element.value))
+            .collect(),
         other => Err(cannot_be(&other, "[]string")),
     }
 }
@@ -207,7 +230,10 @@ fn only_value(file: &[u8]) -> anyhow::Result<Value> {
         Err(json::Fault::Syntax { message, at }) => {
             let (line, column) = position(text.as_bytes(), at);
             let remedy = hint::remedy(text, at, &message).map(|remedy| format!(": {remedy}"));
-            Err(anyhow!("{message}; at line {line}, column {column}{}", remedy.unwrap_or_default()))
+            Err(anyhow!(
+                "{message}; at line {line}, column {column}{}",
+                remedy.unwrap_or_default()
+            ))
         }
     }
 }

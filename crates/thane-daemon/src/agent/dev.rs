@@ -13,8 +13,11 @@ use tracing::warn;
 pub(super) const FLAG: &str = "dev";
 
 /// The defaults that `-dev` changes. Files and flags still override them.
-pub(super) const DEFAULTS: [(&str, &str); 3] =
-    [("bind", "127.0.0.1"), ("http_addr", "127.0.0.1:8500"), ("dns_addr", "127.0.0.1:8600")];
+pub(super) const DEFAULTS: [(&str, &str); 3] = [
+    ("bind", "127.0.0.1"),
+    ("http_addr", "127.0.0.1:8500"),
+    ("dns_addr", "127.0.0.1:8600"),
+];
 
 /// The default data directory. It is the same at every reload, and other users cannot predict its name.
 pub(super) static DATA_DIR: LazyLock<PathBuf> = LazyLock::new(|| {
@@ -39,9 +42,16 @@ impl TemporaryDirectory {
         let mut builder = fs::DirBuilder::new();
         #[cfg(unix)]
         std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-        builder.create(path).map(|()| Some(Self(path))).map_err(|error| {
-            anyhow!("Error creating {}: {}; set TMPDIR or -data-dir", path.display(), error_text(&error))
-        })
+        builder
+            .create(path)
+            .map(|()| Some(Self(path)))
+            .map_err(|error| {
+                anyhow!(
+                    "Error creating {}: {}; set TMPDIR or -data-dir",
+                    path.display(),
+                    error_text(&error)
+                )
+            })
     }
 }
 

@@ -35,7 +35,8 @@ impl DnsThread {
         let run = move || match runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime.block_on(async {
                 let start = async {
-                    let mut server = Server::start_authorized(addr, settings, &node, authorizer).await?;
+                    let mut server =
+                        Server::start_authorized(addr, settings, &node, authorizer).await?;
                     for other in others {
                         server.listen_on(other).await?;
                     }
@@ -46,7 +47,11 @@ impl DnsThread {
                         let (stop, stopped) = oneshot::channel();
                         let addr = server.addr();
                         let counts = server.request_counts();
-                        drop(report.send(Ok(Self { addr, counts, _stop: stop })));
+                        drop(report.send(Ok(Self {
+                            addr,
+                            counts,
+                            _stop: stop,
+                        })));
                         _ = stopped.await;
                     }
                     Err(error) => drop(report.send(Err(error.into()))),
@@ -54,8 +59,12 @@ impl DnsThread {
             }),
             Err(error) => drop(report.send(Err(anyhow!("cannot start a runtime: {error}")))),
         };
-        let thread = thread::Builder::new().name("thane-dns".to_owned()).spawn(run);
+        let thread = thread::Builder::new()
+            .name("thane-dns".to_owned())
+            .spawn(run);
         thread.map_err(|error| anyhow!("cannot start a thread: {error}"))?;
-        started.await.map_err(|_panicked| anyhow!("the DNS thread exited unexpectedly"))?
+        started
+            .await
+            .map_err(|_panicked| anyhow!("the DNS thread exited unexpectedly"))?
     }
 }

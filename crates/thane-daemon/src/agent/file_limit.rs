@@ -28,7 +28,13 @@ impl FileLimit {
         let mut soft = current.unwrap_or(u64::MAX);
         let wanted = maximum.unwrap_or(u64::MAX).min(Self::sufficient() as u64);
         if soft < wanted {
-            match setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }) {
+            match setrlimit(
+                Resource::Nofile,
+                Rlimit {
+                    current: Some(wanted),
+                    maximum,
+                },
+            ) {
                 Ok(()) => soft = wanted,
                 Err(error) => {
                     warn!(target: "agent", "cannot raise the open file limit from {soft} to {wanted}: {error}");
@@ -58,7 +64,11 @@ impl FileLimit {
         );
         let connections_per_address =
             (connections * usual.connections_per_address).div_ceil(usual.connections);
-        Limits { connections, connections_per_address, ..usual }
+        Limits {
+            connections,
+            connections_per_address,
+            ..usual
+        }
     }
 }
 
@@ -76,7 +86,11 @@ mod tests {
             (usize::MAX, (12_288, 10_240)),
         ] {
             let limits = FileLimit(files).http_limits();
-            assert_eq!((limits.connections, limits.connections_per_address), expected, "{files} files");
+            assert_eq!(
+                (limits.connections, limits.connections_per_address),
+                expected,
+                "{files} files"
+            );
         }
     }
 }

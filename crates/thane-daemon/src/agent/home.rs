@@ -20,7 +20,9 @@ fn expand_with(path: &str, home: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     }
     match home {
         Some(home) if first == "~" && !home.as_os_str().is_empty() => Ok(home.join(rest)),
-        _ => Err(anyhow!("cannot determine the home directory in '{path}'; use an absolute path")),
+        _ => Err(anyhow!(
+            "cannot determine the home directory in '{path}'; use an absolute path"
+        )),
     }
 }
 
@@ -39,11 +41,18 @@ mod tests {
             ("/var/~x", "/var/~x"),
             ("", ""),
         ] {
-            assert_eq!(expand_with(path, home()).unwrap(), PathBuf::from(expected), "{path}");
+            assert_eq!(
+                expand_with(path, home()).unwrap(),
+                PathBuf::from(expected),
+                "{path}"
+            );
         }
         for (path, home) in [("~bob/tags.json", home()), ("~/tags.json", None)] {
             let refused = expand_with(path, home).unwrap_err().to_string();
-            assert!(refused.contains(path) && refused.contains("an absolute path"), "{refused}");
+            assert!(
+                refused.contains(path) && refused.contains("an absolute path"),
+                "{refused}"
+            );
         }
     }
 }

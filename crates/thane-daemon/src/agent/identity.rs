@@ -43,26 +43,46 @@ impl IdentitySettings {
     ) -> anyhow::Result<Self> {
         let mode = config.text("identity").map_or(Ok(Mode::Off), str::parse);
         let mode = mode.map_err(|reason| anyhow!("Invalid identity: {reason}"))?;
-        let token_file = config.text("join_token_file").map(home::expand).transpose()?;
+        let token_file = config
+            .text("join_token_file")
+            .map(home::expand)
+            .transpose()?;
         let token_text = config.text("join_token").map(str::to_owned);
         if mode == Mode::Off {
-            let unused =
-                ["join_token_file", "join_token"].into_iter().filter(|key| config.text(key).is_some());
-            warnings.extend(unused.map(|key| format!("Warning: {key} has no effect while identity is off")));
+            let unused = ["join_token_file", "join_token"]
+                .into_iter()
+                .filter(|key| config.text(key).is_some());
+            warnings.extend(
+                unused.map(|key| format!("Warning: {key} has no effect while identity is off")),
+            );
             return Ok(Self::default());
         }
         let missing = match data_dir {
             _ if config.list("operator_public_keys").is_empty() => "set operator_public_keys",
-            Some(directory) => return Ok(Self { mode, file: directory.join(FILE), token_file, token_text }),
-            None if config.text("data_dir").is_some() => "remove disable_topics, which turns data_dir off",
+            Some(directory) => {
+                return Ok(Self {
+                    mode,
+                    file: directory.join(FILE),
+                    token_file,
+                    token_text,
+                });
+            }
+            None if config.text("data_dir").is_some() => {
+                "remove disable_topics, which turns data_dir off"
+            }
             None => "set data_dir",
         };
-        Err(anyhow!("Error: identity requires operator_public_keys and data_dir; {missing}"))
+        Err(anyhow!(
+            "Error: identity requires operator_public_keys and data_dir; {missing}"
+        ))
     }
 
     /// The files that contain private keys.
     pub(super) fn secret_files(&self) -> impl Iterator<Item = &Path> {
-        (self.mode != Mode::Off).then_some(self.file.as_path()).into_iter().chain(self.token_file.as_deref())
+        (self.mode != Mode::Off)
+            .then_some(self.file.as_path())
+            .into_iter()
+            .chain(self.token_file.as_deref())
     }
 
     /// Applies the settings to `builder`.
@@ -84,19 +104,36 @@ impl IdentitySettings {
                 "the join token covers {:?}, but this agent is named {name:?}",
                 token.grant().names()
             )),
-            None if self.mode != Mode::Off && !self.file.exists() => {
-                Err(anyhow!("there is no identity in {} yet; set join_token_file", self.file.display()))
-            }
+            None if self.mode != Mode::Off && !self.file.exists() => Err(anyhow!(
+                "there is no identity in {} yet; set join_token_file",
+                self.file.display()
+            )),
             _ => Ok(()),
         }
     }
 
     /// Fails if the join token is not for voters, but the settings give this name to a voter. The other members would
     /// refuse the agent.
-    pub(super) fn ensure_not_a_voters_name(&self, name: &str, settings: &Settings) -> anyhow::Result<()> {
-        let reserved: Vec<_> = settings.access.records.iter().filter_map(Grant::of).collect();
-        let mut voters = reserved.iter().map(Grant::names).chain(settings.order.0.iter().map(String::as_str));
-        if self.token().ok().flatten().is_some_and(|token| token.grant().excludes_voters())
+    pub(super) fn ensure_not_a_voters_name(
+        &self,
+        name: &str,
+        settings: &Settings,
+    ) -> anyhow::Result<()> {
+        let reserved: Vec<_> = settings
+            .access
+            .records
+            .iter()
+            .filter_map(Grant::of)
+            .collect();
+        let mut voters = reserved
+            .iter()
+            .map(Grant::names)
+            .chain(settings.order.0.iter().map(String::as_str));
+        if self
+            .token()
+            .ok()
+            .flatten()
+            .is_some_and(|token| token.grant().excludes_voters())
             && voters.any(|voter| voter.eq_ignore_ascii_case(name))
         {
             bail!(
@@ -119,9 +156,15 @@ impl IdentitySettings {
         errors: &mut Vec<String>,
     ) {
         let token = self.token().ok().flatten();
-        let record = self.token_record_file().and_then(|path| read_token_record(&path));
+        let record = self
+            .token_record_file()
+            .and_then(|path| read_token_record(&path));
         // With another token, the agent would create a new identity.
-        let record = record.filter(|record| token.as_ref().is_none_or(|token| record.id()[..] == token.id()));
+        let record = record.filter(|record| {
+            token
+                .as_ref()
+                .is_none_or(|token| record.id()[..] == token.id())
+        });
         match (record.map(|record| OperatorPublicKey(*record.signer())), token.map(|token| token.signer())) {
             (Some(key), _) if !keys.contains(&key) => errors.push(format!(
                 "Error: this agent's identity depends on the operator key {key}, which is not in operator_public_keys. \
@@ -140,19 +183,29 @@ impl IdentitySettings {
             let token = self.token_text.as_deref().map(str::parse).transpose();
             return token.map_err(|error| anyhow!("cannot use join_token: {error}"));
         };
-        let unusable =
-            |reason: String| anyhow!("cannot use the join token file {}: {reason}", path.display());
+        let unusable = |reason: String| {
+            anyhow!(
+                "cannot use the join token file {}: {reason}",
+                path.display()
+            )
+        };
         let bytes = match contents(path, FILE_BYTES_MAX) {
-            Err(error) if error.kind() == ErrorKind::NotFound && self.file.exists() => return Ok(None),
+            Err(error) if error.kind() == ErrorKind::NotFound && self.file.exists() => {
+                return Ok(None);
+            }
             read => read.map_err(|error| unusable(error_text(&error)))?,
         };
         let text = thane_wire::text::decode(&bytes).map_err(|error| unusable(error.to_string()))?;
-        text.parse::<JoinToken>().map(Some).map_err(|error| unusable(error.to_string()))
+        text.parse::<JoinToken>()
+            .map(Some)
+            .map_err(|error| unusable(error.to_string()))
     }
 
     /// Fails if switching a node that was started with `running` to this mode would admit strangers or shut members out.
     pub(super) async fn check_reload(&self, node: &Node, running: &Settings) -> anyhow::Result<()> {
-        let Some(identities) = node.identities().filter(|it| it.mode() != self.mode) else { return Ok(()) };
+        let Some(identities) = node.identities().filter(|it| it.mode() != self.mode) else {
+            return Ok(());
+        };
         if self.mode == Mode::Optional && !running.is_encrypted() {
             bail!(
                 "Error: this agent runs without a gossip key, so identity = \"optional\" would let any host join the \
@@ -163,7 +216,13 @@ impl IdentitySettings {
         if self.mode != Mode::Required {
             return Ok(());
         }
-        let voters = node.authority().await.ok().flatten().map(|card| card.voters).unwrap_or_default();
+        let voters = node
+            .authority()
+            .await
+            .ok()
+            .flatten()
+            .map(|card| card.voters)
+            .unwrap_or_default();
         let mut shut_out = Vec::new();
         let mut demoted = Vec::new();
         for member in identities.report().await?.members {
@@ -206,7 +265,11 @@ impl IdentitySettings {
     /// identities on or off requires one.
     pub(super) async fn reload(&self, node: &Node) -> Option<&'static str> {
         let identities = node.identities();
-        if identities.as_ref().map_or(Mode::Off, thane::identity::Identities::mode) == self.mode {
+        if identities
+            .as_ref()
+            .map_or(Mode::Off, thane::identity::Identities::mode)
+            == self.mode
+        {
             return None;
         }
         match identities {

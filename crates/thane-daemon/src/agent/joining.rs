@@ -24,7 +24,11 @@ const EARLY_ATTEMPTS_MAX: usize = 30;
 ///
 /// # Errors
 /// If no member responded.
-pub(super) async fn join(agent: &Agent, seeds: &Seeds, replay: bool) -> Result<(usize, Vec<String>), Error> {
+pub(super) async fn join(
+    agent: &Agent,
+    seeds: &Seeds,
+    replay: bool,
+) -> Result<(usize, Vec<String>), Error> {
     // Join the addresses from each source as soon as they are available, so a command that hangs does not keep the
     // agent out of its cluster.
     let attempts = seeds.sources().map(|source| async move {
@@ -34,13 +38,17 @@ pub(super) async fn join(agent: &Agent, seeds: &Seeds, replay: bool) -> Result<(
         }
         Some((agent.join_seeds(&addresses, replay).await, addresses))
     });
-    let (results, addresses): (Vec<_>, Vec<_>) = join_all(attempts).await.into_iter().flatten().unzip();
-    let joined = results.into_iter().reduce(|first, second| match (first, second) {
-        (Ok(first), Ok(second)) => Ok(first + second),
-        (Ok(contacted), Err(_)) | (Err(_), Ok(contacted)) => Ok(contacted),
-        (Err(reason), Err(_)) => Err(reason),
-    });
-    let contacted = joined.unwrap_or_else(|| Err(Error::invalid("no join command printed an address")))?;
+    let (results, addresses): (Vec<_>, Vec<_>) =
+        join_all(attempts).await.into_iter().flatten().unzip();
+    let joined = results
+        .into_iter()
+        .reduce(|first, second| match (first, second) {
+            (Ok(first), Ok(second)) => Ok(first + second),
+            (Ok(contacted), Err(_)) | (Err(_), Ok(contacted)) => Ok(contacted),
+            (Err(reason), Err(_)) => Err(reason),
+        });
+    let contacted =
+        joined.unwrap_or_else(|| Err(Error::invalid("no join command printed an address")))?;
     Ok((contacted, addresses.concat()))
 }
 
@@ -67,7 +75,11 @@ async fn join_early(agent: &Agent, settings: &Settings, found: &Notify) {
     if settings.retry_join.fixed.is_empty() || settings.has_cell() {
         return;
     }
-    let replay = if settings.replay_on_join { Replay::Old } else { Replay::Ignore };
+    let replay = if settings.replay_on_join {
+        Replay::Old
+    } else {
+        Replay::Ignore
+    };
     let mut attempts = JoinSet::new();
     for _ in 0..EARLY_ATTEMPTS_MAX {
         sleep(EARLY_INTERVAL).await;
@@ -85,7 +97,12 @@ async fn has_company(agent: &Agent) -> bool {
     stats.members > 1 + stats.failed + stats.left
 }
 
-async fn follow_seeds(agent: &Agent, settings: &Settings, start_seeds: Vec<String>, found: &Notify) {
+async fn follow_seeds(
+    agent: &Agent,
+    settings: &Settings,
+    start_seeds: Vec<String>,
+    found: &Notify,
+) {
     agent.is_joining.store(true, Ordering::Relaxed);
     if !retry_join(agent, settings, found).await {
         return;
@@ -94,7 +111,10 @@ async fn follow_seeds(agent: &Agent, settings: &Settings, start_seeds: Vec<Strin
     let names = start_seeds.iter().chain(&settings.retry_join.fixed);
     if settings.retry_join.has_commands() {
         let seeds = settings.retry_join.clone();
-        agent.node.set_seeds_with(names, move || seeds.clone().printed()).await;
+        agent
+            .node
+            .set_seeds_with(names, move || seeds.clone().printed())
+            .await;
     } else {
         agent.node.set_seeds(names).await;
     }
@@ -106,8 +126,9 @@ async fn retry_join(agent: &Agent, settings: &Settings, found: &Notify) -> bool 
     if settings.retry_join.is_empty() {
         return true;
     }
-    let interval =
-        GoDuration::from_nanos(i64::try_from(settings.retry_interval.as_nanos()).unwrap_or(i64::MAX));
+    let interval = GoDuration::from_nanos(
+        i64::try_from(settings.retry_interval.as_nanos()).unwrap_or(i64::MAX),
+    );
     let mut failures = 0;
     loop {
         info!(target: "agent", "Joining cluster...(replay: {})", settings.replay_on_join);

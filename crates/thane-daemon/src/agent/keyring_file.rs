@@ -51,23 +51,29 @@ pub(super) fn in_data_dir(directory: &Path, configured: &Key) -> io::Result<Path
 pub(super) fn count(path: &Path) -> anyhow::Result<usize> {
     let shown = path.display();
     let content = contents(path, FILE_BYTES_MAX).map_err(|error| {
-        let action = if error.kind() == io::ErrorKind::NotFound { "stat" } else { "open" };
+        let action = if error.kind() == io::ErrorKind::NotFound {
+            "stat"
+        } else {
+            "open"
+        };
         anyhow!(
             "{action} {shown}: {}; -keyring-file must name a file with a JSON list of keys",
             error_text(&error)
         )
     })?;
-    let remedy =
-        format!("{shown} must be a JSON list of keys from 'thane keygen', with the primary key first");
-    let keys =
-        text_list(&content).map_err(|reason| anyhow!("Failed to decode keyring file: {reason}; {remedy}"))?;
+    let remedy = format!(
+        "{shown} must be a JSON list of keys from 'thane keygen', with the primary key first"
+    );
+    let keys = text_list(&content)
+        .map_err(|reason| anyhow!("Failed to decode keyring file: {reason}; {remedy}"))?;
     for (number, text) in keys.iter().enumerate() {
         let number = number + 1;
         let bytes = base64_key::decode(text).map_err(|reason| {
             anyhow!("Failed to decode key from keyring: {reason}; check key {number}: {remedy}")
         })?;
-        Key::new(&bytes)
-            .map_err(|reason| anyhow!("Failed to restore keyring: {reason}; check key {number}: {remedy}"))?;
+        Key::new(&bytes).map_err(|reason| {
+            anyhow!("Failed to restore keyring: {reason}; check key {number}: {remedy}")
+        })?;
     }
     if keys.is_empty() {
         bail!("Keyring file contains no keys; {remedy}");
@@ -89,7 +95,11 @@ mod tests {
             parse(&fs::read(path).unwrap()).unwrap().keys().to_vec()
         };
         assert_eq!(keys_at_start(&old), std::slice::from_ref(&old));
-        fs::write(directory.path(SAVED), encode(&Keyring::new([rotated.clone()]))).unwrap();
+        fs::write(
+            directory.path(SAVED),
+            encode(&Keyring::new([rotated.clone()])),
+        )
+        .unwrap();
         assert_eq!(keys_at_start(&old), [rotated]);
         for configured in [&new, &old] {
             assert_eq!(keys_at_start(configured), std::slice::from_ref(configured));
@@ -100,14 +110,15 @@ mod tests {
     fn files_are_refused_in_serfs_words_with_a_remedy() {
         let directory = TestDirectory::new("keyring");
         let path = directory.path("k.json");
-        assert!(
-            count(&path)
-                .unwrap_err()
-                .to_string()
-                .starts_with(&format!("stat {}: no such file or directory; ", path.display()))
-        );
+        assert!(count(&path).unwrap_err().to_string().starts_with(&format!(
+            "stat {}: no such file or directory; ",
+            path.display()
+        )));
         for (text, message) in [
-            ("{", "Failed to decode keyring file: unexpected end of JSON input; "),
+            (
+                "{",
+                "Failed to decode keyring file: unexpected end of JSON input; ",
+            ),
             (
                 "{}",
                 "Failed to decode keyring file: json: cannot unmarshal object into Go value of type []string; ",
@@ -120,12 +131,18 @@ mod tests {
                 "[\"%%\"]",
                 "Failed to decode key from keyring: illegal base64 data at input byte 0; check key 1: ",
             ),
-            ("[\"YWJj\"]", "Failed to restore keyring: key size must be 16, 24 or 32 bytes; check key 1: "),
+            (
+                "[\"YWJj\"]",
+                "Failed to restore keyring: key size must be 16, 24 or 32 bytes; check key 1: ",
+            ),
             ("[]", "Keyring file contains no keys; "),
         ] {
             fs::write(&path, text).unwrap();
             let found = count(&path).unwrap_err().to_string();
-            assert!(found.starts_with(message) && found.contains("thane keygen"), "{text}: {found}");
+            assert!(
+                found.starts_with(message) && found.contains("thane keygen"),
+                "{text}: {found}"
+            );
         }
         fs::write(&path, "[\"MDEyMzQ1Njc4OWFiY2RlZg==\"]\n").unwrap();
         assert_eq!(count(&path).unwrap(), 1);

@@ -46,7 +46,9 @@ pub(super) fn split(key: &str, value: &str) -> anyhow::Result<Vec<String>> {
     for part in value.split(',') {
         match addresses.last_mut() {
             // Every address has a colon, so this comma belongs to the socket's path.
-            Some(last) if unix_socket::path(last).is_some() && !part.contains(':') && !part.is_empty() => {
+            Some(last)
+                if unix_socket::path(last).is_some() && !part.contains(':') && !part.is_empty() =>
+            {
                 last.extend([",", part]);
             }
             _ if part.trim().is_empty() => {}
@@ -68,7 +70,9 @@ impl HttpAddress {
     /// If there are too many addresses, or one needs a certificate that is missing.
     pub(super) fn parse_all(value: &str, has_certificate: bool) -> anyhow::Result<Vec<Self>> {
         let addresses = split("http_addr", value)?;
-        let secure = addresses.iter().find(|address| address.starts_with("https://"));
+        let secure = addresses
+            .iter()
+            .find(|address| address.starts_with("https://"));
         if let (Some(address), false) = (secure, has_certificate) {
             bail!("Invalid http_addr: {address} needs http_cert_file and http_key_file");
         }
@@ -78,15 +82,19 @@ impl HttpAddress {
                 Some(("http", address)) => (address, false),
                 _ => (address.as_str(), has_certificate && secure.is_none()),
             };
-            Self { address: address.to_owned(), uses_tls }
+            Self {
+                address: address.to_owned(),
+                uses_tls,
+            }
         };
         Ok(addresses.iter().map(parse).collect())
     }
 
     /// Whether other hosts can reach this address. Host names are not resolved, and count as unreachable.
     pub(super) fn is_exposed(&self) -> bool {
-        let parts =
-            hostport::split(&self.address).ok().filter(|_| unix_socket::path(&self.address).is_none());
+        let parts = hostport::split(&self.address)
+            .ok()
+            .filter(|_| unix_socket::path(&self.address).is_none());
         parts.is_some_and(|(host, _port)| {
             let ip = host.parse().ok().or_else(|| thane::machine_ip(host).ok()?);
             host.is_empty() || ip.is_some_and(|ip| !is_loopback(ip))
@@ -98,7 +106,12 @@ impl HttpAddress {
     /// # Errors
     /// A message for the user.
     pub(super) async fn bind(&self, reach: Reach) -> anyhow::Result<HttpListener> {
-        let failed = |reason| anyhow!("Error starting the -http-addr listener on {}: {reason}", self.address);
+        let failed = |reason| {
+            anyhow!(
+                "Error starting the -http-addr listener on {}: {reason}",
+                self.address
+            )
+        };
         self.listen(reach).await.map_err(failed)
     }
 
@@ -107,7 +120,11 @@ impl HttpAddress {
         let uses_tls = self.uses_tls;
         if let Some(path) = unix_socket::path(address) {
             let (listener, file) = unix_listener::listen(path)?;
-            return Ok(HttpListener { listener, uses_tls, socket_file: Some(file) });
+            return Ok(HttpListener {
+                listener,
+                uses_tls,
+                socket_file: Some(file),
+            });
         }
         let (host, port) = own_host_and_port("http-addr", address)?;
         let listener = listen(&host, port).await?;
@@ -118,7 +135,11 @@ impl HttpAddress {
                  If you trust every host that can reach it, set -http-trusted-network"
             );
         }
-        Ok(HttpListener { listener: listener.into(), uses_tls, socket_file: None })
+        Ok(HttpListener {
+            listener: listener.into(),
+            uses_tls,
+            socket_file: None,
+        })
     }
 }
 
@@ -130,9 +151,13 @@ pub(super) async fn resolve_dns(address: &str) -> anyhow::Result<SocketAddr> {
     let failed = |reason: &dyn Display| anyhow!("Error starting DNS on {address}: {reason}");
     let (host, port) = own_host_and_port("dns-addr", address).map_err(|reason| failed(&reason))?;
     let host = if host.is_empty() { "0.0.0.0" } else { &host };
-    let found = thane::look_up(host, port).await.map_err(|reason| failed(&reason))?;
+    let found = thane::look_up(host, port)
+        .await
+        .map_err(|reason| failed(&reason))?;
     let ipv4 = found.iter().find(|addr| addr.is_ipv4());
-    ipv4.or(found.first()).copied().ok_or_else(|| failed(&format!("'{host}' has no address")))
+    ipv4.or(found.first())
+        .copied()
+        .ok_or_else(|| failed(&format!("'{host}' has no address")))
 }
 
 /// Splits the value of a flag that takes `HOST:PORT`.
@@ -168,7 +193,12 @@ mod tests {
         ] {
             assert_eq!(split("http_addr", value).unwrap(), expected, "{value}");
         }
-        assert!(split("dns_addr", &":1,".repeat(17)).unwrap_err().to_string().contains("the maximum is 16"));
+        assert!(
+            split("dns_addr", &":1,".repeat(17))
+                .unwrap_err()
+                .to_string()
+                .contains("the maximum is 16")
+        );
     }
 
     #[test]
@@ -181,7 +211,10 @@ mod tests {
         ] {
             let addresses = HttpAddress::parse_all(value, has_certificate).unwrap();
             assert_eq!(
-                addresses.iter().map(|address| address.uses_tls).collect::<Vec<_>>(),
+                addresses
+                    .iter()
+                    .map(|address| address.uses_tls)
+                    .collect::<Vec<_>>(),
                 expected,
                 "{value}"
             );

@@ -37,10 +37,17 @@ pub(super) async fn objection(node: &Node, keys: &[OperatorPublicKey]) -> Option
     };
     let lost: Vec<_> = known.records().iter().filter(is_lost).collect();
     let key = OperatorPublicKey(*lost.first()?.signer());
-    let tokens: BTreeSet<_> =
-        lost.iter().filter(|it| it.kind() == kind::JOIN_TOKEN).map(|it| &it.id()[..]).collect();
+    let tokens: BTreeSet<_> = lost
+        .iter()
+        .filter(|it| it.kind() == kind::JOIN_TOKEN)
+        .map(|it| &it.id()[..])
+        .collect();
     let members = match &identities {
-        Some(identities) => identities.report().await.map(|report| report.members).unwrap_or_default(),
+        Some(identities) => identities
+            .report()
+            .await
+            .map(|report| report.members)
+            .unwrap_or_default(),
         None => Vec::new(),
     };
     let members = members.iter().filter(
@@ -48,7 +55,10 @@ pub(super) async fn objection(node: &Node, keys: &[OperatorPublicKey]) -> Option
     );
     let mut names: Vec<_> = members.map(|member| member.name.to_string()).collect();
     let effect = if names.is_empty() {
-        names.extend(lost.iter().map(|record| format!("{} {:?}", record.kind(), Snapshot::name_in(record))));
+        names.extend(
+            lost.iter()
+                .map(|record| format!("{} {:?}", record.kind(), Snapshot::name_in(record))),
+        );
         "stop these records from reaching the members that have missed them"
     } else {
         "invalidate the identities of these members"
@@ -67,10 +77,14 @@ fn withdraws(record: &Record) -> bool {
 
 /// Returns an error for each key that [`keep_signers`] has listed in this data directory, and that is not among `keys`.
 pub(super) fn missing_signers(directory: &Path, keys: &[OperatorPublicKey]) -> Vec<String> {
-    let bytes = contents(&directory.join(SIGNERS_FILE), RECORD_BYTES_MAX as u64).unwrap_or_default();
+    let bytes =
+        contents(&directory.join(SIGNERS_FILE), RECORD_BYTES_MAX as u64).unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes);
-    let signers =
-        text.strip_prefix(SIGNERS_HEAD).unwrap_or_default().lines().filter_map(|line| line.parse().ok());
+    let signers = text
+        .strip_prefix(SIGNERS_HEAD)
+        .unwrap_or_default()
+        .lines()
+        .filter_map(|line| line.parse().ok());
     let missing = signers.filter(|key: &OperatorPublicKey| !keys.is_empty() && !keys.contains(key));
     let explain = |key: OperatorPublicKey| {
         format!(
@@ -84,9 +98,16 @@ pub(super) fn missing_signers(directory: &Path, keys: &[OperatorPublicKey]) -> V
 pub(super) async fn keep_signers(node: Node, directory: PathBuf) {
     keep_file(node, directory.join(SIGNERS_FILE), |known| {
         let has_signed = |key: &&OperatorPublicKey| {
-            known.records().iter().any(|it| *it.signer() == key.0 && withdraws(it))
+            known
+                .records()
+                .iter()
+                .any(|it| *it.signer() == key.0 && withdraws(it))
         };
-        let lines = known.keys().iter().filter(has_signed).map(|key| key.to_string() + "\n");
+        let lines = known
+            .keys()
+            .iter()
+            .filter(has_signed)
+            .map(|key| key.to_string() + "\n");
         Some((SIGNERS_HEAD.to_owned() + &lines.collect::<String>()).into_bytes())
     })
     .await;
@@ -99,9 +120,17 @@ pub(super) fn read_token_record(path: &Path) -> Option<Record> {
 
 /// Keeps a copy of the current record of this member's join token in a file, until the task is dropped.
 pub(super) async fn keep_token_record(node: Node, path: PathBuf) {
-    let Some(token) = node.identities().map(|identities| identities.credential().token()) else { return };
+    let Some(token) = node
+        .identities()
+        .map(|identities| identities.credential().token())
+    else {
+        return;
+    };
     keep_file(node, path, move |known| {
-        let current = known.records().iter().find(|it| it.kind() == kind::JOIN_TOKEN && it.id()[..] == token);
+        let current = known
+            .records()
+            .iter()
+            .find(|it| it.kind() == kind::JOIN_TOKEN && it.id()[..] == token);
         current.map(|record| record.as_bytes().to_vec())
     })
     .await;
@@ -117,7 +146,9 @@ async fn keep_file(node: Node, path: PathBuf, render: impl Fn(&Snapshot) -> Opti
         if let Some(bytes) = current.clone().filter(|_| current != written) {
             let file = path.clone();
             match spawn_blocking(move || thane::files::replace(&file, &bytes)).await {
-                Ok(Err(error)) => warn!(target: "agent", "cannot write {}: {error}", path.display()),
+                Ok(Err(error)) => {
+                    warn!(target: "agent", "cannot write {}: {error}", path.display())
+                }
                 _ => written = current,
             }
         }
@@ -139,6 +170,9 @@ mod tests {
         std::fs::write(directory.path(SIGNERS_FILE), text).unwrap();
         let signer = text.lines().nth(1).unwrap().parse().unwrap();
         assert_eq!(missing_signers(&directory.path(""), &[signer]), [""; 0]);
-        assert_eq!(missing_signers(&directory.path(""), &[OperatorPublicKey([1; 32])]).len(), 1);
+        assert_eq!(
+            missing_signers(&directory.path(""), &[OperatorPublicKey([1; 32])]).len(),
+            1
+        );
     }
 }

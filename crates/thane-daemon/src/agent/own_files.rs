@@ -41,13 +41,23 @@ impl OwnFiles {
             ("-snapshot", &files.snapshot),
             ("-record", &files.record),
         ];
-        let configurations = configurations.iter().filter_map(|path| home::expand(path).ok());
-        let mut seen: Vec<(&str, PathBuf)> =
-            configurations.filter(|path| path.is_file()).map(|path| ("-config-file", place(&path))).collect();
-        for (flag, path) in named.into_iter().filter_map(|(flag, path)| Some((flag, path.as_deref()?))) {
+        let configurations = configurations
+            .iter()
+            .filter_map(|path| home::expand(path).ok());
+        let mut seen: Vec<(&str, PathBuf)> = configurations
+            .filter(|path| path.is_file())
+            .map(|path| ("-config-file", place(&path)))
+            .collect();
+        for (flag, path) in named
+            .into_iter()
+            .filter_map(|(flag, path)| Some((flag, path.as_deref()?)))
+        {
             let place = place(path);
             if let Some((other, _place)) = seen.iter().find(|(_flag, taken)| *taken == place) {
-                bail!("Error: {other} and {flag} both name {}; use a separate file for each", path.display());
+                bail!(
+                    "Error: {other} and {flag} both name {}; use a separate file for each",
+                    path.display()
+                );
             }
             seen.push((flag, place));
         }
@@ -57,7 +67,8 @@ impl OwnFiles {
             files.snapshot = None;
         }
         if files.data_dir.is_some() && config.bool("disable_topics") {
-            warnings.push("Warning: -data-dir has no effect because disable_topics is set".to_owned());
+            warnings
+                .push("Warning: -data-dir has no effect because disable_topics is set".to_owned());
             files.data_dir = None;
         }
         if let Some(directory) = files.tags.as_deref().and_then(missing_directory) {
@@ -75,7 +86,10 @@ fn place(path: &Path) -> PathBuf {
     if let Ok(place) = path.canonicalize() {
         return place;
     }
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
     match (directory.canonicalize(), path.file_name()) {
         (Ok(directory), Some(name)) => directory.join(name),
         _ => path.to_owned(),
@@ -83,7 +97,8 @@ fn place(path: &Path) -> PathBuf {
 }
 
 fn missing_directory(path: &Path) -> Option<&Path> {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty() && !parent.exists())
+    path.parent()
+        .filter(|parent| !parent.as_os_str().is_empty() && !parent.exists())
 }
 
 #[cfg(test)]
@@ -102,7 +117,11 @@ mod tests {
         std::os::unix::fs::symlink("k", directory.path("link")).unwrap();
         let flag = |flag: &str, name: &str| format!("-{flag}={}", directory.path(name).display());
         for (first, second, message) in [
-            (flag("tags-file", "new"), flag("record", "new"), "Error: -tags-file and -record both name "),
+            (
+                flag("tags-file", "new"),
+                flag("record", "new"),
+                "Error: -tags-file and -record both name ",
+            ),
             (
                 flag("snapshot", "link"),
                 flag("keyring-file", "k"),
@@ -116,16 +135,30 @@ mod tests {
             );
         }
         std::fs::write(directory.path("c.json"), "{\"node_name\": \"a\"}").unwrap();
-        let refused =
-            read(&[flag("config-file", "c.json"), flag("tags-file", "c.json")]).unwrap_err().to_string();
-        assert!(refused.starts_with("Error: -config-file and -tags-file both name "), "{refused}");
-        assert!(read(&[flag("snapshot", "s"), flag("tags-file", "t"), flag("record", "r")]).is_ok());
+        let refused = read(&[flag("config-file", "c.json"), flag("tags-file", "c.json")])
+            .unwrap_err()
+            .to_string();
+        assert!(
+            refused.starts_with("Error: -config-file and -tags-file both name "),
+            "{refused}"
+        );
+        assert!(
+            read(&[
+                flag("snapshot", "s"),
+                flag("tags-file", "t"),
+                flag("record", "r")
+            ])
+            .is_ok()
+        );
     }
 
     #[test]
     fn paths_that_persist_nothing_cause_a_warning() {
-        let found =
-            read(&["-snapshot=/dev/null".to_owned(), "-tags-file=$HOME/tags.json".to_owned()]).unwrap();
+        let found = read(&[
+            "-snapshot=/dev/null".to_owned(),
+            "-tags-file=$HOME/tags.json".to_owned(),
+        ])
+        .unwrap();
         assert!(found.snapshot_path.is_none());
         assert_eq!(
             found.warnings,

@@ -90,23 +90,30 @@ impl Seeds {
 
     /// Returns one future for the fixed addresses, and one for each command. A command that fails is logged, and yields nothing.
     pub(super) fn sources(&self) -> impl Iterator<Item = impl Future<Output = Vec<String>>> {
-        let commands = self.commands.iter().map(|command| printed_by(command).right_future());
+        let commands = self
+            .commands
+            .iter()
+            .map(|command| printed_by(command).right_future());
         iter::once(ready(self.fixed.clone()).left_future()).chain(commands)
     }
 
     /// Runs the commands, and returns the addresses that they print.
     pub(super) async fn printed(self) -> Vec<String> {
-        join_all(self.commands.iter().map(|command| printed_by(command))).await.concat()
+        join_all(self.commands.iter().map(|command| printed_by(command)))
+            .await
+            .concat()
     }
 }
 
 async fn printed_by(command: &str) -> Vec<String> {
-    run(command, COMMAND_TIMEOUT).await.unwrap_or_else(|reason| {
-        // Log only the program's name, because the arguments may contain credentials.
-        let program = command.split_whitespace().find(|word| !word.contains('='));
-        warn!(target: "agent", "the join command '{}' {reason}", program.unwrap_or_default());
-        Vec::new()
-    })
+    run(command, COMMAND_TIMEOUT)
+        .await
+        .unwrap_or_else(|reason| {
+            // Log only the program's name, because the arguments may contain credentials.
+            let program = command.split_whitespace().find(|word| !word.contains('='));
+            warn!(target: "agent", "the join command '{}' {reason}", program.unwrap_or_default());
+            Vec::new()
+        })
 }
 
 fn provider_error(flag: &str, entry: &str) -> anyhow::Error {
@@ -115,7 +122,10 @@ fn provider_error(flag: &str, entry: &str) -> anyhow::Error {
         Ok(Equivalent { command, omitted }) => {
             let credentials = match &omitted[..] {
                 [] => String::new(),
-                names => format!("\nThe command needs its own credentials in place of {}.", names.join(", ")),
+                names => format!(
+                    "\nThe command needs its own credentials in place of {}.",
+                    names.join(", ")
+                ),
             };
             let command = command.replace('\'', r"'\''");
             anyhow!(
@@ -134,7 +144,10 @@ fn provider_error(flag: &str, entry: &str) -> anyhow::Error {
 async fn run(script: &str, limit: Duration) -> Result<Vec<String>, CommandError> {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", script]).process_group(0);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     let (mut child, _listed) = children::spawn(&mut command)?;
     let mut group = Group::new(child.id());
     let stdout = child.stdout.take();
@@ -142,7 +155,10 @@ async fn run(script: &str, limit: Duration) -> Result<Vec<String>, CommandError>
     let mut output = Vec::new();
     let mut errors = Vec::new();
     let finish = async {
-        let mut reading = pin!(try_join(read_output(stdout, &mut output), read_errors(stderr, &mut errors)));
+        let mut reading = pin!(try_join(
+            read_output(stdout, &mut output),
+            read_errors(stderr, &mut errors)
+        ));
         let read = tokio::select! {
             read = &mut reading => Ok(read),
             _ = child.wait() => timeout(LINGER_TIMEOUT, reading).await,
@@ -152,8 +168,13 @@ async fn run(script: &str, limit: Duration) -> Result<Vec<String>, CommandError>
         }
         Ok(child.wait().await?)
     };
-    let finished = timeout(limit, finish).await.unwrap_or(Err(CommandError::TimedOut(limit)));
-    if matches!(finished, Err(CommandError::TimedOut(_) | CommandError::TooLong)) {
+    let finished = timeout(limit, finish)
+        .await
+        .unwrap_or(Err(CommandError::TimedOut(limit)));
+    if matches!(
+        finished,
+        Err(CommandError::TimedOut(_) | CommandError::TooLong)
+    ) {
         group.kill().await;
     }
     group.is_over();
@@ -163,14 +184,25 @@ async fn run(script: &str, limit: Duration) -> Result<Vec<String>, CommandError>
         return Err(CommandError::Failed { status, stderr });
     }
     let addresses = addresses_in(&text::decode(&output)?);
-    if addresses.is_empty() { Err(CommandError::Empty) } else { Ok(addresses) }
+    if addresses.is_empty() {
+        Err(CommandError::Empty)
+    } else {
+        Ok(addresses)
+    }
 }
 
-async fn read_output(pipe: Option<impl AsyncRead + Unpin>, output: &mut Vec<u8>) -> Result<(), CommandError> {
+async fn read_output(
+    pipe: Option<impl AsyncRead + Unpin>,
+    output: &mut Vec<u8>,
+) -> Result<(), CommandError> {
     if let Some(pipe) = pipe {
         pipe.take(OUTPUT_BYTES_MAX + 1).read_to_end(output).await?;
     }
-    if output.len() as u64 > OUTPUT_BYTES_MAX { Err(CommandError::TooLong) } else { Ok(()) }
+    if output.len() as u64 > OUTPUT_BYTES_MAX {
+        Err(CommandError::TooLong)
+    } else {
+        Ok(())
+    }
 }
 
 /// Keeps the beginning of standard error, and discards the rest so that the command does not block.
@@ -179,7 +211,10 @@ async fn read_errors(
     collected: &mut Vec<u8>,
 ) -> Result<(), CommandError> {
     if let Some(mut pipe) = pipe {
-        (&mut pipe).take(ERROR_BYTES_MAX).read_to_end(collected).await?;
+        (&mut pipe)
+            .take(ERROR_BYTES_MAX)
+            .read_to_end(collected)
+            .await?;
         tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
     }
     Ok(())
@@ -187,13 +222,19 @@ async fn read_errors(
 
 /// Splits a command's output at whitespace and commas.
 fn addresses_in(output: &str) -> Vec<String> {
-    let words = output.split(|c: char| c.is_whitespace() || c == ',').filter(|word| !word.is_empty());
+    let words = output
+        .split(|c: char| c.is_whitespace() || c == ',')
+        .filter(|word| !word.is_empty());
     words.take(ADDRESSES_MAX).map(bracketed).collect()
 }
 
 /// Puts a bare IPv6 address in brackets, and returns any other address unchanged.
 pub fn bracketed(address: &str) -> String {
-    if address.parse::<Ipv6Addr>().is_ok() { format!("[{address}]") } else { address.to_owned() }
+    if address.parse::<Ipv6Addr>().is_ok() {
+        format!("[{address}]")
+    } else {
+        address.to_owned()
+    }
 }
 
 #[cfg(test)]
@@ -206,39 +247,93 @@ mod tests {
 
     #[tokio::test]
     async fn the_addresses_of_the_commands_that_succeed_are_used() {
-        let entries = [r"exec=printf '10.0.0.1\t10.0.0.2:8301\r\nfd00::1, b\n'", "a", "exec=echo c; exit 1"];
+        let entries = [
+            r"exec=printf '10.0.0.1\t10.0.0.2:8301\r\nfd00::1, b\n'",
+            "a",
+            "exec=echo c; exit 1",
+        ];
         let seeds = Seeds::parse("join", &entries.map(String::from)).unwrap();
-        assert_eq!(seeds.printed().await, ["10.0.0.1", "10.0.0.2:8301", "[fd00::1]", "b"]);
-        assert_eq!(run("seq 1000", COMMAND_TIMEOUT).await.unwrap().len(), ADDRESSES_MAX);
+        assert_eq!(
+            seeds.printed().await,
+            ["10.0.0.1", "10.0.0.2:8301", "[fd00::1]", "b"]
+        );
+        assert_eq!(
+            run("seq 1000", COMMAND_TIMEOUT).await.unwrap().len(),
+            ADDRESSES_MAX
+        );
     }
 
     #[tokio::test]
     async fn a_process_that_is_left_behind_does_not_hold_back_the_addresses() {
-        assert_eq!(run("echo a; sleep 600 &", COMMAND_TIMEOUT).await.unwrap(), ["a"]);
+        assert_eq!(
+            run("echo a; sleep 600 &", COMMAND_TIMEOUT).await.unwrap(),
+            ["a"]
+        );
     }
 
     #[tokio::test]
     async fn a_command_that_misbehaves_is_stopped_and_explained() {
         for (script, limit, expected) in [
-            ("echo a; echo denied >&2; exit 3", COMMAND_TIMEOUT, "failed with exit status: 3: denied"),
+            (
+                "echo a; echo denied >&2; exit 3",
+                COMMAND_TIMEOUT,
+                "failed with exit status: 3: denied",
+            ),
             ("true", COMMAND_TIMEOUT, "printed no addresses"),
-            ("echo denied >&2; sleep 600 & exit 3", COMMAND_TIMEOUT, "failed with exit status: 3: denied"),
-            (r"printf 'a\377'", COMMAND_TIMEOUT, "printed something other than text"),
+            (
+                "echo denied >&2; sleep 600 & exit 3",
+                COMMAND_TIMEOUT,
+                "failed with exit status: 3: denied",
+            ),
+            (
+                r"printf 'a\377'",
+                COMMAND_TIMEOUT,
+                "printed something other than text",
+            ),
             ("yes", COMMAND_TIMEOUT, "printed more than 1048576 bytes"),
-            ("echo a; sleep 600", Duration::from_millis(50), "was killed after 50ms"),
+            (
+                "echo a; sleep 600",
+                Duration::from_millis(50),
+                "was killed after 50ms",
+            ),
         ] {
-            assert_eq!(run(script, limit).await.unwrap_err().to_string(), expected, "{script}");
+            assert_eq!(
+                run(script, limit).await.unwrap_err().to_string(),
+                expected,
+                "{script}"
+            );
         }
     }
 
     #[test]
     fn cloud_auto_join_is_refused_with_its_equivalent() {
-        let refused =
-            parse("provider=aws tag_key=a tag_value=b secret_access_key=hidden").unwrap_err().to_string();
-        assert!(refused.contains("\n  -retry-join='exec=aws ec2 describe-instances "), "{refused}");
-        assert!(refused.contains("secret_access_key") && !refused.contains("hidden"), "{refused}");
-        assert!(parse("provider=mdns").unwrap_err().to_string().contains("-retry-join='exec=COMMAND'"));
-        assert!(parse("exec= ").unwrap_err().to_string().contains("has no command"));
-        assert!(parse("exec=discover addrs provider=mdns").unwrap().has_commands());
+        let refused = parse("provider=aws tag_key=a tag_value=b secret_access_key=hidden")
+            .unwrap_err()
+            .to_string();
+        assert!(
+            refused.contains("\n  -retry-join='exec=aws ec2 describe-instances "),
+            "{refused}"
+        );
+        assert!(
+            refused.contains("secret_access_key") && !refused.contains("hidden"),
+            "{refused}"
+        );
+        assert!(
+            parse("provider=mdns")
+                .unwrap_err()
+                .to_string()
+                .contains("-retry-join='exec=COMMAND'")
+        );
+        assert!(
+            parse("exec= ")
+                .unwrap_err()
+                .to_string()
+                .contains("has no command")
+        );
+        assert!(
+            parse("exec=discover addrs provider=mdns")
+                .unwrap()
+                .has_commands()
+        );
     }
 }

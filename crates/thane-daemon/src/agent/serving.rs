@@ -58,7 +58,12 @@ impl ServingSettings {
     /// # Errors
     /// If the settings conflict.
     pub(super) fn read(config: &Layer) -> anyhow::Result<Self> {
-        let text = |key: &str| config.text(key).filter(|text| !text.is_empty()).map(str::to_owned);
+        let text = |key: &str| {
+            config
+                .text(key)
+                .filter(|text| !text.is_empty())
+                .map(str::to_owned)
+        };
         let tls = match (text("http_cert_file"), text("http_key_file")) {
             (Some(cert), Some(key)) => Some((cert.into(), key.into())),
             (None, None) => None,
@@ -66,15 +71,21 @@ impl ServingSettings {
         };
         let (key_space, keys) = key_spaces(config)?;
         let dns_ttl = config.duration("dns_ttl").unwrap_or_default();
-        let dns_ttl = dns_ttl
-            .to_std()
-            .ok_or_else(|| anyhow!("Invalid dns_ttl: the value is negative; use a duration such as 10s"))?;
-        let recursors =
-            config.list("recursors").iter().map(|text| recursor(text)).collect::<Result<_, _>>()?;
+        let dns_ttl = dns_ttl.to_std().ok_or_else(|| {
+            anyhow!("Invalid dns_ttl: the value is negative; use a duration such as 10s")
+        })?;
+        let recursors = config
+            .list("recursors")
+            .iter()
+            .map(|text| recursor(text))
+            .collect::<Result<_, _>>()?;
         let has_tokens = config.text("rpc_auth").is_some() || config.bool("acl");
         Ok(Self {
             is_enabled: config.bool("enable_services"),
-            http_addrs: HttpAddress::parse_all(config.text("http_addr").unwrap_or_default(), tls.is_some())?,
+            http_addrs: HttpAddress::parse_all(
+                config.text("http_addr").unwrap_or_default(),
+                tls.is_some(),
+            )?,
             reach: if has_tokens || config.bool("http_trusted_network") {
                 Reach::Anywhere
             } else {
@@ -95,17 +106,32 @@ impl ServingSettings {
 
     /// The name and address of each server, for the banner.
     pub(super) fn addresses(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        let http = self.http_addrs.iter().map(|http| ("HTTP addr", http.address.as_str()));
-        http.chain(self.dns_addrs.iter().map(|address| ("DNS addr", address.as_str())))
+        let http = self
+            .http_addrs
+            .iter()
+            .map(|http| ("HTTP addr", http.address.as_str()));
+        http.chain(
+            self.dns_addrs
+                .iter()
+                .map(|address| ("DNS addr", address.as_str())),
+        )
     }
 
     /// Consul clients see a cell as a datacenter.
     fn datacenter(&self, agent: &Agent) -> String {
-        agent.node.cells().own().map_or(&self.datacenter, |cell| &cell.name).clone()
+        agent
+            .node
+            .cells()
+            .own()
+            .map_or(&self.datacenter, |cell| &cell.name)
+            .clone()
     }
 
     fn dns(&self, agent: &Agent) -> thane_dns::Settings {
-        thane_dns::Settings { datacenter: self.datacenter(agent), ..self.dns_of(agent.node.name()) }
+        thane_dns::Settings {
+            datacenter: self.datacenter(agent),
+            ..self.dns_of(agent.node.name())
+        }
     }
 
     /// The settings of the DNS server for a node that is not in a cell.
@@ -140,12 +166,16 @@ impl ServingSettings {
     pub(super) fn read_tls(&self) -> anyhow::Result<Option<Tls>> {
         let files = self.tls.as_ref().filter(|_| self.serves_http());
         let tls = files.map(|(certificate, key)| Tls::read(certificate, key));
-        tls.transpose().map_err(|reason| anyhow!("Error loading the HTTPS certificate: {reason}"))
+        tls.transpose()
+            .map_err(|reason| anyhow!("Error loading the HTTPS certificate: {reason}"))
     }
 
     /// The file with the private key for HTTPS, if the agent serves it.
     pub(super) fn tls_key_file(&self) -> Option<&Path> {
-        self.tls.as_ref().filter(|_| self.serves_http()).map(|(_certificate, key)| key.as_path())
+        self.tls
+            .as_ref()
+            .filter(|_| self.serves_http())
+            .map(|(_certificate, key)| key.as_path())
     }
 
     /// Whether the settings enable services.
@@ -161,7 +191,8 @@ impl ServingSettings {
 /// Returns the `kv` setting, and the backend of `/v1/kv`, which follows that setting.
 fn key_spaces(config: &Layer) -> anyhow::Result<(Option<KeySpace>, KeysFrom)> {
     let chosen = config.text("kv").map(|name| {
-        KeySpace::named(name).ok_or_else(|| anyhow!("Invalid kv: '{name}' is neither consistent nor store"))
+        KeySpace::named(name)
+            .ok_or_else(|| anyhow!("Invalid kv: '{name}' is neither consistent nor store"))
     });
     let chosen = chosen.transpose()?;
     let served = match config.text("http_kv") {
@@ -181,7 +212,9 @@ fn key_spaces(config: &Layer) -> anyhow::Result<(Option<KeySpace>, KeysFrom)> {
             )
         }
         Some(name) if config.bool(opposite) => {
-            bail!("Invalid kv: {opposite} turns off the key space '{name}'; remove one of the two settings")
+            bail!(
+                "Invalid kv: {opposite} turns off the key space '{name}'; remove one of the two settings"
+            )
         }
         _ => Ok((chosen, keys)),
     }
@@ -226,30 +259,49 @@ impl Serving {
         if agent.served_space().is_some() || settings.data_dir.is_some() {
             servers.spawn(doctor::respond_to_surveys(Arc::clone(agent)));
         }
-        servers.spawn(doctor::warn_of_hidden_keys(Arc::clone(agent), settings.data_dir.clone()));
+        servers.spawn(doctor::warn_of_hidden_keys(
+            Arc::clone(agent),
+            settings.data_dir.clone(),
+        ));
         servers.spawn(doctor::respond_to_examinations(Arc::clone(backend)));
         if agent.authorizer.is_enforcing() {
             servers.spawn(doctor::follow_clocks(agent.node.clone()));
         } else {
             servers.spawn(doctor::warn_if_open(agent.node.clone()));
         }
-        if let Some(directory) = settings.data_dir.clone().filter(|_| agent.node.identities().is_some()) {
+        if let Some(directory) = settings
+            .data_dir
+            .clone()
+            .filter(|_| agent.node.identities().is_some())
+        {
             servers.spawn(agent.roster.open(agent.node.clone(), directory));
         }
         if let Some(directory) = &settings.data_dir {
-            servers.spawn(super::operator_keys::keep_signers(agent.node.clone(), directory.clone()));
+            servers.spawn(super::operator_keys::keep_signers(
+                agent.node.clone(),
+                directory.clone(),
+            ));
         }
         if let Some(path) = settings.identity.token_record_file() {
-            servers.spawn(super::operator_keys::keep_token_record(agent.node.clone(), path));
+            servers.spawn(super::operator_keys::keep_token_record(
+                agent.node.clone(),
+                path,
+            ));
         }
         if !settings.has_services() {
-            return Ok(Self { _servers: servers, ..Self::default() });
+            return Ok(Self {
+                _servers: servers,
+                ..Self::default()
+            });
         }
         let registry = Registry::start(&agent.node).await;
         let registry = registry.map_err(|reason| anyhow!("Error restoring services: {reason}"))?;
         register(&registry, settings.definitions.clone()).await?;
         agent.set_registry(registry.clone());
-        servers.spawn(thane_http::answer_members(agent.node.clone(), registry.clone()));
+        servers.spawn(thane_http::answer_members(
+            agent.node.clone(),
+            registry.clone(),
+        ));
         if settings.data_dir.is_none() {
             let registry = registry.clone();
             let agent = Arc::clone(agent);
@@ -275,13 +327,23 @@ impl Serving {
         }
         let control = Arc::new(ConsulControl::new(backend));
         let authorizer = &agent.authorizer;
-        let api = serves_http
-            .then(|| Api::with_authorizer(agent.node.clone(), registry, control, http, authorizer.clone()));
+        let api = serves_http.then(|| {
+            Api::with_authorizer(
+                agent.node.clone(),
+                registry,
+                control,
+                http,
+                authorizer.clone(),
+            )
+        });
         let mut for_cells = Vec::new();
         if let Some(api) = api.as_ref().filter(|_| has_cell) {
-            let dns = thane_dns::answer_cells_with(&agent.node, serving.dns(agent), authorizer.clone());
-            for_cells =
-                vec![api.answer_cells(), dns.map_err(|reason| anyhow!("Error starting DNS: {reason}"))?];
+            let dns =
+                thane_dns::answer_cells_with(&agent.node, serving.dns(agent), authorizer.clone());
+            for_cells = vec![
+                api.answer_cells(),
+                dns.map_err(|reason| anyhow!("Error starting DNS: {reason}"))?,
+            ];
         }
         let tls = serving.read_tls()?;
         if let Some((metrics, tls)) = agent.metrics.as_ref().zip(tls.as_ref()) {
@@ -291,7 +353,10 @@ impl Serving {
             Some(listeners) => listeners,
             None => serving.bind_http().await?,
         };
-        let http_addrs = listeners.iter().filter_map(|http| http.listener.tcp_addr()).collect();
+        let http_addrs = listeners
+            .iter()
+            .filter_map(|http| http.listener.tcp_addr())
+            .collect();
         let urls = urls(&listeners, agent);
         if let Some((scheme, addr)) = urls.first() {
             // This is the only place that sets the value, so it cannot fail.
@@ -300,7 +365,12 @@ impl Serving {
         servers.spawn(announce_api(agent.node.clone(), urls));
         let mut sockets = Vec::new();
         let mut socket_files = Vec::new();
-        for HttpListener { listener, uses_tls, socket_file } in listeners {
+        for HttpListener {
+            listener,
+            uses_tls,
+            socket_file,
+        } in listeners
+        {
             sockets.push((listener, tls.clone().filter(|_| uses_tls)));
             socket_files.extend(socket_file);
         }
@@ -326,7 +396,9 @@ fn site(api: &Api, agent: &Agent, backend: &Arc<Backend>, tasks: &mut JoinSet<()
     let page = Page::new(Arc::new(source), Arc::clone(&backend.places));
     let routes = http::routes(backend).merge(page.routes());
     let site = api.guard(api.router_with(http::openapi::describe).merge(routes));
-    let site = site.declaring(http::DECLARATIONS).drained_by(agent.drain.clone());
+    let site = site
+        .declaring(http::DECLARATIONS)
+        .drained_by(agent.drain.clone());
     match &agent.metrics {
         Some(metrics) => site.observed_by(metrics.http_observer()),
         None => site,
@@ -346,7 +418,9 @@ fn urls(listeners: &[HttpListener], agent: &Agent) -> Vec<(&'static str, SocketA
 }
 
 async fn start_dns(serving: &ServingSettings, agent: &Agent) -> anyhow::Result<Option<DnsThread>> {
-    let Some((first, rest)) = serving.dns_addrs.split_first() else { return Ok(None) };
+    let Some((first, rest)) = serving.dns_addrs.split_first() else {
+        return Ok(None);
+    };
     let addr = listeners::resolve_dns(first).await?;
     let mut others = Vec::new();
     for address in rest {
@@ -355,16 +429,21 @@ async fn start_dns(serving: &ServingSettings, agent: &Agent) -> anyhow::Result<O
     let node = agent.node.clone();
     let authorizer = agent.authorizer.clone();
     let started = DnsThread::start(addr, others, serving.dns(agent), node, authorizer).await;
-    started
-        .map(Some)
-        .map_err(|reason| anyhow!("Error starting DNS on {}: {reason}", serving.dns_addrs.join(",")))
+    started.map(Some).map_err(|reason| {
+        anyhow!(
+            "Error starting DNS on {}: {reason}",
+            serving.dns_addrs.join(",")
+        )
+    })
 }
 
 /// Announces the HTTP API as the service `consul`, or withdraws the announcement of a previous run.
 async fn announce_api(node: thane::Node, urls: Vec<(&'static str, SocketAddr)>) {
     // Given a loopback address, a client on another machine would connect to its own machine.
     let is_local_cluster = is_loopback(node.advertise_addr().ip());
-    let reachable = urls.into_iter().find(|(_, addr)| is_local_cluster || !is_loopback(addr.ip()));
+    let reachable = urls
+        .into_iter()
+        .find(|(_, addr)| is_local_cluster || !is_loopback(addr.ip()));
     // The API is announced again on every start, so the announcement need not reach the disk.
     if let Err(WriteError::Refused(error)) = node.services().announce_api(reachable).await {
         warn!(target: "agent", "cannot announce the HTTP API as the service 'consul': {error}");
@@ -386,5 +465,6 @@ fn recursor(text: &str) -> anyhow::Result<SocketAddr> {
 /// A message for the user. Nothing has changed in that case.
 pub(super) async fn register(registry: &Registry, definitions: Specs) -> anyhow::Result<()> {
     let registered = registry.load(definitions).await;
-    registered.map_err(|reason| anyhow!("Error registering services from definition files: {reason}"))
+    registered
+        .map_err(|reason| anyhow!("Error registering services from definition files: {reason}"))
 }

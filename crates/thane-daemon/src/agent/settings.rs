@@ -36,7 +36,10 @@ const DURATION_MIN: Duration = Duration::from_secs(1);
 const VALID_NAME_BYTES_MAX: usize = 128;
 
 /// The agent's settings.
-#[expect(clippy::struct_excessive_bools, reason = "each bool is a separate configuration key")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each bool is a separate configuration key"
+)]
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Settings {
     /// Whether `-dev` was given.
@@ -101,7 +104,10 @@ pub(super) struct Settings {
 
 /// Settings that are passed to the node unchanged. `None` keeps the node's default.
 #[derive(Debug, Clone, PartialEq, Default)]
-#[allow(clippy::struct_excessive_bools, reason = "each bool is a separate configuration key")]
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "each bool is a separate configuration key"
+)]
 pub(super) struct Tuning {
     pub(super) label: String,
     pub(super) detector: Detector,
@@ -175,14 +181,21 @@ impl Settings {
     ///
     /// # Errors
     /// The first error, formatted for display.
-    pub(super) fn interpret(given: &Parsed, config: Layer, definitions: Specs) -> anyhow::Result<Self> {
+    pub(super) fn interpret(
+        given: &Parsed,
+        config: Layer,
+        definitions: Specs,
+    ) -> anyhow::Result<Self> {
         if let Some(place) = config.missing_key() {
             bail!(
                 "Error: {place} is empty, so traffic would not be encrypted; check for an empty file or variable, and \
                  pass a key from 'thane keygen', or omit the setting to run without encryption"
             );
         }
-        let handlers = config.list("event_handlers").iter().map(|spec| HandlerSpec::parse(spec));
+        let handlers = config
+            .list("event_handlers")
+            .iter()
+            .map(|spec| HandlerSpec::parse(spec));
         let handlers = handlers.collect::<Result<_, _>>()?;
         let discovery = discovery(&config)?;
 
@@ -229,13 +242,18 @@ impl Settings {
             profile: config.text("profile").unwrap_or_default().to_owned(),
             keyring_file: own_files.keyring,
             snapshot_path,
-            identity: IdentitySettings::read(&config, own_files.data_dir.as_deref(), &mut warnings)?,
+            identity: IdentitySettings::read(
+                &config,
+                own_files.data_dir.as_deref(),
+                &mut warnings,
+            )?,
             data_dir: own_files.data_dir,
             order: order(&config)?,
             rejoin_after_leave,
             record: own_files.record.map(|path| (path, record_limit(&config))),
             handlers,
-            handler_timeout: span(&config, "event_handler_timeout")?.filter(|limit| !limit.is_zero()),
+            handler_timeout: span(&config, "event_handler_timeout")?
+                .filter(|limit| !limit.is_zero()),
             start_join: Seeds::parse("join", config.list("start_join"))?,
             retry_join: Seeds::parse("retry-join", config.list("retry_join"))?,
             dns_servers: config.list("dns_servers").to_vec(),
@@ -299,7 +317,14 @@ impl Settings {
         };
         let (encrypt_key, profile) = self.key_and_profile()?;
         let warning = advertise.and_then(|advertise| self.port_warning(bind, advertise));
-        Ok(Place { bind, interface, advertise, encrypt_key, profile, warning })
+        Ok(Place {
+            bind,
+            interface,
+            advertise,
+            encrypt_key,
+            profile,
+            warning,
+        })
     }
 
     /// Decodes the encryption key and the name of the profile.
@@ -309,7 +334,10 @@ impl Settings {
     pub(super) fn key_and_profile(&self) -> anyhow::Result<(Option<Vec<u8>>, Profile)> {
         // Key files end with a newline, and on Windows they may start with a byte order mark.
         let is_padding = |c: char| c.is_whitespace() || c == '\u{feff}';
-        let key = self.encrypt_key.as_deref().map(|text| base64_key::decode(text.trim_matches(is_padding)));
+        let key = self
+            .encrypt_key
+            .as_deref()
+            .map(|text| base64_key::decode(text.trim_matches(is_padding)));
         let key = key.transpose().map_err(|reason| {
             anyhow!(
                 "Invalid encryption key: {reason}; -encrypt and encrypt_key take 16, 24 or 32 bytes in base64: \
@@ -335,7 +363,9 @@ impl Settings {
 
     /// The name of the failure detector if it is not the default, for the banner.
     pub(super) fn other_detector(&self) -> Option<&str> {
-        self.config.text("detector").filter(|_| self.tuning.detector != Detector::default())
+        self.config
+            .text("detector")
+            .filter(|_| self.tuning.detector != Detector::default())
     }
 
     /// The gossip addresses, each with the name of its flag.
@@ -362,27 +392,51 @@ impl Settings {
 
     /// Whether this member publishes its services and keeps a copy of the catalog.
     pub(super) fn has_services(&self) -> bool {
-        let Specs { services, checks, .. } = &self.definitions;
+        let Specs {
+            services, checks, ..
+        } = &self.definitions;
         self.serving.is_on() || !services.is_empty() || !checks.is_empty()
     }
 
     /// The files that contain keys or tokens.
     pub(super) fn secret_files(&self) -> Vec<PathBuf> {
-        let keys = self.keyring_file.as_deref().into_iter().chain(self.serving.tls_key_file());
+        let keys = self
+            .keyring_file
+            .as_deref()
+            .into_iter()
+            .chain(self.serving.tls_key_file());
         let keys = keys.chain(self.identity.secret_files());
-        keys.map(PathBuf::from).chain(self.config.secret_files.iter().cloned()).collect()
+        keys.map(PathBuf::from)
+            .chain(self.config.secret_files.iter().cloned())
+            .collect()
     }
 
     /// The directories in which the agent creates or replaces files.
     pub(super) fn written_directories(&self) -> BTreeSet<&Path> {
-        let addresses = self.serving.http_addrs.iter().map(|http| &http.address).chain([&self.rpc_addr]);
-        let files = [&self.keyring_file, &self.snapshot_path, &self.access.audit_log].map(Option::as_deref);
-        let others =
-            [self.tags_file.as_ref().map(TagsFile::path), self.record.as_ref().map(|(path, _)| &**path)];
-        let files =
-            files.into_iter().chain(others).chain(addresses.map(|address| unix_socket::path(address)));
+        let addresses = self
+            .serving
+            .http_addrs
+            .iter()
+            .map(|http| &http.address)
+            .chain([&self.rpc_addr]);
+        let files = [
+            &self.keyring_file,
+            &self.snapshot_path,
+            &self.access.audit_log,
+        ]
+        .map(Option::as_deref);
+        let others = [
+            self.tags_file.as_ref().map(TagsFile::path),
+            self.record.as_ref().map(|(path, _)| &**path),
+        ];
+        let files = files
+            .into_iter()
+            .chain(others)
+            .chain(addresses.map(|address| unix_socket::path(address)));
         // A device such as /dev/stdout is writable on a read-only mount.
-        let directories = files.filter_map(|file| file?.parent()).filter(|path| !path.starts_with("/dev"));
+        let directories = files
+            .filter_map(|file| file?.parent())
+            .filter(|path| !path.starts_with("/dev"));
         directories.chain(self.data_dir.as_deref()).collect()
     }
 
@@ -390,7 +444,8 @@ impl Settings {
     pub(super) fn is_unconfigured(&self) -> bool {
         let has_cluster =
             !(self.start_join.is_empty() && self.retry_join.is_empty() && self.order.0.is_empty());
-        let is_protected = self.is_encrypted() || self.rpc_auth.is_some() || !self.operator_keys.is_empty();
+        let is_protected =
+            self.is_encrypted() || self.rpc_auth.is_some() || !self.operator_keys.is_empty();
         !(has_cluster || is_protected || self.discovery.is_some() || self.is_dev)
     }
 
@@ -407,10 +462,20 @@ fn owned(text: Option<&str>) -> Option<String> {
 /// Returns the voters and the number of groups. One string may hold several comma-separated names, as in the flag.
 fn order(config: &Layer) -> anyhow::Result<(Vec<String>, u32)> {
     let [names, older] = ["voters", "order_voters"].map(|key| {
-        let names = config.list(key).iter().flat_map(|names| names.split(',')).map(str::trim);
-        names.filter(|name| !name.is_empty()).map(str::to_owned).collect::<Vec<_>>()
+        let names = config
+            .list(key)
+            .iter()
+            .flat_map(|names| names.split(','))
+            .map(str::trim);
+        names
+            .filter(|name| !name.is_empty())
+            .map(str::to_owned)
+            .collect::<Vec<_>>()
     });
-    if !names.is_empty() && !older.is_empty() && BTreeSet::from_iter(&names) != BTreeSet::from_iter(&older) {
+    if !names.is_empty()
+        && !older.is_empty()
+        && BTreeSet::from_iter(&names) != BTreeSet::from_iter(&older)
+    {
         bail!(
             "Error: voters and order_voters are two names for one setting, but differ; remove order_voters"
         );
@@ -421,11 +486,17 @@ fn order(config: &Layer) -> anyhow::Result<(Vec<String>, u32)> {
 
 /// Returns the trusted operator keys. One string may hold several comma-separated keys, as in the flag.
 fn operator_keys(config: &Layer) -> anyhow::Result<Vec<OperatorPublicKey>> {
-    let given = config.list("operator_public_keys").iter().flat_map(|keys| keys.split(','));
+    let given = config
+        .list("operator_public_keys")
+        .iter()
+        .flat_map(|keys| keys.split(','));
     let keys: Result<BTreeSet<_>, thane::Error> = given.map(str::parse).collect();
     let keys = keys.map_err(|reason| anyhow!("Invalid operator_public_keys: {reason}"))?;
     if keys.len() > KEYS_MAX {
-        bail!("Invalid operator_public_keys: {} are listed, but the maximum is {KEYS_MAX}", keys.len());
+        bail!(
+            "Invalid operator_public_keys: {} are listed, but the maximum is {KEYS_MAX}",
+            keys.len()
+        );
     }
     Ok(keys.into_iter().collect())
 }
@@ -461,7 +532,12 @@ fn discovery(config: &Layer) -> anyhow::Result<Option<Discovery>> {
     }
     // Default to the interface that the agent listens on.
     let interface = interface.or_else(|| owned(config.text("interface")));
-    Ok(Some(Discovery { cluster: cluster.to_owned(), interface, disable_ipv4, disable_ipv6 }))
+    Ok(Some(Discovery {
+        cluster: cluster.to_owned(),
+        interface,
+        disable_ipv4,
+        disable_ipv6,
+    }))
 }
 
 fn networks(given: &[String]) -> anyhow::Result<Vec<(String, Option<String>)>> {
@@ -483,7 +559,10 @@ fn networks(given: &[String]) -> anyhow::Result<Vec<(String, Option<String>)>> {
         networks.push((name.to_owned(), addr));
     }
     if networks.len() > NETWORKS_MAX {
-        bail!("Invalid networks: {} are listed, but the maximum is {NETWORKS_MAX}", networks.len());
+        bail!(
+            "Invalid networks: {} are listed, but the maximum is {NETWORKS_MAX}",
+            networks.len()
+        );
     }
     Ok(networks)
 }
@@ -503,12 +582,14 @@ fn tuning(config: &Layer) -> anyhow::Result<Tuning> {
     let span = |key: &str| span(config, key);
     let size = |key: &str| match config.int(key) {
         0 => Ok(None),
-        number => usize::try_from(number)
-            .map(Some)
-            .map_err(|_negative| anyhow!("Invalid {key}: {number} is negative; write a number of bytes")),
+        number => usize::try_from(number).map(Some).map_err(|_negative| {
+            anyhow!("Invalid {key}: {number} is negative; write a number of bytes")
+        }),
     };
     let detector = config.text("detector").unwrap_or_default();
-    let detector = detector.parse().map_err(|unknown| anyhow!("Invalid detector: {unknown} (-detector)"))?;
+    let detector = detector
+        .parse()
+        .map_err(|unknown| anyhow!("Invalid detector: {unknown} (-detector)"))?;
     Ok(Tuning {
         label: config.text("label").unwrap_or_default().to_owned(),
         detector,
@@ -535,9 +616,14 @@ impl Tuning {
     pub(super) fn check(&self) -> anyhow::Result<()> {
         if self.label.len() > LABEL_BYTES_MAX {
             let length = self.label.len();
-            bail!("the label has {length} bytes, but the maximum is {LABEL_BYTES_MAX}; shorten -label");
+            bail!(
+                "the label has {length} bytes, but the maximum is {LABEL_BYTES_MAX}; shorten -label"
+            );
         }
-        if self.user_event_size_limit.is_some_and(|limit| limit > USER_EVENT_BYTES_MAX) {
+        if self
+            .user_event_size_limit
+            .is_some_and(|limit| limit > USER_EVENT_BYTES_MAX)
+        {
             bail!(
                 "user event size limit exceeds limit of {USER_EVENT_BYTES_MAX} bytes; lower user_event_size_limit"
             );
@@ -553,10 +639,19 @@ impl Tuning {
         set(&mut config.reconnect_interval, self.reconnect_interval);
         set(&mut config.reconnect_timeout, self.reconnect_timeout);
         set(&mut config.tombstone_timeout, self.tombstone_timeout);
-        set(&mut config.dead_node_reclaim_time, self.dead_node_reclaim_time);
-        set(&mut config.user_event_size_limit, self.user_event_size_limit);
+        set(
+            &mut config.dead_node_reclaim_time,
+            self.dead_node_reclaim_time,
+        );
+        set(
+            &mut config.user_event_size_limit,
+            self.user_event_size_limit,
+        );
         set(&mut config.query_size_limit, self.query_size_limit);
-        set(&mut config.query_response_size_limit, self.query_response_size_limit);
+        set(
+            &mut config.query_response_size_limit,
+            self.query_response_size_limit,
+        );
         config.label.clone_from(&self.label);
         config.detector = self.detector;
         config.name_conflict_resolution = !self.disable_name_resolution;
@@ -571,7 +666,12 @@ impl Tuning {
 /// limited. A name that defaults to the host name is not checked. (Serf: `serf.go`, `ValidateNodeName`; its agent
 /// accepts the key but ignores it.)
 fn validate_name(name: Option<&str>) -> anyhow::Result<()> {
-    const { assert!(VALID_NAME_BYTES_MAX <= NAME_BYTES_MAX, "every valid name must fit into an announcement") }
+    const {
+        assert!(
+            VALID_NAME_BYTES_MAX <= NAME_BYTES_MAX,
+            "every valid name must fit into an announcement"
+        )
+    }
     let Some(name) = name else { return Ok(()) };
     if name.len() > VALID_NAME_BYTES_MAX {
         bail!(
@@ -580,7 +680,10 @@ fn validate_name(name: Option<&str>) -> anyhow::Result<()> {
             name.len()
         );
     }
-    if name.chars().any(|character| !(character.is_ascii_alphanumeric() || matches!(character, '-' | '.'))) {
+    if name
+        .chars()
+        .any(|character| !(character.is_ascii_alphanumeric() || matches!(character, '-' | '.')))
+    {
         bail!(
             "Invalid node name: '{name}' contains invalid characters: only letters, digits, '-' and '.' are valid; \
              choose a different -node, or turn off validate_node_names"
@@ -594,7 +697,9 @@ fn read_profile(name: &str) -> anyhow::Result<Profile> {
         "lan" => Ok(Profile::Lan),
         "wan" => Ok(Profile::Wan),
         "local" => Ok(Profile::Local),
-        other => Err(anyhow!("Unknown profile: {other}; -profile must be lan, wan or local")),
+        other => Err(anyhow!(
+            "Unknown profile: {other}; -profile must be lan, wan or local"
+        )),
     }
 }
 

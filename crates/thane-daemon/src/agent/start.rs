@@ -91,51 +91,91 @@ pub(super) async fn start(
     // A script may start a client at the same time as a `-dev` agent. Listen early, so that the client's first request
     // waits instead of being refused.
     let token = settings.rpc_auth.as_deref();
-    let bound = if settings.is_dev { Some(settings.serving.bind_http().await?) } else { None };
+    let bound = if settings.is_dev {
+        Some(settings.serving.bind_http().await?)
+    } else {
+        None
+    };
     info!(target: "agent", "Serf agent starting");
     let failed = |reason| anyhow!("Failed to start the Serf agent: {reason}");
     let (node, events) = start_node(settings, place, tags).await.map_err(failed)?;
-    let access = or_shut_down(&node, AccessControl::start(&settings.access, token, &node).await).await?;
+    let access = or_shut_down(
+        &node,
+        AccessControl::start(&settings.access, token, &node).await,
+    )
+    .await?;
     let order = start_order(settings, &node).map_err(failed);
     let order = or_shut_down(&node, order).await?;
     metrics.report_access(&access.authorizer);
     let mut agent = Agent::new(node, log.clone(), HandlerSpec::list(&settings.handlers));
     agent.protocol = protocol.ok().flatten().unwrap_or(PROTOCOL_MAX);
-    agent.persist_tags = settings.tags_file.clone().map(|file| PersistTags::new(move |tags| file.save(tags)));
+    agent.persist_tags = settings
+        .tags_file
+        .clone()
+        .map(|file| PersistTags::new(move |tags| file.save(tags)));
     agent.key_space = settings.serving.key_space;
     agent.metrics = Some(metrics.clone());
     agent.authorizer = access.authorizer.clone();
     let agent = Arc::new(agent);
     let backend = Arc::new(Backend::new(Arc::clone(&agent)));
     let listening = async {
-        let discovery =
-            discover(settings, &agent).map_err(|reason| anyhow!("Error starting mDNS listener: {reason}"))?;
+        let discovery = discover(settings, &agent)
+            .map_err(|reason| anyhow!("Error starting mDNS listener: {reason}"))?;
         let server = RpcServer::bind(&settings.rpc_addr).await;
         let server = server.map_err(|reason| anyhow!("Error starting RPC listener: {reason}"))?;
         if settings.is_dev && settings.order.0 == [agent.node.name()] {
             dev::wait_for_leader(&agent.node).await;
         }
-        Ok((discovery, server, Serving::start(settings, &agent, &backend, files, bound).await?))
+        Ok((
+            discovery,
+            server,
+            Serving::start(settings, &agent, &backend, files, bound).await?,
+        ))
     };
     let (discovery, server, serving) = or_shut_down(&agent.node, listening.await).await?;
     console.output("Starting Serf agent RPC...");
     let mut lanes = JoinSet::new();
-    let handlers =
-        Arc::new(Handlers::start(&settings.handlers, settings.handler_timeout, &agent, &mut lanes));
-    agent.hub.subscribe(Timing::Immediate, Arc::new(metrics.clone()));
-    agent.hub.subscribe(Timing::Coalesced, Arc::clone(&handlers) as _);
+    let handlers = Arc::new(Handlers::start(
+        &settings.handlers,
+        settings.handler_timeout,
+        &agent,
+        &mut lanes,
+    ));
+    agent
+        .hub
+        .subscribe(Timing::Immediate, Arc::new(metrics.clone()));
+    agent
+        .hub
+        .subscribe(Timing::Coalesced, Arc::clone(&handlers) as _);
     let mut followed = Followed::default();
-    followed.follow(&HandlerSpec::topics(&settings.handlers), &agent.node, &agent.hub);
+    followed.follow(
+        &HandlerSpec::topics(&settings.handlers),
+        &agent.node,
+        &agent.hub,
+    );
     let mut watched = Watched::new(settings.data_dir.as_deref(), agent.key_space);
-    watched.watch(&HandlerSpec::keys(&settings.handlers), &agent.node, &agent.hub);
+    watched.watch(
+        &HandlerSpec::keys(&settings.handlers),
+        &agent.node,
+        &agent.hub,
+    );
     let mut delivery = JoinSet::new();
     let own_name = agent.node.name().to_owned();
     let catalog = agent.node.services().catalog().clone();
-    delivery.spawn(deliver_events(events, Arc::clone(&agent.hub), own_name, catalog));
+    delivery.spawn(deliver_events(
+        events,
+        Arc::clone(&agent.hub),
+        own_name,
+        catalog,
+    ));
     tokio::spawn(reap_orphans());
     let rpc_addr = server.local_addr();
     let shown_rpc_addr = shown_rpc_addr(&settings.rpc_addr, &server);
-    if let Some(directory) = settings.data_dir.as_deref().filter(|_| agent.authorizer.is_enforcing()) {
+    if let Some(directory) = settings
+        .data_dir
+        .as_deref()
+        .filter(|_| agent.authorizer.is_enforcing())
+    {
         let address = rpc_addr.map_or_else(|| settings.rpc_addr.clone(), |addr| addr.to_string());
         match issue_host_token(directory, &address).await {
             Ok(token) => _ = agent.host_token.set(token),
@@ -205,7 +245,10 @@ async fn watch_beginning(node: Node) {
     /// Voters that have just started need a moment to find each other.
     const POLL_INTERVAL: Duration = Duration::from_secs(5);
     let mut last_logged = None;
-    while tokio::time::timeout(POLL_INTERVAL, node.stopped()).await.is_err() {
+    while tokio::time::timeout(POLL_INTERVAL, node.stopped())
+        .await
+        .is_err()
+    {
         let missing = node.missing_authority().await;
         let Some(why) = &missing else { return };
         if last_logged != missing {
@@ -224,8 +267,13 @@ fn notify_service_manager() {
 }
 
 /// Starts discovery by multicast DNS, if it is enabled.
-pub(super) fn discover(settings: &Settings, agent: &Arc<Agent>) -> anyhow::Result<Option<MdnsHandle>> {
-    let Some(wanted) = settings.discovery.clone() else { return Ok(None) };
+pub(super) fn discover(
+    settings: &Settings,
+    agent: &Arc<Agent>,
+) -> anyhow::Result<Option<MdnsHandle>> {
+    let Some(wanted) = settings.discovery.clone() else {
+        return Ok(None);
+    };
     if let Some(interface) = &wanted.interface {
         info!(target: "agent", "Starting mDNS listener on interface {interface}");
     }
@@ -276,19 +324,28 @@ pub(super) fn check_conflicts(settings: &Settings) -> anyhow::Result<()> {
         );
     }
     if settings.keyring_file.is_some() && settings.encrypt_key.is_some() {
-        bail!("Encryption key not allowed while using a keyring; remove either -encrypt or -keyring-file");
+        bail!(
+            "Encryption key not allowed while using a keyring; remove either -encrypt or -keyring-file"
+        );
     }
     Ok(())
 }
 
-async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> anyhow::Result<(Node, Events)> {
+async fn start_node(
+    settings: &Settings,
+    place: &Place,
+    tags: Tags,
+) -> anyhow::Result<(Node, Events)> {
     let protocol = checked_protocol(settings.protocol)?;
     check_tags(protocol.unwrap_or(PROTOCOL_MAX), &tags, &[]).map_err(|reason| {
         anyhow!(
             "Error creating Serf: {reason}; the limit covers all tags together, so shorten or remove some -tag values"
         )
     })?;
-    settings.tuning.check().map_err(|reason| anyhow!("Error creating Serf: {reason}"))?;
+    settings
+        .tuning
+        .check()
+        .map_err(|reason| anyhow!("Error creating Serf: {reason}"))?;
     // A dedicated thread keeps gossip running however busy clients and scripts keep the agent.
     let mut builder = Node::builder()
         .own_thread()
@@ -303,7 +360,9 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> anyhow::R
         builder = builder.name(name);
     }
     builder = match &place.interface {
-        Some(interface) => builder.interface(interface).bind(format!("0.0.0.0:{}", place.bind.port())),
+        Some(interface) => builder
+            .interface(interface)
+            .bind(format!("0.0.0.0:{}", place.bind.port())),
         None => builder.bind(address::for_node(&settings.bind, place.bind)),
     };
     if let Some((text, resolved)) = settings.advertise.as_deref().zip(place.advertise) {
@@ -324,7 +383,8 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> anyhow::R
     if let Some(folder) = settings.data_dir.clone() {
         let snapshot = folder.join(SNAPSHOT_IN_DATA_DIR);
         // Open the directory on a blocking thread, because it may need a repair after a power failure.
-        let opened: Result<DataDir, OpenError> = spawn_blocking(move || DataDir::open(folder)).await?;
+        let opened: Result<DataDir, OpenError> =
+            spawn_blocking(move || DataDir::open(folder)).await?;
         builder = builder.storage(opened?).fallback_snapshot_path(&snapshot);
         if settings.snapshot_path.is_none() {
             super::renamed::forget_members(&snapshot, &super::validation::node_name(settings));
@@ -334,7 +394,9 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> anyhow::R
         let enforcement = settings.access.enforcement();
         builder = builder.configure(move |config| enforcement.announce(config));
     }
-    settings.identity.ensure_not_a_voters_name(&super::validation::node_name(settings), settings)?;
+    settings
+        .identity
+        .ensure_not_a_voters_name(&super::validation::node_name(settings), settings)?;
     builder = settings.identity.apply(builder)?;
     if let Some((path, limit)) = &settings.record {
         builder = builder.record(path);
@@ -365,7 +427,13 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> anyhow::R
     }
     if settings.has_cell() && !settings.replay_on_join {
         // Set the seeds from the start, so that an early command to all cells waits for the fleet.
-        builder = builder.seeds(settings.start_join.fixed.iter().chain(&settings.retry_join.fixed));
+        builder = builder.seeds(
+            settings
+                .start_join
+                .fixed
+                .iter()
+                .chain(&settings.retry_join.fixed),
+        );
     }
     if !(settings.start_join.is_empty() && settings.retry_join.is_empty()) {
         let seeds = [&settings.start_join.fixed[..], &settings.retry_join.fixed].concat();
@@ -375,7 +443,10 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> anyhow::R
     }
     let broadcast_timeout = settings.broadcast_timeout;
     let tuning = settings.tuning.clone();
-    builder = settings.with_cell(builder).cell_voters(&settings.order.0).services(settings.has_services());
+    builder = settings
+        .with_cell(builder)
+        .cell_voters(&settings.order.0)
+        .services(settings.has_services());
     builder = builder.configure(move |config| {
         config.broadcast_timeout = broadcast_timeout;
         tuning.apply(config);
@@ -387,7 +458,11 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> anyhow::R
 /// Explains why the node failed to start, using Serf's message where there is one and naming the flag to change.
 fn describe(failure: &StartError) -> String {
     match failure {
-        StartError::Listen { addr, protocol, error } => {
+        StartError::Listen {
+            addr,
+            protocol,
+            error,
+        } => {
             let ip = addr.ip();
             let port = addr.port();
             let remedy = match error.kind() {
@@ -413,14 +488,22 @@ fn describe(failure: &StartError) -> String {
             "Failed to create memberlist: Failed to get final advertise address: {problem}; the agent listens on \
              {bind}, so set -advertise to an address that other members can reach, or -bind to a single address"
         ),
-        StartError::Address { field: "DNS server", value, problem } => {
+        StartError::Address {
+            field: "DNS server",
+            value,
+            problem,
+        } => {
             format!("Invalid DNS server '{value}': {problem}; write -dns-server=ADDR:PORT")
         }
         StartError::NoName { problem } => {
-            format!("cannot determine this machine's hostname ({problem}); name the node with -node")
+            format!(
+                "cannot determine this machine's hostname ({problem}); name the node with -node"
+            )
         }
         StartError::NoJoinToken { .. } => {
-            format!("{failure}; create one with 'thane identity token', and pass it with -join-token-file")
+            format!(
+                "{failure}; create one with 'thane identity token', and pass it with -join-token-file"
+            )
         }
         StartError::Recording { problem, .. } => format!("{problem} (-record)"),
         other => other.to_string(),
@@ -430,7 +513,9 @@ fn describe(failure: &StartError) -> String {
 /// Zero or a negative number selects the default, as in Serf.
 pub(super) fn checked_protocol(given: i64) -> anyhow::Result<Option<u8>> {
     let refused = |word: &str| {
-        Err(anyhow!("Error creating Serf: Protocol version '{given}' too {word}. Must be in range: [2, 5]"))
+        Err(anyhow!(
+            "Error creating Serf: Protocol version '{given}' too {word}. Must be in range: [2, 5]"
+        ))
     };
     match given {
         ..=0 => Ok(None),
@@ -450,7 +535,10 @@ fn shown_rpc_addr(given: &str, server: &RpcServer) -> String {
 
 fn rows(settings: &Settings, agent: &Agent, rpc_addr: String) -> Vec<Row> {
     let node = &agent.node;
-    let mut rows = vec![Row::quoted("Node name", node.name()), Row::quoted("Bind addr", node.local_addr())];
+    let mut rows = vec![
+        Row::quoted("Node name", node.name()),
+        Row::quoted("Bind addr", node.local_addr()),
+    ];
     if settings.advertise.is_some() {
         rows.push(Row::quoted("Advertise addr", node.advertise_addr()));
     }
@@ -459,28 +547,58 @@ fn rows(settings: &Settings, agent: &Agent, rpc_addr: String) -> Vec<Row> {
         rows.extend((!cell.fleet.is_empty()).then(|| Row::quoted("Fleet", &cell.fleet)));
     }
     if !node.networks().is_empty() {
-        let networks = node.networks().iter().map(|network| format!("{}={}", network.name, network.addr));
-        rows.push(Row::new("Networks", networks.collect::<Vec<_>>().join(", ")));
+        let networks = node
+            .networks()
+            .iter()
+            .map(|network| format!("{}={}", network.name, network.addr));
+        rows.push(Row::new(
+            "Networks",
+            networks.collect::<Vec<_>>().join(", "),
+        ));
     }
     rows.extend([
         Row::quoted("RPC addr", rpc_addr),
-        Row::new("Encrypted", (settings.is_encrypted() || node.requires_identities()).to_string()),
+        Row::new(
+            "Encrypted",
+            (settings.is_encrypted() || node.requires_identities()).to_string(),
+        ),
         Row::new("Snapshot", settings.snapshot_path.is_some().to_string()),
         Row::new("Profile", &settings.profile),
     ]);
     if let Some(identities) = node.identities() {
         let role = identities.credential().grant().role();
-        rows.push(Row::new("Identity", format!("{}, with the role {role}", identities.mode())));
+        rows.push(Row::new(
+            "Identity",
+            format!("{}, with the role {role}", identities.mode()),
+        ));
     }
-    rows.extend(settings.serving.addresses().map(|(name, address)| Row::quoted(name, address)));
+    rows.extend(
+        settings
+            .serving
+            .addresses()
+            .map(|(name, address)| Row::quoted(name, address)),
+    );
     if settings.is_dev {
-        rows.extend(agent.http.get().map(|url| Row::new("Web UI", format!("{url}/ui/"))));
-        rows.extend(settings.data_dir.as_ref().map(|path| Row::quoted("Data dir", path.display())));
+        rows.extend(
+            agent
+                .http
+                .get()
+                .map(|url| Row::new("Web UI", format!("{url}/ui/"))),
+        );
+        rows.extend(
+            settings
+                .data_dir
+                .as_ref()
+                .map(|path| Row::quoted("Data dir", path.display())),
+        );
     }
     if let Some(detector) = settings.other_detector() {
         rows.push(Row::new("Detector", detector));
     }
-    rows.extend([Row::new("Message Compression Enabled", settings.compression.to_string())]);
+    rows.extend([Row::new(
+        "Message Compression Enabled",
+        settings.compression.to_string(),
+    )]);
     if let Some(discovery) = &settings.discovery {
         rows.push(Row::new("mDNS cluster", &discovery.cluster));
     }
@@ -505,10 +623,16 @@ mod tests {
         for (given, expected) in [
             (-1, Ok(None)),
             (0, Ok(None)),
-            (1, Err("Error creating Serf: Protocol version '1' too low. Must be in range: [2, 5]")),
+            (
+                1,
+                Err("Error creating Serf: Protocol version '1' too low. Must be in range: [2, 5]"),
+            ),
             (2, Ok(Some(2))),
             (5, Ok(Some(5))),
-            (6, Err("Error creating Serf: Protocol version '6' too high. Must be in range: [2, 5]")),
+            (
+                6,
+                Err("Error creating Serf: Protocol version '6' too high. Must be in range: [2, 5]"),
+            ),
         ] {
             assert_eq!(
                 checked_protocol(given).map_err(|error| error.to_string()),
@@ -521,12 +645,23 @@ mod tests {
     #[tokio::test]
     async fn a_leave_is_given_two_broadcasts_the_time_to_spread_and_a_margin() {
         // The propagation delay is 1 s, and the margin is 2 s.
-        for (argument, seconds) in [("", 13), ("-broadcast-timeout=1s", 5), ("-broadcast-timeout=1m", 123)] {
-            let arguments: Vec<String> =
-                [argument].map(String::from).into_iter().filter(|a| !a.is_empty()).collect();
+        for (argument, seconds) in [
+            ("", 13),
+            ("-broadcast-timeout=1s", 5),
+            ("-broadcast-timeout=1m", 123),
+        ] {
+            let arguments: Vec<String> = [argument]
+                .map(String::from)
+                .into_iter()
+                .filter(|a| !a.is_empty())
+                .collect();
             let settings = Settings::read(&flags().parse(&arguments).unwrap()).unwrap();
             let place = settings.place().await.unwrap();
-            assert_eq!(leave_limit(&settings, &place), Duration::from_secs(seconds), "{argument}");
+            assert_eq!(
+                leave_limit(&settings, &place),
+                Duration::from_secs(seconds),
+                "{argument}"
+            );
         }
     }
 }

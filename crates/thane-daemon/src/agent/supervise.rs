@@ -55,10 +55,12 @@ const UNREACHABLE: &str = "Check that an agent is running there with the same -e
 
 /// Runs an agent with these flags.
 pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
-    start_and_supervise(console, flags).await.unwrap_or_else(|reason| {
-        console.output(&reason.to_string());
-        Exit::Failure
-    })
+    start_and_supervise(console, flags)
+        .await
+        .unwrap_or_else(|reason| {
+            console.output(&reason.to_string());
+            Exit::Failure
+        })
 }
 
 /// Fails only if the agent cannot start.
@@ -73,15 +75,24 @@ async fn start_and_supervise(console: &Console, flags: &Parsed) -> anyhow::Resul
         console.output(&format!("WARNING: {lost}. {}", Exposure::CONSUL_REMEDY));
     }
     if systemd::is_supervising() {
-        for directory in settings.written_directories().into_iter().filter(|path| systemd::is_read_only(path))
+        for directory in settings
+            .written_directories()
+            .into_iter()
+            .filter(|path| systemd::is_read_only(path))
         {
             let remedy = systemd::write_remedy(directory);
-            console
-                .output(&format!("WARNING: {} is read-only for this service. {remedy}", directory.display()));
+            console.output(&format!(
+                "WARNING: {} is read-only for this service. {remedy}",
+                directory.display()
+            ));
         }
     }
     // The kernel would discard a signal that process 1 receives before it has a handler.
-    let hold = if settings.is_dev || std::process::id() == 1 { Held::all } else { Held::reload };
+    let hold = if settings.is_dev || std::process::id() == 1 {
+        Held::all
+    } else {
+        Held::reload
+    };
     let held = signals::ignore_usr2()
         .and_then(|()| hold())
         .map_err(|reason| anyhow!("Error catching signals: {reason}"))?;
@@ -98,11 +109,17 @@ async fn start_and_supervise(console: &Console, flags: &Parsed) -> anyhow::Resul
     let metrics = Metrics::start(&settings.metrics, &mut sinks).await?;
     let place = settings.place().await?;
     if let Some(interface) = &place.interface {
-        console.output(&format!("Using interface '{interface}' address '{}'", place.bind.ip()));
+        console.output(&format!(
+            "Using interface '{interface}' address '{}'",
+            place.bind.ip()
+        ));
     }
-    log.install().map_err(|reason| anyhow!("Error setting up the log: {reason}"))?;
+    log.install()
+        .map_err(|reason| anyhow!("Error setting up the log: {reason}"))?;
     let dev_data_dir = settings.data_dir.as_deref().filter(|_| settings.is_dev);
-    let _temporary = dev_data_dir.map(TemporaryDirectory::create_if_used).transpose()?;
+    let _temporary = dev_data_dir
+        .map(TemporaryDirectory::create_if_used)
+        .transpose()?;
     // Boxed, so that the memory for starting every optional feature is freed once the agent runs.
     let started = Box::pin(start(console, &log, &metrics, &settings, &place)).await;
     // Differs from Serf, which drops the lines logged before the failure.
@@ -124,8 +141,9 @@ async fn start_and_supervise(console: &Console, flags: &Parsed) -> anyhow::Resul
 /// Rereads flags and files on a separate thread, so that a hung disk cannot block the agent.
 async fn read_again(flags: &Parsed) -> anyhow::Result<Settings> {
     static READING: Semaphore = Semaphore::const_new(1);
-    let permit =
-        READING.try_acquire().map_err(|_busy| anyhow!("the previous reload is still reading its files"))?;
+    let permit = READING
+        .try_acquire()
+        .map_err(|_busy| anyhow!("the previous reload is still reading its files"))?;
     let flags = flags.clone();
     let (sender, receiver) = oneshot::channel();
     let reading = move || {
@@ -133,7 +151,9 @@ async fn read_again(flags: &Parsed) -> anyhow::Result<Settings> {
         // If the caller has stopped waiting, the result is dropped.
         drop(sender.send(Settings::read(&flags)));
     };
-    std::thread::Builder::new().name("reload".to_owned()).spawn(reading)?;
+    std::thread::Builder::new()
+        .name("reload".to_owned())
+        .spawn(reading)?;
     match timeout(RELOAD_LIMIT, receiver).await {
         Ok(read) => read?,
         Err(_elapsed) => Err(anyhow!(
@@ -179,7 +199,8 @@ impl Supervisor<'_> {
                 Some(end) => end,
             },
             Err(reason) => {
-                self.console.output(&format!("Error catching signals: {reason}"));
+                self.console
+                    .output(&format!("Error catching signals: {reason}"));
                 End::Abrupt
             }
         };
@@ -207,7 +228,10 @@ impl Supervisor<'_> {
         if settings.start_join.is_empty() {
             return None;
         }
-        console.output(&format!("Joining cluster...(replay: {})", settings.replay_on_join));
+        console.output(&format!(
+            "Joining cluster...(replay: {})",
+            settings.replay_on_join
+        ));
         let agent = Arc::clone(&self.running.agent);
         let join = join(&agent, &settings.start_join, settings.replay_on_join);
         tokio::pin!(join);
@@ -221,7 +245,9 @@ impl Supervisor<'_> {
             };
             return match joined {
                 Ok((contacted, addresses)) => {
-                    console.info(&format!("Join completed. Synced with {contacted} initial agents"));
+                    console.info(&format!(
+                        "Join completed. Synced with {contacted} initial agents"
+                    ));
                     self.start_seeds = addresses;
                     None
                 }
@@ -238,7 +264,8 @@ impl Supervisor<'_> {
     /// Runs until there is a reason to exit.
     async fn wait(&mut self, signals: &mut Signals) -> End {
         self.console.blank();
-        self.console.output("Log data will now stream in as it occurs:");
+        self.console
+            .output("Log data will now stream in as it occurs:");
         self.console.blank();
         self.log.open_gate();
         let agent = Arc::clone(&self.running.agent);
@@ -284,7 +311,9 @@ impl Supervisor<'_> {
                 warn!(target: "thane::serf", "{outcome}");
                 self.console.output(NAME_TAKEN);
             }
-            Stopped::Failed(reason) => error!(target: "thane::serf", "the node has failed: {reason}"),
+            Stopped::Failed(reason) => {
+                error!(target: "thane::serf", "the node has failed: {reason}")
+            }
             _ => {}
         }
         warn!(target: "agent", "Serf shutdown detected, quitting");
@@ -315,7 +344,9 @@ impl Supervisor<'_> {
 
     /// Leaves the cluster before exiting. A second signal or the time limit cuts the leave short.
     async fn leave(&self, signals: &mut Signals) -> End {
-        let Running { agent, leave_limit, .. } = &self.running;
+        let Running {
+            agent, leave_limit, ..
+        } = &self.running;
         self.console.output("Gracefully shutting down agent...");
         // Start the leave even if a second signal is already pending, so that other members learn of it.
         tokio::select! {
@@ -364,10 +395,15 @@ impl Supervisor<'_> {
             self.console.output("Failed to reload configs");
         };
         let new = read_again(self.flags).await.inspect_err(report)?;
-        if let Some(reason) = operator_keys::objection(&self.running.agent.node, &new.operator_keys).await {
+        if let Some(reason) =
+            operator_keys::objection(&self.running.agent.node, &new.operator_keys).await
+        {
             return Err(anyhow!(reason)).inspect_err(report);
         }
-        let checked = new.identity.check_reload(&self.running.agent.node, self.settings).await;
+        let checked = new
+            .identity
+            .check_reload(&self.running.agent.node, self.settings)
+            .await;
         checked.inspect_err(report)?;
         self.register_services(&new).await.inspect_err(report)?;
         let mut warnings = new.warnings.clone();
@@ -376,13 +412,24 @@ impl Supervisor<'_> {
             Ok(level) => self.log.set_level(level),
             Err(unknown) => errors.push(unknown.to_string()),
         }
-        warnings.extend(self.running.access.reload(&new.access, new.rpc_auth.as_deref()).await);
+        warnings.extend(
+            self.running
+                .access
+                .reload(&new.access, new.rpc_auth.as_deref())
+                .await,
+        );
         self.replace_handlers(&new);
         errors.extend(
-            self.replace_tags(&new).await.err().map(|reason| format!("Failed to update tags: {reason}")),
+            self.replace_tags(&new)
+                .await
+                .err()
+                .map(|reason| format!("Failed to update tags: {reason}")),
         );
         let mut later = self.settings.config.changed_for_later(&new.config);
-        later.extend(self.replace_operator_keys(&new, &mut warnings, &mut errors).await);
+        later.extend(
+            self.replace_operator_keys(&new, &mut warnings, &mut errors)
+                .await,
+        );
         later.extend(new.identity.reload(&self.running.agent.node).await);
         let fatal = validation::restart_errors(&new).into_iter();
         errors.extend(fatal.map(|reason| format!("A restart would fail: {reason}")));
@@ -401,7 +448,11 @@ impl Supervisor<'_> {
         certificate.inspect_err(|reason| error!(target: "agent", "{reason}"))?;
         let lost = self.latest.config.lost_protections().into_iter();
         warnings.extend(lost.map(|lost| format!("Warning: {lost}. {}", Exposure::CONSUL_REMEDY)));
-        Ok(Reloaded { errors, warnings, restart_required: later.into_iter().map(str::to_owned).collect() })
+        Ok(Reloaded {
+            errors,
+            warnings,
+            restart_required: later.into_iter().map(str::to_owned).collect(),
+        })
     }
 
     /// Reads the certificate and its key again. Returns the setting's name if the change requires a restart. Turning
@@ -414,7 +465,9 @@ impl Supervisor<'_> {
         };
         let read = match timeout(RELOAD_LIMIT, spawn_blocking(move || serving.read_tls())).await {
             Ok(Ok(read)) => read,
-            _ => Err(anyhow!("Error loading the HTTPS certificate: its disk is not responding")),
+            _ => Err(anyhow!(
+                "Error loading the HTTPS certificate: its disk is not responding"
+            )),
         };
         if let Some(renewed) =
             read.map_err(|reason| anyhow!("{reason}; the previous certificate stays in use"))?
@@ -433,7 +486,12 @@ impl Supervisor<'_> {
 
     /// Logs how the current settings expose the agent, and records those settings for `doctor`.
     async fn warn_of_exposure(&self) {
-        let Running { agent, rpc_addr, serving, .. } = &self.running;
+        let Running {
+            agent,
+            rpc_addr,
+            serving,
+            ..
+        } = &self.running;
         let mut overrides = Vec::new();
         for overridden in &self.latest.config.overrides {
             let described = overridden.describe();
@@ -511,8 +569,16 @@ impl Supervisor<'_> {
         if unchanged && new.handler_timeout == self.latest.handler_timeout {
             return;
         }
-        let Running { agent, handlers, lanes, followed, watched, .. } = &mut self.running;
-        let successor = Arc::new(handlers.replace(&new.handlers, new.handler_timeout, agent, lanes));
+        let Running {
+            agent,
+            handlers,
+            lanes,
+            followed,
+            watched,
+            ..
+        } = &mut self.running;
+        let successor =
+            Arc::new(handlers.replace(&new.handlers, new.handler_timeout, agent, lanes));
         let former = std::mem::replace(handlers, Arc::clone(&successor));
         agent.hub.succeed(former, successor);
         agent.list_handlers(HandlerSpec::list(&new.handlers));

@@ -38,7 +38,11 @@ impl TagsFile {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => {
-                bail!("Failed to read tags file: open {}: {}", self.0.display(), error_text(&error));
+                bail!(
+                    "Failed to read tags file: open {}: {}",
+                    self.0.display(),
+                    error_text(&error)
+                );
             }
         };
         let tags = decode(&text).map_err(|reason| {
@@ -77,7 +81,8 @@ pub fn decode(text: &[u8]) -> anyhow::Result<Tags> {
 
 /// Encodes tags as Go does: sorted, indented by two spaces, with HTML characters escaped and no trailing newline.
 pub fn encode(tags: &Tags) -> String {
-    json(tags).unwrap_or_else(|error| unreachable!("a map of strings always serializes to JSON: {error}"))
+    json(tags)
+        .unwrap_or_else(|error| unreachable!("a map of strings always serializes to JSON: {error}"))
 }
 
 #[cfg(test)]
@@ -89,7 +94,10 @@ mod tests {
     use crate::agent::test_directory::TestDirectory;
 
     fn tags(pairs: &[(&str, &str)]) -> Tags {
-        pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+        pairs
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+            .collect()
     }
 
     fn mode(path: &Path) -> u32 {
@@ -139,7 +147,10 @@ mod tests {
         file.save(&tags(&[("a", "1")])).unwrap();
         fs::create_dir(directory.path("t.json.thane.tmp")).unwrap();
         let reason = file.save(&tags(&[("b", "2")])).unwrap_err().to_string();
-        assert!(reason.starts_with("Failed to write tags file: open "), "{reason}");
+        assert!(
+            reason.starts_with("Failed to write tags file: open "),
+            "{reason}"
+        );
         assert_eq!(file.load().unwrap(), Some(tags(&[("a", "1")])));
     }
 
@@ -147,14 +158,26 @@ mod tests {
     fn bad_content_is_refused_in_serfs_words() {
         let directory = TestDirectory::new("tags-bad");
         for (text, message) in [
-            ("nope", "invalid character 'o' in literal null (expecting 'u')"),
+            (
+                "nope",
+                "invalid character 'o' in literal null (expecting 'u')",
+            ),
             ("", "unexpected end of JSON input"),
-            ("{\"a\":1}", "json: cannot unmarshal number into Go value of type string"),
-            ("[]", "json: cannot unmarshal array into Go value of type map[string]string"),
+            (
+                "{\"a\":1}",
+                "json: cannot unmarshal number into Go value of type string",
+            ),
+            (
+                "[]",
+                "json: cannot unmarshal array into Go value of type map[string]string",
+            ),
             ("{} x", "invalid character 'x' after top-level value"),
         ] {
             fs::write(directory.path("t.json"), text).unwrap();
-            let reason = TagsFile::new(directory.path("t.json")).load().unwrap_err().to_string();
+            let reason = TagsFile::new(directory.path("t.json"))
+                .load()
+                .unwrap_err()
+                .to_string();
             assert!(
                 reason.starts_with(&format!("Failed to decode tags file: {message}; ")),
                 "{text}: {reason}"

@@ -40,62 +40,116 @@ pub fn validate(paths: &[String], scope: Scope) -> Findings {
     // The agent stops at the first invalid file, but someone who is fixing them wants to see all of them.
     let errors = config::file_errors(paths);
     if !errors.is_empty() {
-        return Findings { errors, ..Findings::default() };
+        return Findings {
+            errors,
+            ..Findings::default()
+        };
     }
-    let arguments: Vec<_> = paths.iter().map(|path| format!("-{}={path}", config::FILES_FLAG)).collect();
+    let arguments: Vec<_> = paths
+        .iter()
+        .map(|path| format!("-{}={path}", config::FILES_FLAG))
+        .collect();
     let parsed = flags().parse(&arguments).map_err(Into::into);
     examine(parsed.and_then(|parsed| Settings::read(&parsed)), scope)
 }
 
 /// Like [`validate`], but for a whole configuration that has not been written yet. Each file is given by name and contents.
 pub fn validate_contents(files: &[(String, Vec<u8>)]) -> Findings {
-    let settings = config::read_contents(files)
-        .and_then(|(config, definitions)| Settings::interpret(&flags().parse(&[])?, config, definitions));
+    let settings = config::read_contents(files).and_then(|(config, definitions)| {
+        Settings::interpret(&flags().parse(&[])?, config, definitions)
+    });
     examine(settings, Scope::Whole)
 }
 
 fn examine(settings: anyhow::Result<Settings>, scope: Scope) -> Findings {
     let settings = match settings {
         Ok(settings) => settings,
-        Err(error) => return Findings { errors: vec![error.to_string()], ..Findings::default() },
+        Err(error) => {
+            return Findings {
+                errors: vec![error.to_string()],
+                ..Findings::default()
+            };
+        }
     };
     let mut warnings = settings.warnings.clone();
     let mut errors = restart_errors(&settings);
     errors.extend(message(LogLevel::parse(&settings.log_level)));
     let tls = settings.serving.read_tls();
     let expiring = tls.iter().flatten().filter_map(Exposure::of_certificate);
-    for Exposure { what, remedy, .. } in
-        expiring.chain(settings.config.overrides.iter().map(config::Override::describe))
-    {
+    for Exposure { what, remedy, .. } in expiring.chain(
+        settings
+            .config
+            .overrides
+            .iter()
+            .map(config::Override::describe),
+    ) {
         warnings.push(format!("Warning: {what}. {remedy}"));
     }
     errors.extend(message(tls));
-    let protocol = checked_protocol(settings.protocol).ok().flatten().unwrap_or(PROTOCOL_MAX);
+    let protocol = checked_protocol(settings.protocol)
+        .ok()
+        .flatten()
+        .unwrap_or(PROTOCOL_MAX);
     if let Err(reason) = check_tags(protocol, &settings.tags, &[]) {
-        errors.push(format!("Invalid tags: {reason}; shorten or remove some of them"));
+        errors.push(format!(
+            "Invalid tags: {reason}; shorten or remove some of them"
+        ));
     }
     let incomplete = omissions(&settings).into_iter();
     if scope == Scope::Whole {
         errors.extend(incomplete.map(|omission| format!("Error: {omission}")));
         errors.extend(message(check_conflicts(&settings)));
-        errors.extend(message(settings.identity.ensure_not_a_voters_name(&node_name(&settings), &settings)));
-        errors.extend(settings.identity.check(&node_name(&settings)).err().map(|it| format!("Error: {it}")));
-        settings.identity.check_signer(&settings.operator_keys, &mut warnings, &mut errors);
+        errors.extend(message(
+            settings
+                .identity
+                .ensure_not_a_voters_name(&node_name(&settings), &settings),
+        ));
+        errors.extend(
+            settings
+                .identity
+                .check(&node_name(&settings))
+                .err()
+                .map(|it| format!("Error: {it}")),
+        );
+        settings
+            .identity
+            .check_signer(&settings.operator_keys, &mut warnings, &mut errors);
         if let Some(directory) = &settings.data_dir {
-            errors.extend(operator_keys::missing_signers(directory, &settings.operator_keys));
+            errors.extend(operator_keys::missing_signers(
+                directory,
+                &settings.operator_keys,
+            ));
         }
-        errors.extend(settings.tags_file.as_ref().and_then(|file| message(file.load())));
-        let data_dir = settings.data_dir.as_deref().filter(|path| path.exists() && !path.is_dir());
-        errors
-            .extend(data_dir.map(|path| format!("Invalid data_dir: {} is not a directory", path.display())));
-        errors.extend(settings.keyring_file.as_deref().and_then(|file| message(keyring_file::count(file))));
+        errors.extend(
+            settings
+                .tags_file
+                .as_ref()
+                .and_then(|file| message(file.load())),
+        );
+        let data_dir = settings
+            .data_dir
+            .as_deref()
+            .filter(|path| path.exists() && !path.is_dir());
+        errors.extend(
+            data_dir.map(|path| format!("Invalid data_dir: {} is not a directory", path.display())),
+        );
+        errors.extend(
+            settings
+                .keyring_file
+                .as_deref()
+                .and_then(|file| message(keyring_file::count(file))),
+        );
     } else {
         warnings.extend(incomplete.map(|omission| format!("Warning: {omission}")));
         if settings.definitions.services.is_empty() && settings.definitions.checks.is_empty() {
             warnings.push("Warning: these files define no service and no check".to_owned());
         }
     }
-    errors.extend(Registry::validate(settings.definitions).iter().map(ToString::to_string));
+    errors.extend(
+        Registry::validate(settings.definitions)
+            .iter()
+            .map(ToString::to_string),
+    );
     Findings { warnings, errors }
 }
 
@@ -115,28 +169,55 @@ pub(super) fn restart_errors(settings: &Settings) -> Vec<String> {
         Err(error) => errors.push(error.to_string()),
     }
     errors.extend(message(settings.tuning.check()));
-    errors.extend(settings.syslog.as_deref().and_then(|name| message(SyslogSink::facility(name))));
+    errors.extend(
+        settings
+            .syslog
+            .as_deref()
+            .and_then(|name| message(SyslogSink::facility(name))),
+    );
     for (flag, address) in settings.gossip_addresses() {
-        let port = hostport::split(address).and_then(|(_host, port)| port.map(hostport::port).transpose());
-        errors.extend(port.err().map(|reason| format!("Invalid {flag} address: {reason}")));
+        let port =
+            hostport::split(address).and_then(|(_host, port)| port.map(hostport::port).transpose());
+        errors.extend(
+            port.err()
+                .map(|reason| format!("Invalid {flag} address: {reason}")),
+        );
     }
-    let http = settings.serving.http_addrs.iter().map(|http| ("http-addr", &http.address));
-    let sockets =
-        http.chain([("rpc-addr", &settings.rpc_addr)]).filter(|(_, it)| unix_socket::path(it).is_none());
-    let dns = settings.serving.dns_addrs.iter().map(|address| ("dns-addr", address));
+    let http = settings
+        .serving
+        .http_addrs
+        .iter()
+        .map(|http| ("http-addr", &http.address));
+    let sockets = http
+        .chain([("rpc-addr", &settings.rpc_addr)])
+        .filter(|(_, it)| unix_socket::path(it).is_none());
+    let dns = settings
+        .serving
+        .dns_addrs
+        .iter()
+        .map(|address| ("dns-addr", address));
     let mut listeners = Vec::from_iter(gossip_listener(settings).map(|address| ("bind", address)));
-    for (flag, address) in
-        sockets.chain(dns).chain(settings.metrics.metrics_addr.iter().map(|it| ("metrics-addr", it)))
-    {
+    for (flag, address) in sockets.chain(dns).chain(
+        settings
+            .metrics
+            .metrics_addr
+            .iter()
+            .map(|it| ("metrics-addr", it)),
+    ) {
         match host_and_port(flag, address) {
-            Ok((host, port)) => listeners.extend(literal(host, port).map(|address| (flag, address))),
+            Ok((host, port)) => {
+                listeners.extend(literal(host, port).map(|address| (flag, address)))
+            }
             Err(reason) => errors.push(format!("Invalid {flag}: {reason}")),
         }
     }
     errors.extend(overlaps(&listeners));
     if !settings.serving.dns_addrs.is_empty() && !settings.has_cell() {
         let zone = Zone::new(settings.serving.dns_of(&node_name(settings)));
-        errors.extend(zone.err().map(|reason| format!("Invalid DNS settings: {reason}")));
+        errors.extend(
+            zone.err()
+                .map(|reason| format!("Invalid DNS settings: {reason}")),
+        );
     }
     match check_voters(settings) {
         Ok(()) | Err(StartError::NoFolder { .. }) => {}
@@ -147,13 +228,23 @@ pub(super) fn restart_errors(settings: &Settings) -> Vec<String> {
 
 /// Returns the gossip address, unless it depends on the machine.
 fn gossip_listener(settings: &Settings) -> Option<SocketAddr> {
-    let (host, port) = hostport::split(&settings.bind).ok().filter(|_| settings.interface.is_none())?;
-    literal(host, port.map_or(Ok(address::DEFAULT_PORT), hostport::port).ok()?)
+    let (host, port) = hostport::split(&settings.bind)
+        .ok()
+        .filter(|_| settings.interface.is_none())?;
+    literal(
+        host,
+        port.map_or(Ok(address::DEFAULT_PORT), hostport::port)
+            .ok()?,
+    )
 }
 
 /// Returns a listen address, unless it needs a lookup or the system chooses its port.
 fn literal(host: &str, port: u16) -> Option<SocketAddr> {
-    let ip: IpAddr = if host.is_empty() { Ipv4Addr::UNSPECIFIED.into() } else { host.parse().ok()? };
+    let ip: IpAddr = if host.is_empty() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        host.parse().ok()?
+    };
     (port != 0).then_some(SocketAddr::new(ip, port))
 }
 
@@ -176,7 +267,11 @@ fn overlaps(listeners: &[(&str, SocketAddr)]) -> impl Iterator<Item = String> {
 fn omissions(settings: &Settings) -> Vec<String> {
     let mut omissions = Vec::new();
     if settings.serving.reach == Reach::Loopback
-        && let Some(http) = settings.serving.http_addrs.iter().find(|http| http.is_exposed())
+        && let Some(http) = settings
+            .serving
+            .http_addrs
+            .iter()
+            .find(|http| http.is_exposed())
     {
         omissions.push(format!(
             "http_addr {} is not a loopback address, so the agent will not start unless it has a token or trusts the network; \
@@ -232,39 +327,92 @@ mod tests {
     #[test]
     fn every_startup_failure_is_an_error() {
         let web = ("a.json", r#"{"service": {"name": "web"}}"#);
-        let check =
-            |service| format!(r#"{{"check": {{"name": "c", "service_id": "{service}", "ttl": "1m"}}}}"#);
-        let huge = format!(r#"{{"service": {{"name": "db", "tags": ["{}"]}}}}"#, "x".repeat(70_000));
+        let check = |service| {
+            format!(r#"{{"check": {{"name": "c", "service_id": "{service}", "ttl": "1m"}}}}"#)
+        };
+        let huge = format!(
+            r#"{{"service": {{"name": "db", "tags": ["{}"]}}}}"#,
+            "x".repeat(70_000)
+        );
         for (text, expected) in [
             (&*check("webb"), "b.json:1:11: Unknown service ID \"webb\""),
-            (&huge, "b.json:1:13: the size of the definition in bytes is 700"),
+            (
+                &huge,
+                "b.json:1:13: the size of the definition in bytes is 700",
+            ),
             (r#"{"servcie": {"name": "db"}}"#, "servcie"),
             (r#"{"log_level": "loud"}"#, "Invalid log level"),
             (r#"{"encrypt_key": "?"}"#, "Invalid encryption key"),
             (r#"{"encrypt_key": "YWJj"}"#, "Invalid encryption key"),
             (r#"{"bind": "1:2:3"}"#, "Invalid bind address"),
-            (r#"{"dns_addr": "127.0.0.1:53,127.0.0.2"}"#, "127.0.0.2: missing port"),
-            (r#"{"dns_addr": ":53", "datacenter": "a.b"}"#, "Invalid DNS settings"),
+            (
+                r#"{"dns_addr": "127.0.0.1:53,127.0.0.2"}"#,
+                "127.0.0.2: missing port",
+            ),
+            (
+                r#"{"dns_addr": ":53", "datacenter": "a.b"}"#,
+                "Invalid DNS settings",
+            ),
             (r#"{"retry_join": ["provider=aws"]}"#, "exec=COMMAND"),
-            (r#"{"server": true, "bind_addr": "::"}"#, "thane migrate consul-config"),
-            (r#"{"enable_syslog": true, "syslog_facility": "x"}"#, "invalid syslog facility: x"),
-            (r#"{"dns_addr": "127.0.0.1:53,:53"}"#, "0.0.0.0:53 overlaps with dns-addr 127.0.0.1:53"),
-            (r#"{"http_addr": "127.0.0.1:7373"}"#, "overlaps with http-addr"),
-            (r#"{"metrics_addr": "127.0.0.1:7946"}"#, "overlaps with bind"),
+            (
+                r#"{"server": true, "bind_addr": "::"}"#,
+                "thane migrate consul-config",
+            ),
+            (
+                r#"{"enable_syslog": true, "syslog_facility": "x"}"#,
+                "invalid syslog facility: x",
+            ),
+            (
+                r#"{"dns_addr": "127.0.0.1:53,:53"}"#,
+                "0.0.0.0:53 overlaps with dns-addr 127.0.0.1:53",
+            ),
+            (
+                r#"{"http_addr": "127.0.0.1:7373"}"#,
+                "overlaps with http-addr",
+            ),
+            (
+                r#"{"metrics_addr": "127.0.0.1:7946"}"#,
+                "overlaps with bind",
+            ),
             (r#"{"http_kv": "disk"}"#, "Invalid http_kv"),
             (r#"{"kv": "order"}"#, "neither consistent nor store"),
-            (r#"{"kv": "consistent", "http_kv": "store"}"#, "remove http_kv"),
-            (r#"{"kv": "store", "disable_kv": true}"#, "disable_kv turns off"),
-            (r#"{"http_addr": "127.0.0.1:1", "http_cert_file": "/none", "http_key_file": "/none"}"#, "HTTPS"),
+            (
+                r#"{"kv": "consistent", "http_kv": "store"}"#,
+                "remove http_kv",
+            ),
+            (
+                r#"{"kv": "store", "disable_kv": true}"#,
+                "disable_kv turns off",
+            ),
+            (
+                r#"{"http_addr": "127.0.0.1:1", "http_cert_file": "/none", "http_key_file": "/none"}"#,
+                "HTTPS",
+            ),
             (r#"{"order_voters": ["a", "a"]}"#, "appears twice"),
             (r#"{"voters": ["a,a"]}"#, "appears twice"),
-            (r#"{"voters": ["a"], "order_voters": ["b"]}"#, "remove order_voters"),
-            (r#"{"operator_records": ["AaV0b2tl"]}"#, "a record is damaged"),
+            (
+                r#"{"voters": ["a"], "order_voters": ["b"]}"#,
+                "remove order_voters",
+            ),
+            (
+                r#"{"operator_records": ["AaV0b2tl"]}"#,
+                "a record is damaged",
+            ),
         ] {
             let errors = errors(&[web, ("b.json", text)]);
-            assert!(matches!(&errors[..], [error] if error.contains(expected)), "{expected}: {errors:?}");
+            assert!(
+                matches!(&errors[..], [error] if error.contains(expected)),
+                "{expected}: {errors:?}"
+            );
         }
-        assert_eq!(errors(&[web, ("b.json", &check("web")), ("c.toml", "node_name = \"a\"")]), [""; 0]);
+        assert_eq!(
+            errors(&[
+                web,
+                ("b.json", &check("web")),
+                ("c.toml", "node_name = \"a\"")
+            ]),
+            [""; 0]
+        );
     }
 
     #[test]
@@ -273,20 +421,39 @@ mod tests {
         let file = directory.path("a.json");
         for (text, expected) in [
             (r#"{"http_addr": "0.0.0.0:8500"}"#, true),
-            (r#"{"http_addr": "0.0.0.0:8500", "rpc_auth": "secret"}"#, false),
+            (
+                r#"{"http_addr": "0.0.0.0:8500", "rpc_auth": "secret"}"#,
+                false,
+            ),
             (r#"{"http_addr": "127.0.0.1:8500"}"#, false),
-            (r#"{"http_addr": ["127.0.0.1:8500", "10.0.0.1:8500"]}"#, true),
-            (r#"{"http_addr": "0.0.0.0:8500", "http_trusted_network": true}"#, false),
+            (
+                r#"{"http_addr": ["127.0.0.1:8500", "10.0.0.1:8500"]}"#,
+                true,
+            ),
+            (
+                r#"{"http_addr": "0.0.0.0:8500", "http_trusted_network": true}"#,
+                false,
+            ),
             (r#"{"node_name": "a", "order_voters": ["a"]}"#, true),
             (r#"{"node_name": "b", "order_voters": ["a"]}"#, false),
-            (r#"{"dns_addr": "127.0.0.1:53,127.0.0.2:53,[::]:53,:0,:0"}"#, false),
+            (
+                r#"{"dns_addr": "127.0.0.1:53,127.0.0.2:53,[::]:53,:0,:0"}"#,
+                false,
+            ),
         ] {
             std::fs::write(&file, text).unwrap();
-            let Findings { warnings, errors } = validate(&[file.display().to_string()], Scope::Definitions);
-            let warns = warnings.iter().any(|warning| warning.contains("will not start unless"));
+            let Findings { warnings, errors } =
+                validate(&[file.display().to_string()], Scope::Definitions);
+            let warns = warnings
+                .iter()
+                .any(|warning| warning.contains("will not start unless"));
             assert_eq!((warns, errors), (expected, vec![]), "{text}");
             let whole = validate(&[file.display().to_string()], Scope::Whole);
-            assert_eq!(whole.errors.len(), usize::from(expected), "{text}: {whole:?}");
+            assert_eq!(
+                whole.errors.len(),
+                usize::from(expected),
+                "{text}: {whole:?}"
+            );
         }
     }
 
@@ -296,20 +463,29 @@ mod tests {
         let file = directory.path("a.toml");
         let other = directory.path("other");
         std::fs::write(&other, "text").unwrap();
-        for (key, expected) in
-            [("tags_file", "Failed to decode tags file"), ("data_dir", "is not a directory")]
-        {
+        for (key, expected) in [
+            ("tags_file", "Failed to decode tags file"),
+            ("data_dir", "is not a directory"),
+        ] {
             std::fs::write(&file, format!("{key} = \"{}\"", other.display())).unwrap();
             let Findings { errors, .. } = validate(&[file.display().to_string()], Scope::Whole);
-            assert!(matches!(&errors[..], [error] if error.contains(expected)), "{key}: {errors:?}");
+            assert!(
+                matches!(&errors[..], [error] if error.contains(expected)),
+                "{key}: {errors:?}"
+            );
         }
     }
 
     #[test]
     fn every_problem_of_every_file_is_listed() {
-        let errors =
-            errors(&[("a.hcl", "service {\nnaem = \"a\"\nprot = 1\n}"), ("b.hcl", "check {\nx = 1\n}")]);
-        let places: Vec<_> = errors.iter().filter_map(|error| error.split(": ").next()).collect();
+        let errors = errors(&[
+            ("a.hcl", "service {\nnaem = \"a\"\nprot = 1\n}"),
+            ("b.hcl", "check {\nx = 1\n}"),
+        ]);
+        let places: Vec<_> = errors
+            .iter()
+            .filter_map(|error| error.split(": ").next())
+            .collect();
         assert_eq!(places, ["a.hcl:2:1", "a.hcl:3:1", "b.hcl:2:1"]);
     }
 }

@@ -13,7 +13,10 @@ use super::hub::{Hub, News, Timing};
 use super::reachability::Reachability;
 
 /// The coalescing periods. (Serf: the agent's `config.go`, and `agent.go`, Create.)
-const HELD: CoalesceConfig = CoalesceConfig { members: Some(Periods::AGENT), user: Some(Periods::AGENT) };
+const HELD: CoalesceConfig = CoalesceConfig {
+    members: Some(Periods::AGENT),
+    user: Some(Periods::AGENT),
+};
 
 /// Maximum number of events delivered before yielding to the tasks that write to clients. It is smaller than a client's
 /// queue.
@@ -24,7 +27,12 @@ const BATCH_MAX: usize = 128;
 ///
 /// A coalesced event is the difference from the last delivery, so a change that is undone while events are held
 /// produces no event. A new subscriber could miss such a change, so held events are flushed whenever one subscribes.
-pub(crate) async fn deliver_events(mut events: Events, hub: Arc<Hub>, own_name: String, catalog: Catalog) {
+pub(crate) async fn deliver_events(
+    mut events: Events,
+    hub: Arc<Hub>,
+    own_name: String,
+    catalog: Catalog,
+) {
     let mut delivery = Delivery {
         own_name,
         catalog,
@@ -102,7 +110,8 @@ impl Delivery {
 
     fn take(&mut self, event: Event) {
         let event = match event {
-            Event::User(event) => match thane_http::event_for(&self.own_name, &self.catalog, event) {
+            Event::User(event) => match thane_http::event_for(&self.own_name, &self.catalog, event)
+            {
                 Some(event) => Event::User(event),
                 None => return,
             },
@@ -138,8 +147,11 @@ impl Delivery {
     fn publish(&mut self) {
         while let Some(event) = self.coalescer.poll(self.now()) {
             // Queries are the only events of Serf's that are never held.
-            let ours = matches!(&event, CoalescedEvent::Pass(event) if !matches!(event, Event::Query(_)));
-            let Some(event) = AgentEvent::from_coalesced(event, &self.own_name) else { continue };
+            let ours =
+                matches!(&event, CoalescedEvent::Pass(event) if !matches!(event, Event::Query(_)));
+            let Some(event) = AgentEvent::from_coalesced(event, &self.own_name) else {
+                continue;
+            };
             if ours {
                 debug!(target: "agent", "Received event: {}", one_line(&event.describe()));
             } else {

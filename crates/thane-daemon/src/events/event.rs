@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use thane::access::{Kind, Principal};
 use thane::{
-    Cause, Change, CoalescedEvent, Event, IncomingQuery, Member, MemberEventKind, RespondError, UserEvent,
+    Cause, Change, CoalescedEvent, Event, IncomingQuery, Member, MemberEventKind, RespondError,
+    UserEvent,
 };
 use thane_wire::rpc::{self, EventName};
 
@@ -57,7 +58,11 @@ impl AgentEvent {
             EventName::MemberSuspect => accuser(change, own_name),
             _ => None,
         };
-        Some(Self::Members { event: name, members: vec![change.member.clone()], by })
+        Some(Self::Members {
+            event: name,
+            members: vec![change.member.clone()],
+            by,
+        })
     }
 
     /// Like [`Self::from_library`], but for a coalesced event.
@@ -72,7 +77,11 @@ impl AgentEvent {
                     MemberEventKind::Reap => EventName::MemberReap,
                 };
                 let members = changes.into_iter().map(|change| change.member).collect();
-                Self::Members { event, members, by: None }
+                Self::Members {
+                    event,
+                    members,
+                    by: None,
+                }
             }
             CoalescedEvent::User(event) => Self::User(event),
             CoalescedEvent::Pass(event) => return Self::from_library(&event, own_name),
@@ -119,10 +128,15 @@ impl AgentEvent {
             _ if !principal.is_restricted() => true,
             Self::Members { event, members, by } => {
                 let sees = |name: &str| principal.sees(Kind::Node, name);
-                let members: Vec<_> = members.iter().filter(|member| sees(&member.name)).cloned().collect();
+                let members: Vec<_> = members
+                    .iter()
+                    .filter(|member| sees(&member.name))
+                    .cloned()
+                    .collect();
                 let event = event.clone();
                 let by = by.clone().filter(|accuser| sees(accuser));
-                return (!members.is_empty()).then(|| Arc::new(Self::Members { event, members, by }));
+                return (!members.is_empty())
+                    .then(|| Arc::new(Self::Members { event, members, by }));
             }
             Self::User(event) => principal.sees(Kind::Event, &event.name),
             Self::Query(query) => principal.sees(Kind::MemberQuery, &query.name),
@@ -151,7 +165,9 @@ impl AgentEvent {
                 name: query.name.to_string(),
                 payload: (!query.payload.is_empty()).then(|| query.payload.to_vec()),
             }),
-            Self::Message(message) => unreachable!("invariant: no stream asks for {}", message.topic),
+            Self::Message(message) => {
+                unreachable!("invariant: no stream asks for {}", message.topic)
+            }
             Self::Key(change) => unreachable!("invariant: no stream asks for {}", change.key),
         }
     }
@@ -176,8 +192,9 @@ pub(crate) async fn respond(query: &IncomingQuery, answer: Vec<u8>) -> Result<()
 /// Returns Serf's log line for an event, without the level. Scripts match these lines. (Serf: `serf.go`, handleNodeJoin
 /// and related functions.)
 pub(crate) fn log_line(event: &Event, own_name: &str) -> Option<String> {
-    let line =
-        |word: &str, change: &Change| format!("{word}: {} {}", change.member.name, change.member.addr.ip());
+    let line = |word: &str, change: &Change| {
+        format!("{word}: {} {}", change.member.name, change.member.addr.ip())
+    };
     Some(match event {
         Event::Joined(change) => line("EventMemberJoin", change),
         // A voluntary leave is announced by the member itself. A leave caused by an intent means that a failed member
@@ -188,7 +205,9 @@ pub(crate) fn log_line(event: &Event, own_name: &str) -> Option<String> {
         Event::Left(change) => line("EventMemberLeave", change),
         Event::Failed(change) => line("EventMemberFailed", change),
         Event::Updated(change) => format!("EventMemberUpdate: {}", change.member.name),
-        Event::Reaped(change) if change.cause == Cause::Pruned => line("EventMemberReap (forced)", change),
+        Event::Reaped(change) if change.cause == Cause::Pruned => {
+            line("EventMemberReap (forced)", change)
+        }
         Event::Reaped(change) => format!("EventMemberReap: {}", change.member.name),
         Event::Suspected(change) => {
             let by = accuser(change, own_name).unwrap_or_else(|| "unknown".to_owned());
@@ -236,7 +255,10 @@ pub(crate) mod tests {
 
     /// A member for tests.
     pub(crate) fn member(name: &str, ip: &str, own_tags: &[(&str, &str)]) -> Member {
-        let own_tags = own_tags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        let own_tags = own_tags
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+            .collect();
         Member {
             name: name.into(),
             addr: format!("{ip}:7946").parse().unwrap(),
@@ -259,28 +281,54 @@ pub(crate) mod tests {
     }
 
     fn change(cause: Cause) -> Change {
-        Change { member: member("beta", "10.0.0.2", &[]), cause }
+        Change {
+            member: member("beta", "10.0.0.2", &[]),
+            cause,
+        }
     }
 
     #[test]
     fn log_lines_match_what_scripts_expect() {
         let via = Path::Local;
         for (event, expected) in [
-            (Event::Joined(change(Cause::Started)), "EventMemberJoin: beta 10.0.0.2"),
-            (Event::Left(change(Cause::SaidGoodbye { via })), "EventMemberLeave: beta 10.0.0.2"),
+            (
+                Event::Joined(change(Cause::Started)),
+                "EventMemberJoin: beta 10.0.0.2",
+            ),
+            (
+                Event::Left(change(Cause::SaidGoodbye { via })),
+                "EventMemberLeave: beta 10.0.0.2",
+            ),
             (
                 Event::Left(change(Cause::LeaveIntent { ltime: 3, via })),
                 "EventMemberLeave (forced): beta 10.0.0.2",
             ),
-            (Event::Updated(change(Cause::Announced { incarnation: 2, via })), "EventMemberUpdate: beta"),
             (
-                Event::Unreachable(change(Cause::Silent { observers: Vec::new(), via })),
+                Event::Updated(change(Cause::Announced {
+                    incarnation: 2,
+                    via,
+                })),
+                "EventMemberUpdate: beta",
+            ),
+            (
+                Event::Unreachable(change(Cause::Silent {
+                    observers: Vec::new(),
+                    via,
+                })),
                 "EventMemberUnreachable: beta 10.0.0.2",
             ),
-            (Event::Reachable(change(Cause::MarkExpired)), "EventMemberReachable: beta 10.0.0.2"),
-            (Event::Reaped(change(Cause::Pruned)), "EventMemberReap (forced): beta 10.0.0.2"),
             (
-                Event::Reaped(change(Cause::TimedOut { after: Duration::from_secs(9) })),
+                Event::Reachable(change(Cause::MarkExpired)),
+                "EventMemberReachable: beta 10.0.0.2",
+            ),
+            (
+                Event::Reaped(change(Cause::Pruned)),
+                "EventMemberReap (forced): beta 10.0.0.2",
+            ),
+            (
+                Event::Reaped(change(Cause::TimedOut {
+                    after: Duration::from_secs(9),
+                })),
                 "EventMemberReap: beta",
             ),
         ] {
@@ -291,17 +339,32 @@ pub(crate) mod tests {
     #[test]
     fn a_suspicion_names_the_accuser() {
         let via = Path::Local;
-        let accused = Event::Suspected(change(Cause::Accused { by: "gamma".into(), incarnation: 1, via }));
+        let accused = Event::Suspected(change(Cause::Accused {
+            by: "gamma".into(),
+            incarnation: 1,
+            via,
+        }));
         let event = AgentEvent::from_library(&accused, "alpha").unwrap();
-        let AgentEvent::Members { event, by, .. } = event else { panic!("{event:?}") };
-        assert_eq!((event, by.as_deref()), (EventName::MemberSuspect, Some("gamma")));
-        assert_eq!(log_line(&accused, "alpha").unwrap(), "EventMemberSuspect: beta 10.0.0.2 by gamma");
+        let AgentEvent::Members { event, by, .. } = event else {
+            panic!("{event:?}")
+        };
+        assert_eq!(
+            (event, by.as_deref()),
+            (EventName::MemberSuspect, Some("gamma"))
+        );
+        assert_eq!(
+            log_line(&accused, "alpha").unwrap(),
+            "EventMemberSuspect: beta 10.0.0.2 by gamma"
+        );
     }
 
     #[test]
     fn members_have_four_or_sixteen_address_bytes() {
         let four = rpc_member(&member("a", "127.0.0.1", &[("role", "web")]));
-        assert_eq!((four.addr, four.port, four.status.as_str()), (Some(vec![127, 0, 0, 1]), 7946, "alive"));
+        assert_eq!(
+            (four.addr, four.port, four.status.as_str()),
+            (Some(vec![127, 0, 0, 1]), 7946, "alive")
+        );
         assert_eq!(four.versions, [1, 5, 2, 2, 5, 5]);
         let sixteen = rpc_member(&member("a", "[::1]", &[]));
         assert_eq!(sixteen.addr.map(|addr| addr.len()), Some(16));

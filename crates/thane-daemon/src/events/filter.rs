@@ -48,13 +48,18 @@ impl EventFilter {
                 },
             },
         };
-        Some(Self { kind, text: text.to_owned() })
+        Some(Self {
+            kind,
+            text: text.to_owned(),
+        })
     }
 
     /// Parses a comma-separated list of filters. An empty string means `*`. The error is the first invalid filter.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, &str> {
         let text = if text.is_empty() { "*" } else { text };
-        text.split(',').map(|part| Self::parse(part).ok_or(part)).collect()
+        text.split(',')
+            .map(|part| Self::parse(part).ok_or(part))
+            .collect()
     }
 
     /// Returns the topic that the filter selects, if any.
@@ -104,7 +109,9 @@ impl EventFilter {
             // Existing handlers and streams expect only Serf's events.
             Kind::All => !matches!(
                 event,
-                EventName::MemberSuspect | EventName::MemberUnreachable | EventName::MemberReachable
+                EventName::MemberSuspect
+                    | EventName::MemberUnreachable
+                    | EventName::MemberReachable
             ),
             Kind::Member(wanted) => wanted == event,
             Kind::User(_) | Kind::Query(_) | Kind::Topic(_) | Kind::Keys(_) => false,
@@ -132,7 +139,9 @@ impl EventFilter {
     /// Formats the filter as `TYPE:NAME`, the way `stats` lists handlers. The colon is always present.
     pub(crate) fn listing(&self) -> String {
         match &self.kind {
-            Kind::User(_) | Kind::Query(_) | Kind::Topic(_) | Kind::Keys(_) if self.text.contains(':') => {
+            Kind::User(_) | Kind::Query(_) | Kind::Topic(_) | Kind::Keys(_)
+                if self.text.contains(':') =>
+            {
                 self.text.clone()
             }
             _ => format!("{}:", self.text),
@@ -166,7 +175,10 @@ mod tests {
             "store:color",
             "*",
         ] {
-            assert!(EventFilter::parse(good).is_some(), "{good:?} must be a valid filter");
+            assert!(
+                EventFilter::parse(good).is_some(),
+                "{good:?} must be a valid filter"
+            );
         }
         for bad in [
             "",
@@ -183,14 +195,25 @@ mod tests {
             "topic:",
             "kv:",
         ] {
-            assert!(EventFilter::parse(bad).is_none(), "{bad:?} must be rejected");
+            assert!(
+                EventFilter::parse(bad).is_none(),
+                "{bad:?} must be rejected"
+            );
         }
     }
 
     #[test]
     fn a_list_is_as_good_as_its_worst_part() {
-        assert_eq!(EventFilter::parse_list("user:deploy,query:load,member-join").unwrap().len(), 3);
-        assert_eq!(EventFilter::parse_list("").unwrap(), EventFilter::parse_list("*").unwrap());
+        assert_eq!(
+            EventFilter::parse_list("user:deploy,query:load,member-join")
+                .unwrap()
+                .len(),
+            3
+        );
+        assert_eq!(
+            EventFilter::parse_list("").unwrap(),
+            EventFilter::parse_list("*").unwrap()
+        );
         assert_eq!(EventFilter::parse_list("member-join,bogus"), Err("bogus"));
         assert_eq!(EventFilter::parse_list("user, query"), Err(" query"));
     }
@@ -245,9 +268,12 @@ mod tests {
 
     #[test]
     fn listings_always_have_a_colon() {
-        for (text, listing) in
-            [("*", "*:"), ("member-join", "member-join:"), ("user", "user:"), ("user:deploy", "user:deploy")]
-        {
+        for (text, listing) in [
+            ("*", "*:"),
+            ("member-join", "member-join:"),
+            ("user", "user:"),
+            ("user:deploy", "user:deploy"),
+        ] {
             assert_eq!(EventFilter::parse(text).unwrap().listing(), listing);
         }
     }
@@ -255,10 +281,18 @@ mod tests {
     #[test]
     fn only_filters_that_name_a_change_of_reachability_match_it() {
         for event in [EventName::MemberUnreachable, EventName::MemberReachable] {
-            for (text, matches) in [(event.name(), true), ("*", false), ("", false), ("member-failed", false)]
-            {
+            for (text, matches) in [
+                (event.name(), true),
+                ("*", false),
+                ("", false),
+                ("member-failed", false),
+            ] {
                 let filters = EventFilter::parse_list(text).unwrap();
-                assert_eq!(filters[0].wants_member_event(&event), matches, "{event} and {text:?}");
+                assert_eq!(
+                    filters[0].wants_member_event(&event),
+                    matches,
+                    "{event} and {text:?}"
+                );
             }
         }
     }

@@ -43,7 +43,10 @@ pub(crate) struct News {
 
 impl News {
     pub(crate) fn new(event: AgentEvent) -> Self {
-        Self { event: Arc::new(event), record: OnceCell::new() }
+        Self {
+            event: Arc::new(event),
+            record: OnceCell::new(),
+        }
     }
 
     /// Returns the record for RPC clients, which is built once for all of them. A query's record does not yet have the
@@ -98,14 +101,18 @@ impl Hub {
 
     /// Removes subscribers that are gone. The next event would do this too, but there may never be one.
     pub(crate) fn forget_gone(&self) {
-        lock(&self.subscribers).active.retain(|(_timing, subscriber)| !subscriber.is_gone());
+        lock(&self.subscribers)
+            .active
+            .retain(|(_timing, subscriber)| !subscriber.is_gone());
     }
 
     /// Replaces `former` with `successor` for coalesced events. Events that are already held still go to `former`.
     pub(crate) fn succeed(&self, former: Arc<dyn Subscriber>, successor: Arc<dyn Subscriber>) {
         let mut subscribers = lock(&self.subscribers);
         if !subscribers.has_ended {
-            subscribers.successors.push(Succession { former, successor });
+            subscribers
+                .successors
+                .push(Succession { former, successor });
         }
         drop(subscribers);
         self.begun.notify_one();
@@ -125,29 +132,36 @@ impl Hub {
     pub(super) fn install_successors(&self) {
         let mut subscribers = lock(&self.subscribers);
         for Succession { former, successor } in std::mem::take(&mut subscribers.successors) {
-            subscribers.active.retain(|(_timing, subscriber)| !Arc::ptr_eq(subscriber, &former));
+            subscribers
+                .active
+                .retain(|(_timing, subscriber)| !Arc::ptr_eq(subscriber, &former));
             subscribers.active.push((Timing::Coalesced, successor));
         }
     }
 
     /// Delivers an event to all subscribers with this timing, without blocking.
     pub(crate) fn publish(&self, news: &News, timing: Timing) {
-        lock(&self.subscribers).active.retain(|(wanted, subscriber)| {
-            if subscriber.is_gone() {
-                return false;
-            }
-            if *wanted == timing {
-                subscriber.take(news);
-            } else if timing == Timing::Immediate {
-                subscriber.take_early(news);
-            }
-            true
-        });
+        lock(&self.subscribers)
+            .active
+            .retain(|(wanted, subscriber)| {
+                if subscriber.is_gone() {
+                    return false;
+                }
+                if *wanted == timing {
+                    subscriber.take(news);
+                } else if timing == Timing::Immediate {
+                    subscriber.take_early(news);
+                }
+                true
+            });
     }
 
     /// Ends event delivery: removes all subscribers and rejects new ones.
     pub(super) fn end(&self) {
-        *lock(&self.subscribers) = Subscribers { has_ended: true, ..Subscribers::default() };
+        *lock(&self.subscribers) = Subscribers {
+            has_ended: true,
+            ..Subscribers::default()
+        };
     }
 }
 
@@ -168,7 +182,9 @@ mod tests {
 
     impl Subscriber for Listener {
         fn take(&self, news: &News) {
-            let AgentEvent::User(event) = &*news.event else { panic!("{news:?}") };
+            let AgentEvent::User(event) = &*news.event else {
+                panic!("{news:?}")
+            };
             self.heard.lock().unwrap().push(event.ltime);
         }
 
@@ -185,7 +201,12 @@ mod tests {
 
     fn event(ltime: u64) -> News {
         let name = "deploy".into();
-        News::new(AgentEvent::User(UserEvent { ltime, name, payload: Bytes::new(), coalesce: false }))
+        News::new(AgentEvent::User(UserEvent {
+            ltime,
+            name,
+            payload: Bytes::new(),
+            coalesce: false,
+        }))
     }
 
     #[test]
@@ -200,7 +221,11 @@ mod tests {
         quick.is_gone.store(true, Ordering::Relaxed);
         hub.publish(&event(3), Timing::Immediate);
         assert_eq!((quick.heard(), calm.heard()), (vec![1], vec![2]));
-        assert_eq!(lock(&hub.subscribers).active.len(), 1, "closed subscribers are removed");
+        assert_eq!(
+            lock(&hub.subscribers).active.len(),
+            1,
+            "closed subscribers are removed"
+        );
     }
 
     #[test]

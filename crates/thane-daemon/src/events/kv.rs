@@ -43,7 +43,9 @@ const FILTERS: [&str; 4] = ["kv", "store", "consistent", "shared"];
 
 /// Splits a filter such as `shared:config/*` into its prefix and its key pattern.
 pub(crate) fn split(filter: &str) -> Option<(&'static str, &str)> {
-    let (word, keys) = filter.split_once(':').filter(|(_, keys)| !keys.is_empty())?;
+    let (word, keys) = filter
+        .split_once(':')
+        .filter(|(_, keys)| !keys.is_empty())?;
     Some((FILTERS.into_iter().find(|known| *known == word)?, keys))
 }
 
@@ -51,7 +53,12 @@ pub(crate) fn split(filter: &str) -> Option<(&'static str, &str)> {
 pub(crate) fn pair_entry(pair: &Pair) -> KeyEntry {
     let key = pair.key.to_string();
     let value = KeyValue::Value(pair.value.to_vec());
-    KeyEntry { key, value, version: pair.modified, ..KeyEntry::default() }
+    KeyEntry {
+        key,
+        value,
+        version: pair.modified,
+        ..KeyEntry::default()
+    }
 }
 
 /// Converts an entry to the form that clients receive.
@@ -72,14 +79,23 @@ pub(crate) fn size(entry: &KeyEntry) -> usize {
         KeyValue::Value(value) => value.len(),
         KeyValue::Counter(_) => 8,
         KeyValue::Set(elements) => elements.iter().map(String::len).sum(),
-        KeyValue::Map(fields) => fields.iter().map(|(name, value)| name.len() + value.len()).sum(),
+        KeyValue::Map(fields) => fields
+            .iter()
+            .map(|(name, value)| name.len() + value.len())
+            .sum(),
     };
-    entry.key.len() + std::iter::once(&entry.value).chain(&entry.others).map(size).sum::<usize>()
+    entry.key.len()
+        + std::iter::once(&entry.value)
+            .chain(&entry.others)
+            .map(size)
+            .sum::<usize>()
 }
 
 /// Whether a key matches a handler's pattern, which is either an exact key or a prefix followed by `*`.
 pub(crate) fn matches(pattern: &str, key: &str) -> bool {
-    pattern.strip_suffix('*').map_or(pattern == key, |prefix: &str| key.starts_with(prefix))
+    pattern
+        .strip_suffix('*')
+        .map_or(pattern == key, |prefix: &str| key.starts_with(prefix))
 }
 
 #[cfg(test)]

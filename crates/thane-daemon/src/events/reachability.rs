@@ -42,13 +42,21 @@ impl Reachability {
         for member in members {
             let was_reported = before.contains(&member.name);
             let is_gone = matches!(member.status, Status::Failed | Status::Left);
-            let is_reported = unreachable.binary_search(&member.name).is_ok() || (was_reported && is_gone);
+            let is_reported =
+                unreachable.binary_search(&member.name).is_ok() || (was_reported && is_gone);
             if is_reported {
                 self.reported.insert(Arc::clone(&member.name));
             }
             if is_reported != was_reported {
-                let change = Change { member: member.clone(), cause: Cause::Missed };
-                events.push(if is_reported { Event::Unreachable(change) } else { Event::Reachable(change) });
+                let change = Change {
+                    member: member.clone(),
+                    cause: Cause::Missed,
+                };
+                events.push(if is_reported {
+                    Event::Unreachable(change)
+                } else {
+                    Event::Reachable(change)
+                });
             }
         }
         events
@@ -61,7 +69,10 @@ mod tests {
     use crate::events::event::tests::member;
 
     fn change(name: &str) -> Change {
-        Change { member: member(name, "10.0.0.2", &[]), cause: Cause::Missed }
+        Change {
+            member: member(name, "10.0.0.2", &[]),
+            cause: Cause::Missed,
+        }
     }
 
     #[test]
@@ -86,11 +97,19 @@ mod tests {
 
     #[test]
     fn missed_changes_are_delivered_late() {
-        let mut reachability = Reachability { reported: ["a", "c", "d", "reaped"].map(Arc::from).into() };
+        let mut reachability = Reachability {
+            reported: ["a", "c", "d", "reaped"].map(Arc::from).into(),
+        };
         let mut members = ["a", "b", "c", "d"].map(|name| change(name).member);
         members[3].status = Status::Failed;
         let events = reachability.catch_up(&members, &["b".into(), "c".into()]);
-        assert_eq!(events, [Event::Reachable(change("a")), Event::Unreachable(change("b"))]);
+        assert_eq!(
+            events,
+            [
+                Event::Reachable(change("a")),
+                Event::Unreachable(change("b"))
+            ]
+        );
         assert_eq!(reachability.reported, ["b", "c", "d"].map(Arc::from).into());
     }
 }

@@ -53,17 +53,19 @@ pub(crate) struct Followed {
 impl Followed {
     /// Reads these topics from now on, and no others. Existing subscriptions continue.
     pub(crate) fn follow(&mut self, topics: &BTreeSet<String>, node: &Node, hub: &Arc<Hub>) {
-        self.by_topic.retain(|topic: &String, task: &mut AbortHandle| {
-            let goes_on: bool = topics.contains(topic);
-            if !goes_on {
-                task.abort();
-            }
-            goes_on
-        });
+        self.by_topic
+            .retain(|topic: &String, task: &mut AbortHandle| {
+                let goes_on: bool = topics.contains(topic);
+                if !goes_on {
+                    task.abort();
+                }
+                goes_on
+            });
         for topic in topics {
             if !self.by_topic.contains_key(topic) {
                 let task: AbortHandle =
-                    self.tasks.spawn(follow(topic.clone(), node.clone(), Arc::clone(hub)));
+                    self.tasks
+                        .spawn(follow(topic.clone(), node.clone(), Arc::clone(hub)));
                 self.by_topic.insert(topic.clone(), task);
             }
         }
@@ -80,7 +82,9 @@ async fn follow(topic: String, node: Node, hub: Arc<Hub>) {
     loop {
         let mut messages: Messages = node.topic(&topic).subscribe(from);
         let refused: CommandError = loop {
-            let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
+            let Ok(place) = Arc::clone(&places).acquire_owned().await else {
+                return;
+            };
             match messages.next().await {
                 Ok(item) => {
                     is_logged = false;
@@ -109,7 +113,13 @@ async fn follow(topic: String, node: Node, hub: Arc<Hub>) {
 
 fn publish(topic: &Arc<str>, item: Delivery, place: OwnedSemaphorePermit, hub: &Hub) {
     match item {
-        Delivery::Message { sender, number, time, payload, placed } => {
+        Delivery::Message {
+            sender,
+            number,
+            time,
+            payload,
+            placed,
+        } => {
             let message: TopicMessage = TopicMessage {
                 topic: Arc::clone(topic),
                 sender,

@@ -21,7 +21,9 @@ pub(crate) async fn reap_orphans() {
     if !adopts {
         return;
     }
-    let Ok(mut ended) = signal(SignalKind::child()) else { return };
+    let Ok(mut ended) = signal(SignalKind::child()) else {
+        return;
+    };
     loop {
         orphans::reap();
         _ = timeout(POLL_INTERVAL, ended.recv()).await;
@@ -47,13 +49,20 @@ mod orphans {
             return;
         }
         let ours = thane_services::children::running();
-        let Ok(processes) = fs::read_dir("/proc") else { return };
-        let ids = processes.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let Ok(processes) = fs::read_dir("/proc") else {
+            return;
+        };
+        let ids = processes
+            .flatten()
+            .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         for id in ids.filter(|id| !ours.contains(id)) {
             let is_zombie = fs::read_to_string(format!("/proc/{id}/stat"))
                 .is_ok_and(|stat| has_ended(&stat, std::process::id()));
             if is_zombie && let Some(pid) = i32::try_from(id).ok().and_then(Pid::from_raw) {
-                let taken = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOHANG);
+                let taken = waitid(
+                    WaitId::Pid(pid),
+                    WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
+                );
                 debug!(target: "agent", "Reaped orphaned process {id}: {taken:?}");
             }
         }
@@ -62,7 +71,9 @@ mod orphans {
     /// Whether `stat` describes an exited child of `parent`. The format is `ID (NAME) STATE PARENT ...`, where the name
     /// may contain any character.
     pub(super) fn has_ended(stat: &str, parent: u32) -> bool {
-        let Some((_, fields)) = stat.rsplit_once(')') else { return false };
+        let Some((_, fields)) = stat.rsplit_once(')') else {
+            return false;
+        };
         let mut fields = fields.split_whitespace();
         fields.next() == Some("Z") && fields.next().and_then(|id| id.parse().ok()) == Some(parent)
     }

@@ -72,7 +72,15 @@ impl Drop for Group {
 
 fn kill_command(group: u32, signal: &str) -> Command {
     let mut command = Command::new("/bin/sh");
-    command.args(["-c", "kill -s \"$0\" -- \"-$1\"", signal, &group.to_string()]);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    command.args([
+        "-c",
+        "kill -s \"$0\" -- \"-$1\"",
+        signal,
+        &group.to_string(),
+    ]);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
     command
 }

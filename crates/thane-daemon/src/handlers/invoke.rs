@@ -81,7 +81,10 @@ pub(super) async fn run(
     limit: Option<Duration>,
 ) -> Run {
     let mut command = Command::new("/bin/sh");
-    command.arg("-c").arg(script).envs(environment(event, own_name, own_tags));
+    command
+        .arg("-c")
+        .arg(script)
+        .envs(environment(event, own_name, own_tags));
     let input = standard_input(event, payload);
     let run = run_command(command, &input, limit);
     tokio::pin!(run);
@@ -145,7 +148,10 @@ async fn run_command(
     // One pipe for both streams, so that their order is preserved.
     let (output, output_end) = io::pipe()?;
     let mut output = Output::new(output)?;
-    command.stdin(Stdio::piped()).stdout(output_end.try_clone()?).stderr(output_end);
+    command
+        .stdin(Stdio::piped())
+        .stdout(output_end.try_clone()?)
+        .stderr(output_end);
     if limit.is_some() {
         // Only a script with a limit gets a separate group. Others stay in the agent's group, as in Serf, and receive
         // its terminal's signals.
@@ -178,9 +184,19 @@ async fn run_command(
     let tail = std::mem::take(&mut output.tail);
     match place {
         None => group.is_over(),
-        Some(place) => _ = tokio::spawn(outlast(output, group, limit.map(|limit| start + limit), place)),
+        Some(place) => {
+            _ = tokio::spawn(outlast(
+                output,
+                group,
+                limit.map(|limit| start + limit),
+                place,
+            ))
+        }
     }
-    Ok(Some(Ended { status, output: tail }))
+    Ok(Some(Ended {
+        status,
+        output: tail,
+    }))
 }
 
 /// Waits until a script has exited and its output is closed. If a background child keeps the output open, the script's
@@ -270,7 +286,10 @@ struct Output {
 
 impl Output {
     fn new(pipe: io::PipeReader) -> io::Result<Self> {
-        Ok(Self { pipe: pipe::Receiver::from_owned_fd(OwnedFd::from(pipe))?, tail: Tail::default() })
+        Ok(Self {
+            pipe: pipe::Receiver::from_owned_fd(OwnedFd::from(pipe))?,
+            tail: Tail::default(),
+        })
     }
 
     /// Reads until all write ends are closed. Cancel-safe.
@@ -296,7 +315,8 @@ struct Tail {
 impl Tail {
     fn push(&mut self, bytes: &[u8]) {
         self.total_bytes += bytes.len() as u64;
-        self.first.extend(bytes.iter().take(FIRST_LINE_BYTES_MAX - self.first.len()));
+        self.first
+            .extend(bytes.iter().take(FIRST_LINE_BYTES_MAX - self.first.len()));
         self.last_bytes.extend(bytes);
         let surplus = self.last_bytes.len().saturating_sub(OUTPUT_BYTES_MAX);
         self.last_bytes.drain(..surplus);
@@ -314,7 +334,12 @@ impl Tail {
     /// Returns the first nonblank line, if it is near the start of the output.
     fn first_line(&self) -> String {
         let first = String::from_utf8_lossy(&self.first);
-        first.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default().to_owned()
+        first
+            .lines()
+            .map(str::trim)
+            .find(|line| !line.is_empty())
+            .unwrap_or_default()
+            .to_owned()
     }
 }
 
@@ -327,13 +352,29 @@ fn environment(event: &AgentEvent, own_name: &str, own_tags: &Tags) -> Vec<(Stri
         ("SERF_SELF_NAME".to_owned(), own_name.to_owned()),
         ("SERF_SELF_ROLE".to_owned(), role),
     ];
-    variables.extend(own_tags.iter().map(|(key, value)| (tag_variable(key), value.clone())));
+    variables.extend(
+        own_tags
+            .iter()
+            .map(|(key, value)| (tag_variable(key), value.clone())),
+    );
     let (kind, name, ltime) = match event {
         AgentEvent::Members { .. } => return variables,
-        AgentEvent::User(user) => ("SERF_USER_EVENT", &user.name, ("SERF_USER_LTIME", user.ltime)),
-        AgentEvent::Query(query) => ("SERF_QUERY_NAME", &query.name, ("SERF_QUERY_LTIME", query.ltime)),
+        AgentEvent::User(user) => (
+            "SERF_USER_EVENT",
+            &user.name,
+            ("SERF_USER_LTIME", user.ltime),
+        ),
+        AgentEvent::Query(query) => (
+            "SERF_QUERY_NAME",
+            &query.name,
+            ("SERF_QUERY_LTIME", query.ltime),
+        ),
         AgentEvent::Key(change) => {
-            let action: &str = if change.value.is_some() { "put" } else { "delete" };
+            let action: &str = if change.value.is_some() {
+                "put"
+            } else {
+                "delete"
+            };
             variables.extend([
                 ("SERF_KV_KEY".to_owned(), change.key.to_string()),
                 ("SERF_KV_ACTION".to_owned(), action.to_owned()),
@@ -341,7 +382,14 @@ fn environment(event: &AgentEvent, own_name: &str, own_tags: &Tags) -> Vec<(Stri
             return variables;
         }
         AgentEvent::Message(message) => {
-            let TopicMessage { topic, sender, number, time, placed, .. } = message;
+            let TopicMessage {
+                topic,
+                sender,
+                number,
+                time,
+                placed,
+                ..
+            } = message;
             variables.extend([
                 ("SERF_TOPIC".to_owned(), topic.to_string()),
                 ("SERF_TOPIC_ID".to_owned(), placed.id(sender, *number)),
@@ -364,7 +412,13 @@ fn environment(event: &AgentEvent, own_name: &str, own_tags: &Tags) -> Vec<(Stri
 /// variable.
 fn tag_variable(key: &str) -> String {
     let name = key.to_uppercase();
-    let name = name.chars().map(|c| if c.is_ascii_uppercase() || c.is_ascii_digit() { c } else { '_' });
+    let name = name.chars().map(|c| {
+        if c.is_ascii_uppercase() || c.is_ascii_digit() {
+            c
+        } else {
+            '_'
+        }
+    });
     format!("SERF_TAG_{}", name.collect::<String>())
 }
 
@@ -375,9 +429,11 @@ fn standard_input(event: &AgentEvent, payload: Payload) -> Vec<u8> {
         Payload::Exact => <[u8]>::to_vec,
     };
     match event {
-        AgentEvent::Members { members, .. } => {
-            members.iter().map(member_line).collect::<String>().into_bytes()
-        }
+        AgentEvent::Members { members, .. } => members
+            .iter()
+            .map(member_line)
+            .collect::<String>()
+            .into_bytes(),
         AgentEvent::User(user) => input(&user.payload),
         AgentEvent::Query(query) => input(&query.payload),
         AgentEvent::Message(message) => input(&message.payload),
@@ -399,8 +455,18 @@ fn member_line(member: &Member) -> String {
     let clean = |text: &str| text.replace('\t', "\\t").replace('\n', "\\n");
     let tags = member.tags();
     let role = tags.get("role").map(String::as_str).unwrap_or_default();
-    let all = tags.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",");
-    format!("{}\t{}\t{}\t{}\n", clean(&member.name), member.addr.ip(), clean(role), clean(&all))
+    let all = tags
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect::<Vec<_>>()
+        .join(",");
+    format!(
+        "{}\t{}\t{}\t{}\n",
+        clean(&member.name),
+        member.addr.ip(),
+        clean(role),
+        clean(&all)
+    )
 }
 
 /// Describes an exit status as Go does.
@@ -422,7 +488,11 @@ fn describe_status(status: ExitStatus) -> String {
         15 => "terminated",
         other => return format!("signal: signal {other}"),
     };
-    let core = if status.core_dumped() { " (core dumped)" } else { "" };
+    let core = if status.core_dumped() {
+        " (core dumped)"
+    } else {
+        ""
+    };
     format!("signal: {name}{core}")
 }
 
@@ -439,7 +509,12 @@ mod tests {
 
     fn user(payload: &'static [u8]) -> AgentEvent {
         let payload = Bytes::from_static(payload);
-        AgentEvent::User(UserEvent { ltime: 7, name: "deploy".into(), payload, coalesce: true })
+        AgentEvent::User(UserEvent {
+            ltime: 7,
+            name: "deploy".into(),
+            payload,
+            coalesce: true,
+        })
     }
 
     async fn shell(script: &str, input: &[u8]) -> Ended {
@@ -454,11 +529,19 @@ mod tests {
             member(
                 "be ta",
                 "127.0.0.1",
-                &[("role", "d\tb"), ("note", "line1\nline2\tx"), ("comma", "a,b=c\\")],
+                &[
+                    ("role", "d\tb"),
+                    ("note", "line1\nline2\tx"),
+                    ("comma", "a,b=c\\"),
+                ],
             ),
             member("gamma", "127.0.0.1", &[]),
         ];
-        let event = AgentEvent::Members { event: EventName::MemberJoin, members, by: None };
+        let event = AgentEvent::Members {
+            event: EventName::MemberJoin,
+            members,
+            by: None,
+        };
         let lines = String::from_utf8(standard_input(&event, Payload::WithNewline)).unwrap();
         assert_eq!(
             lines,
@@ -482,8 +565,16 @@ mod tests {
 
     #[test]
     fn the_environment_names_event_self_and_tags() {
-        let own = [("my-tag.x", "v 1"), ("role", "web"), ("Dc", "east=1"), ("1st", "y")];
-        let own = own.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        let own = [
+            ("my-tag.x", "v 1"),
+            ("role", "web"),
+            ("Dc", "east=1"),
+            ("1st", "y"),
+        ];
+        let own = own
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+            .collect();
         let variables = environment(&user(b"x"), "alpha", &own);
         for expected in [
             ("SERF_EVENT", "user"),
@@ -497,13 +588,24 @@ mod tests {
             ("SERF_USER_LTIME", "7"),
         ] {
             assert!(
-                variables.iter().any(|(name, value)| (name.as_str(), value.as_str()) == expected),
+                variables
+                    .iter()
+                    .any(|(name, value)| (name.as_str(), value.as_str()) == expected),
                 "{expected:?} is missing in {variables:?}"
             );
         }
-        let joined = AgentEvent::Members { event: EventName::MemberJoin, members: Vec::new(), by: None };
+        let joined = AgentEvent::Members {
+            event: EventName::MemberJoin,
+            members: Vec::new(),
+            by: None,
+        };
         let variables = environment(&joined, "alpha", &Tags::new());
-        assert!(variables.iter().all(|(name, _)| !name.starts_with("SERF_USER")), "{variables:?}");
+        assert!(
+            variables
+                .iter()
+                .all(|(name, _)| !name.starts_with("SERF_USER")),
+            "{variables:?}"
+        );
     }
 
     #[tokio::test]
@@ -519,7 +621,10 @@ mod tests {
         let ended = shell("seq 1 3000", b"").await;
         assert_eq!(ended.output.last_bytes.len(), OUTPUT_BYTES_MAX);
         assert_eq!(ended.output.total_bytes, 13_893);
-        assert!(ended.output.text().starts_with("2\n1363\n") && ended.output.text().ends_with("\n3000\n"));
+        assert!(
+            ended.output.text().starts_with("2\n1363\n")
+                && ended.output.text().ends_with("\n3000\n")
+        );
     }
 
     /// The background job outlives the script, and writing output neither blocks nor kills it.
@@ -529,16 +634,34 @@ mod tests {
             let go = Fifo::new("background-go");
             let done = Fifo::new("background-done");
             // More output than the pipe can hold.
-            let job = format!("read go <{}; seq 1 30000; echo $? >{}", go.0.display(), done.0.display());
+            let job = format!(
+                "read go <{}; seq 1 30000; echo $? >{}",
+                go.0.display(),
+                done.0.display()
+            );
             let mut command = Command::new("/bin/sh");
             command.arg("-c").arg(format!("({job}) & echo started"));
             let ended = timeout(Duration::from_secs(30), run_command(command, b"", limit)).await;
-            let ended = ended.expect("the background job is still running").unwrap().unwrap();
-            assert_eq!((ended.output.text().as_str(), ended.status.code()), ("started\n", Some(0)));
+            let ended = ended
+                .expect("the background job is still running")
+                .unwrap()
+                .unwrap();
+            assert_eq!(
+                (ended.output.text().as_str(), ended.status.code()),
+                ("started\n", Some(0))
+            );
             let said = done.read_to_end();
             let path = go.0.clone();
-            tokio::task::spawn_blocking(move || std::fs::write(path, "go\n").unwrap()).await.unwrap();
-            assert_eq!(timeout(Duration::from_secs(30), said).await.unwrap().unwrap(), "0\n");
+            tokio::task::spawn_blocking(move || std::fs::write(path, "go\n").unwrap())
+                .await
+                .unwrap();
+            assert_eq!(
+                timeout(Duration::from_secs(30), said)
+                    .await
+                    .unwrap()
+                    .unwrap(),
+                "0\n"
+            );
         }
     }
 
@@ -546,9 +669,18 @@ mod tests {
     async fn a_background_job_has_the_time_limit_of_its_script() {
         let fifo = Fifo::new("background-limit");
         let held = fifo.read_to_end();
-        let script = format!("(exec 3>{}; echo up >&3; sleep 600) & exit 0", fifo.0.display());
+        let script = format!(
+            "(exec 3>{}; echo up >&3; sleep 600) & exit 0",
+            fifo.0.display()
+        );
         assert!(limited(&script, LIMIT).await.is_some());
-        assert_eq!(timeout(Duration::from_secs(30), held).await.unwrap().unwrap(), "up\n");
+        assert_eq!(
+            timeout(Duration::from_secs(30), held)
+                .await
+                .unwrap()
+                .unwrap(),
+            "up\n"
+        );
     }
 
     #[tokio::test]
@@ -562,7 +694,8 @@ mod tests {
 
     impl Fifo {
         fn new(name: &str) -> Self {
-            let path = std::env::temp_dir().join(format!("thane-invoke-{name}-{}", std::process::id()));
+            let path =
+                std::env::temp_dir().join(format!("thane-invoke-{name}-{}", std::process::id()));
             let made = std::process::Command::new("mkfifo").arg(&path).status();
             assert!(made.unwrap().success());
             Self(path)
@@ -587,7 +720,13 @@ mod tests {
     async fn limited(script: &str, limit: Duration) -> Option<Ended> {
         let mut command = Command::new("/bin/sh");
         command.arg("-c").arg(script);
-        timeout(Duration::from_secs(30), run_command(command, b"", Some(limit))).await.unwrap().unwrap()
+        timeout(
+            Duration::from_secs(30),
+            run_command(command, b"", Some(limit)),
+        )
+        .await
+        .unwrap()
+        .unwrap()
     }
 
     #[tokio::test]
@@ -595,24 +734,47 @@ mod tests {
         let fifo = Fifo::new("children");
         let held = fifo.read_to_end();
         // A child in the background, and one that the shell waits for.
-        let script = format!("exec 3>{}; echo up >&3; sleep 600 & sleep 600", fifo.0.display());
+        let script = format!(
+            "exec 3>{}; echo up >&3; sleep 600 & sleep 600",
+            fifo.0.display()
+        );
         assert!(limited(&script, LIMIT).await.is_none());
-        assert_eq!(timeout(Duration::from_secs(30), held).await.unwrap().unwrap(), "up\n");
+        assert_eq!(
+            timeout(Duration::from_secs(30), held)
+                .await
+                .unwrap()
+                .unwrap(),
+            "up\n"
+        );
     }
 
     #[tokio::test]
     async fn a_script_that_does_not_want_to_end_is_killed() {
         let fifo = Fifo::new("stubborn");
         let held = fifo.read_to_end();
-        let script = format!("trap '' TERM; exec 3>{}; echo up >&3; sleep 600", fifo.0.display());
+        let script = format!(
+            "trap '' TERM; exec 3>{}; echo up >&3; sleep 600",
+            fifo.0.display()
+        );
         assert!(limited(&script, LIMIT).await.is_none());
-        assert_eq!(timeout(Duration::from_secs(30), held).await.unwrap().unwrap(), "up\n");
+        assert_eq!(
+            timeout(Duration::from_secs(30), held)
+                .await
+                .unwrap()
+                .unwrap(),
+            "up\n"
+        );
     }
 
     #[tokio::test]
     async fn a_timeout_does_not_affect_a_script_that_exits_in_time() {
-        let ended = limited("echo out; exit 3", Duration::from_secs(60)).await.unwrap();
-        assert_eq!((ended.output.text().as_str(), ended.status.code()), ("out\n", Some(3)));
+        let ended = limited("echo out; exit 3", Duration::from_secs(60))
+            .await
+            .unwrap();
+        assert_eq!(
+            (ended.output.text().as_str(), ended.status.code()),
+            ("out\n", Some(3))
+        );
     }
 
     #[tokio::test]
@@ -628,19 +790,34 @@ mod tests {
             });
             let go = Fifo::new(&format!("go-{}", limit.is_some()));
             // Open for both reading and writing, so that neither side blocks.
-            let mut opened = std::fs::OpenOptions::new().read(true).write(true).open(&go.0).unwrap();
+            let mut opened = std::fs::OpenOptions::new()
+                .read(true)
+                .write(true)
+                .open(&go.0)
+                .unwrap();
             let mut command = Command::new("/bin/sh");
-            let script =
-                format!("exec 3>{}; echo up >&3; read go <{}; echo on >&3", fifo.0.display(), go.0.display());
+            let script = format!(
+                "exec 3>{}; echo up >&3; read go <{}; echo on >&3",
+                fifo.0.display(),
+                go.0.display()
+            );
             command.arg("-c").arg(script);
             let running = tokio::spawn(async move { run_command(command, b"", limit).await });
-            let (mut lines, mut said) = timeout(Duration::from_secs(30), first_line).await.unwrap().unwrap();
+            let (mut lines, mut said) = timeout(Duration::from_secs(30), first_line)
+                .await
+                .unwrap()
+                .unwrap();
             running.abort();
             assert!(running.await.unwrap_err().is_cancelled());
             opened.write_all(b"go\n").unwrap();
-            let rest =
-                tokio::task::spawn_blocking(move || lines.read_to_string(&mut said).map(|_bytes| said));
-            let said = timeout(Duration::from_secs(30), rest).await.unwrap().unwrap().unwrap();
+            let rest = tokio::task::spawn_blocking(move || {
+                lines.read_to_string(&mut said).map(|_bytes| said)
+            });
+            let said = timeout(Duration::from_secs(30), rest)
+                .await
+                .unwrap()
+                .unwrap()
+                .unwrap();
             assert_eq!(said, if limit.is_some() { "up\n" } else { "up\non\n" });
         }
     }

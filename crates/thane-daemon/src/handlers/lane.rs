@@ -70,9 +70,10 @@ impl Load {
     fn of(&self, event: &AgentEvent) -> &AtomicUsize {
         match event {
             AgentEvent::Members { .. } => &self.members,
-            AgentEvent::User(_) | AgentEvent::Query(_) | AgentEvent::Message(_) | AgentEvent::Key(_) => {
-                &self.others
-            }
+            AgentEvent::User(_)
+            | AgentEvent::Query(_)
+            | AgentEvent::Message(_)
+            | AgentEvent::Key(_) => &self.others,
         }
     }
 
@@ -98,7 +99,12 @@ impl Mark {
         (old && new)
             || self.specs.iter().any(|before| {
                 specs.iter().any(|after| {
-                    let meet = || before.filters.iter().any(|a| after.filters.iter().any(|b| a.meets(b)));
+                    let meet = || {
+                        before
+                            .filters
+                            .iter()
+                            .any(|a| after.filters.iter().any(|b| a.meets(b)))
+                    };
                     before.script == after.script || (!old && !new && meet())
                 })
             })
@@ -127,7 +133,11 @@ impl Lane {
             load: Arc::clone(&load),
             kills: Trouble::default(),
         };
-        let before: Vec<Mark> = earlier.iter().filter(|mark| mark.comes_before(&specs)).cloned().collect();
+        let before: Vec<Mark> = earlier
+            .iter()
+            .filter(|mark| mark.comes_before(&specs))
+            .cloned()
+            .collect();
         tasks.spawn(async move {
             for mark in before {
                 mark.over().await;
@@ -135,8 +145,20 @@ impl Lane {
             runner.run(events).await;
             drop(working);
         });
-        let mark = Mark { specs: Arc::clone(&specs), at_work };
-        (Self { specs, queue, load, metrics: agent.metrics.clone(), drops: Mutex::default() }, mark)
+        let mark = Mark {
+            specs: Arc::clone(&specs),
+            at_work,
+        };
+        (
+            Self {
+                specs,
+                queue,
+                load,
+                metrics: agent.metrics.clone(),
+                drops: Mutex::default(),
+            },
+            mark,
+        )
     }
 
     /// When the lane receives events. All its handlers have the same timing.
@@ -228,7 +250,14 @@ impl Runner {
         *lock(&self.load.running) = Some(Arc::clone(script));
         let start = Instant::now();
         let ended = {
-            let run = invoke::run(script, event, spec.payload, self.node.name(), &own_tags, limit);
+            let run = invoke::run(
+                script,
+                event,
+                spec.payload,
+                self.node.name(),
+                &own_tags,
+                limit,
+            );
             let too_late = out_of_new_time(self.limit.clone());
             tokio::pin!(run, too_late);
             let mut looks = interval_at((start + NOTICE_INTERVAL).into(), NOTICE_INTERVAL);
@@ -268,7 +297,9 @@ impl Runner {
         if let Some(metrics) = &self.metrics {
             metrics.handler_killed(script);
         }
-        let ended = limit.map_or_else(String::new, |limit| format!("it was killed after {limit:?}"));
+        let ended = limit.map_or_else(String::new, |limit| {
+            format!("it was killed after {limit:?}")
+        });
         faults::script_failed(script, ended, String::new());
         if let (Some(count), Some(limit)) = (self.kills.count(Instant::now()), limit) {
             error!(target: "agent", "Script '{script}' was killed after {limit:?}, {count} times so far");

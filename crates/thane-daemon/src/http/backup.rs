@@ -18,12 +18,22 @@ use crate::operations::Caller;
 use crate::operations::backup::Download;
 
 pub(super) fn routes(api: &mut Routes) {
-    api.group("thane-backup", "Backups of the consistent keys, the store and the topics.", |operation| {
-        operation.with(common).errors("conflict disabled overloaded");
-    });
+    api.group(
+        "thane-backup",
+        "Backups of the consistent keys, the store and the topics.",
+        |operation| {
+            operation
+                .with(common)
+                .errors("conflict disabled overloaded");
+        },
+    );
     api.get("/backup", "Take a backup", save)
         .rpc("backup-save")
-        .query("stale", boolean(), "Use this agent's data without contacting the voters.")
+        .query(
+            "stale",
+            boolean(),
+            "Use this agent's data without contacting the voters.",
+        )
         .returns_as("application/gzip", any())
         // Client generators know only this type for binary responses.
         .returns_as(BYTES, any());
@@ -64,18 +74,32 @@ async fn save(mut caller: Caller, request: Request) -> Reply {
 
 async fn restore(caller: Caller, request: axum::extract::Request) -> Reply {
     let (head, file) = request.into_parts();
-    let request = Request::from_request(axum::extract::Request::from_parts(head, Body::empty()), &()).await?;
+    let request =
+        Request::from_request(axum::extract::Request::from_parts(head, Body::empty()), &()).await?;
     let above = request.number("above")?.unwrap_or_default();
-    let only = request.all("only").iter().flat_map(|names| names.split(',')).map(str::to_owned).collect();
-    document(&RestoreDocument::of(restore_from(caller, file, RestoreBackup { only, above }).await?))
+    let only = request
+        .all("only")
+        .iter()
+        .flat_map(|names| names.split(','))
+        .map(str::to_owned)
+        .collect();
+    document(&RestoreDocument::of(
+        restore_from(caller, file, RestoreBackup { only, above }).await?,
+    ))
 }
 
 /// Streams a backup. An error aborts the response, so that the client cannot mistake a partial file for a complete one.
 pub(super) fn body(download: Download) -> Body {
-    Body::from_stream(stream::try_unfold(Some(download), async |rest: Option<Download>| match rest {
-        Some(download) => download.next_part().await.map(|(part, rest)| Some((part.data, rest))),
-        None => Ok(None),
-    }))
+    Body::from_stream(stream::try_unfold(
+        Some(download),
+        async |rest: Option<Download>| match rest {
+            Some(download) => download
+                .next_part()
+                .await
+                .map(|(part, rest)| Some((part.data, rest))),
+            None => Ok(None),
+        },
+    ))
 }
 
 pub(super) async fn restore_from(
@@ -86,7 +110,12 @@ pub(super) async fn restore_from(
     let mut upload = caller.begin_upload().await?;
     let mut file = file.into_data_stream();
     while let Some(data) = file.next().await {
-        upload.append(&data.map_err(|error| Error::invalid(format!("the upload failed: {error}")))?)?;
+        upload.append(
+            &data.map_err(|error| Error::invalid(format!("the upload failed: {error}")))?,
+        )?;
     }
-    Box::pin(caller.restore_backup(upload, options)).await?.finished().await
+    Box::pin(caller.restore_backup(upload, options))
+        .await?
+        .finished()
+        .await
 }

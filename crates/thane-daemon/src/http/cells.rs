@@ -30,10 +30,18 @@ use crate::operations::cells::InCells;
 use crate::operations::events::SendEvent;
 
 pub(super) fn routes(api: &mut Routes) {
-    api.group("thane-cells", "Requests that span the cells of a fleet. Requires `-cell`.", optional_feature);
+    api.group(
+        "thane-cells",
+        "Requests that span the cells of a fleet. Requires `-cell`.",
+        optional_feature,
+    );
     api.get("/cells", "List cells", list_cells)
         .rpc("list-cells")
-        .query("cached", boolean(), "Report what the agent already knows instead of pinging each cell.")
+        .query(
+            "cached",
+            boolean(),
+            "Report what the agent already knows instead of pinging each cell.",
+        )
         .returns(named("Fleet"));
     api.delete("/cells", "Remove a cell that is permanently gone", remove)
         .rpc("remove-cell")
@@ -45,26 +53,41 @@ pub(super) fn routes(api: &mut Routes) {
         .rpc("ask-cells")
         .with(|route| across_cells(route, "CellMembers"))
         .with(member_filters);
-    api.post("/cells/events/{*name}", "Send a user event to cells", send_event)
-        .rpc("ask-cells")
-        .with(|route| across_cells(route, "CellEvent"))
-        .with(user_event);
+    api.post(
+        "/cells/events/{*name}",
+        "Send a user event to cells",
+        send_event,
+    )
+    .rpc("ask-cells")
+    .with(|route| across_cells(route, "CellEvent"))
+    .with(user_event);
     api.schemas(schemas);
 }
 
 /// Describes an operation that is sent to several cells, and returns a partial result if some of them fail.
 fn across_cells(route: &mut Route, result: &str) {
     route
-        .query("cell", list(string()), "The cells to include. Defaults to all.")
+        .query(
+            "cell",
+            list(string()),
+            "The cells to include. Defaults to all.",
+        )
         .returns(named(result))
-        .status(502, "Some cells did not respond. The body has the results of the others.")
+        .status(
+            502,
+            "Some cells did not respond. The body has the results of the others.",
+        )
         .returns(named(result))
         .returns_as(TEXT, string())
         .errors("not-found");
 }
 
 fn partial_result() -> Schema {
-    object().field("missed", map(string()), "The error for each cell that did not respond.")
+    object().field(
+        "missed",
+        map(string()),
+        "The error for each cell that did not respond.",
+    )
 }
 
 /// The results of the cells that responded, and the errors of the others.
@@ -77,7 +100,11 @@ struct Partial<T> {
 
 impl<T: Serialize> Partial<T> {
     fn respond(&self) -> Reply {
-        let status = if self.missed.is_empty() { StatusCode::OK } else { StatusCode::BAD_GATEWAY };
+        let status = if self.missed.is_empty() {
+            StatusCode::OK
+        } else {
+            StatusCode::BAD_GATEWAY
+        };
         Ok((status, document(self)?).into_response())
     }
 }
@@ -86,7 +113,10 @@ async fn gather<T>(
     answers: impl Stream<Item = (String, Result<T, CallError>)>,
 ) -> Partial<BTreeMap<String, T>> {
     let mut answers = pin!(answers);
-    let mut all = Partial { answered: BTreeMap::new(), missed: BTreeMap::new() };
+    let mut all = Partial {
+        answered: BTreeMap::new(),
+        missed: BTreeMap::new(),
+    };
     while let Some((cell, answer)) = answers.next().await {
         match answer {
             Ok(answer) => drop(all.answered.insert(cell, answer)),
@@ -97,7 +127,11 @@ async fn gather<T>(
 }
 
 async fn list_cells(mut caller: Caller, request: Request) -> Reply {
-    let cells = caller.call(ListCells { pings: !request.flag("cached")? }).await;
+    let cells = caller
+        .call(ListCells {
+            pings: !request.flag("cached")?,
+        })
+        .await;
     document(&Fleet::of(&cells?))
 }
 
@@ -109,22 +143,48 @@ async fn remove(mut caller: Caller, request: Request) -> Reply {
 }
 
 async fn members(mut caller: Caller, request: Request) -> Reply {
-    let members = InCells { cells: request.all("cell"), request: request.member_filter()? };
-    let lists = unfold(caller.call(members).await?, |mut lists| async { Some((lists.next().await?, lists)) });
+    let members = InCells {
+        cells: request.all("cell"),
+        request: request.member_filter()?,
+    };
+    let lists = unfold(caller.call(members).await?, |mut lists| async {
+        Some((lists.next().await?, lists))
+    });
     let Partial { answered, missed } = gather(lists).await;
-    let by_cell =
-        answered.into_iter().map(|(cell, all)| (cell, all.iter().map(rpc_member).collect())).collect();
-    Partial { answered: Members::of_cells(&by_cell), missed }.respond()
+    let by_cell = answered
+        .into_iter()
+        .map(|(cell, all)| (cell, all.iter().map(rpc_member).collect()))
+        .collect();
+    Partial {
+        answered: Members::of_cells(&by_cell),
+        missed,
+    }
+    .respond()
 }
 
 async fn send_event(mut caller: Caller, Path(name): Path<String>, request: Request) -> Reply {
     let coalesce = request.optional("coalesce").is_none() || request.flag("coalesce")?;
-    let event = SendEvent { name: &name, payload: request.payload()?, coalesce };
-    let sent = caller.call(InCells { cells: request.all("cell"), request: event }).await?;
-    let Partial { answered, missed } =
-        gather(unfold(sent, |mut sent| async { Some((sent.next().await?, sent)) })).await;
+    let event = SendEvent {
+        name: &name,
+        payload: request.payload()?,
+        coalesce,
+    };
+    let sent = caller
+        .call(InCells {
+            cells: request.all("cell"),
+            request: event,
+        })
+        .await?;
+    let Partial { answered, missed } = gather(unfold(sent, |mut sent| async {
+        Some((sent.next().await?, sent))
+    }))
+    .await;
     let cells: Vec<_> = answered.into_keys().collect();
-    Partial { answered: serde_json::json!({ "event": name, "cells": cells }), missed }.respond()
+    Partial {
+        answered: serde_json::json!({ "event": name, "cells": cells }),
+        missed,
+    }
+    .respond()
 }
 
 fn schemas(api: &mut Document) {
@@ -132,21 +192,44 @@ fn schemas(api: &mut Document) {
         "Fleet",
         object()
             .field("cells", list(named("Cell")), "")
-            .field("live", integer(), "The number of live members in all cells.")
-            .field("failed", integer(), "The number of failed members in all cells."),
+            .field(
+                "live",
+                integer(),
+                "The number of live members in all cells.",
+            )
+            .field(
+                "failed",
+                integer(),
+                "The number of failed members in all cells.",
+            ),
     );
     api.schema(
         "Cell",
         object()
             .field("name", string(), "")
-            .field("status", one_of("own alive unreachable silent"), "`silent`: no update for an hour.")
+            .field(
+                "status",
+                one_of("own alive unreachable silent"),
+                "`silent`: no update for an hour.",
+            )
             .field("live", integer(), "")
             .field("failed", integer(), "")
-            .field("heard_seconds_ago", integer(), "The age of the last update from the cell.")
+            .field(
+                "heard_seconds_ago",
+                integer(),
+                "The age of the last update from the cell.",
+            )
             .field("rtt_ms", number().nullable(), "")
-            .field("contacts", list(string()), "The members that handle requests from other cells."),
+            .field(
+                "contacts",
+                list(string()),
+                "The members that handle requests from other cells.",
+            ),
     );
-    api.schema("CellMembers", partial_result().field("members", list(named("Member")), ""));
+    api.schema(
+        "CellMembers",
+        partial_result().field("members", list(named("Member")), ""),
+    );
     api.schema(
         "CellEvent",
         partial_result().field("event", string(), "").field(

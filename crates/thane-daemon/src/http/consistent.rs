@@ -27,41 +27,65 @@ use crate::operations::Caller;
 use crate::operations::consistent::{self, ListConsistentKeys};
 
 pub(super) fn routes(api: &mut Routes) {
-    api.group("thane-consistent", "Strongly consistent keys, which the Raft voters replicate.", defaults);
+    api.group(
+        "thane-consistent",
+        "Strongly consistent keys, which the Raft voters replicate.",
+        defaults,
+    );
     let key = "/consistent/{*key}";
-    api.get("/consistent", "List keys at a single revision, or watch them", list_keys)
-        .rpc("consistent-read consistent-watch export-keys")
-        .query("prefix", string(), "Return only keys with this prefix.")
-        .with(reads)
-        .returns(list(named("ConsistentKey")))
-        .with(can_watch);
-    api.post("/consistent", "Apply up to 64 edits as one transaction", transact)
-        .rpc("consistent-write")
-        .takes(list(named("ConsistentEdit")))
-        .required_body()
-        .returns(list(named("WrittenKey")))
-        .errors("not-found conflict in-doubt");
+    api.get(
+        "/consistent",
+        "List keys at a single revision, or watch them",
+        list_keys,
+    )
+    .rpc("consistent-read consistent-watch export-keys")
+    .query("prefix", string(), "Return only keys with this prefix.")
+    .with(reads)
+    .returns(list(named("ConsistentKey")))
+    .with(can_watch);
+    api.post(
+        "/consistent",
+        "Apply up to 64 edits as one transaction",
+        transact,
+    )
+    .rpc("consistent-write")
+    .takes(list(named("ConsistentEdit")))
+    .required_body()
+    .returns(list(named("WrittenKey")))
+    .errors("not-found conflict in-doubt");
     let replaced = object()
         .field("key", string(), "")
         .field("cas", string(), CAS)
         .optional("value", string(), "The new value, as text.")
         .optional("base64", base64(), "The new value, if it is not text.")
         .optional("delete", boolean(), "Delete the key instead.")
-        .optional("flags", string(), "The number that Consul clients store alongside the value.");
-    api.post("/replace-keys", "Write or delete keys together with their Consul flags", replace)
-        .rpc("replace-keys")
-        .details("Either all keys change, or none does. The request also works on the store.")
-        .takes(object().field("space", string(), "`consistent` or `store`.").field(
-            "keys",
-            list(replaced),
-            "",
-        ))
-        .required_body()
-        .no_content()
-        .errors("conflict in-doubt");
+        .optional(
+            "flags",
+            string(),
+            "The number that Consul clients store alongside the value.",
+        );
+    api.post(
+        "/replace-keys",
+        "Write or delete keys together with their Consul flags",
+        replace,
+    )
+    .rpc("replace-keys")
+    .details("Either all keys change, or none does. The request also works on the store.")
+    .takes(
+        object()
+            .field("space", string(), "`consistent` or `store`.")
+            .field("keys", list(replaced), ""),
+    )
+    .required_body()
+    .no_content()
+    .errors("conflict in-doubt");
     api.get(key, "Read or watch a key", read)
         .rpc("consistent-read")
-        .plain_query("raw", boolean(), "Return the value itself instead of JSON. Not allowed for a stream.")
+        .plain_query(
+            "raw",
+            boolean(),
+            "Return the value itself instead of JSON. Not allowed for a stream.",
+        )
         .with(reads)
         .returns(named("ConsistentKey"))
         .returns_as(TEXT, string())
@@ -70,7 +94,9 @@ pub(super) fn routes(api: &mut Routes) {
         .errors("not-found");
     api.put(key, "Write a key", write)
         .rpc("consistent-write")
-        .details("A JSON body is a `KeyInput`. To store JSON itself, use `Content-Type: text/plain`.")
+        .details(
+            "A JSON body is a `KeyInput`. To store JSON itself, use `Content-Type: text/plain`.",
+        )
         .query("cas", integer(), CAS)
         .takes_as(BYTES, any())
         .takes(named("KeyInput"))
@@ -79,12 +105,20 @@ pub(super) fn routes(api: &mut Routes) {
     api.delete(key, "Delete a key", remove)
         .rpc("consistent-write")
         .details("Deleting a key that does not exist succeeds, even with `cas`.")
-        .query("cas", integer(), "Proceed only if the key has this `version`.")
+        .query(
+            "cas",
+            integer(),
+            "Proceed only if the key has this `version`.",
+        )
         .no_content()
         .errors("conflict in-doubt");
-    api.get("/consistent-status", "Get the size and freshness of this agent's replica", status)
-        .rpc("consistent-status")
-        .returns(named("StoreStatus"));
+    api.get(
+        "/consistent-status",
+        "Get the size and freshness of this agent's replica",
+        status,
+    )
+    .rpc("consistent-status")
+    .returns(named("StoreStatus"));
     api.schemas(schemas);
 }
 
@@ -119,14 +153,31 @@ pub(super) fn reads(route: &mut Route) {
 /// Lists keys at a single revision. Each key is encoded only when the client is ready for it.
 async fn list_keys(State(context): State<Context>, mut caller: Caller, request: Request) -> Reply {
     if request.wants_stream() {
-        return context.watch_pairs(caller, &request, (request.text("prefix"), false), key_event).await;
+        return context
+            .watch_pairs(caller, &request, (request.text("prefix"), false), key_event)
+            .await;
     }
-    let list = ListConsistentKeys { prefix: request.text("prefix"), consistency: request.consistency()? };
-    let lines = caller.call(list).await?.into_iter().enumerate().map(|(index, pair)| {
-        let line = json_line(&ConsistentKeyDocument::of(consistent::key(&pair)))?;
-        Ok::<_, serde_json::Error>(if index == 0 { line } else { format!(",\n{line}") })
-    });
-    let parts = [Ok("[".to_owned())].into_iter().chain(lines).chain([Ok("]\n".to_owned())]);
+    let list = ListConsistentKeys {
+        prefix: request.text("prefix"),
+        consistency: request.consistency()?,
+    };
+    let lines = caller
+        .call(list)
+        .await?
+        .into_iter()
+        .enumerate()
+        .map(|(index, pair)| {
+            let line = json_line(&ConsistentKeyDocument::of(consistent::key(&pair)))?;
+            Ok::<_, serde_json::Error>(if index == 0 {
+                line
+            } else {
+                format!(",\n{line}")
+            })
+        });
+    let parts = [Ok("[".to_owned())]
+        .into_iter()
+        .chain(lines)
+        .chain([Ok("]\n".to_owned())]);
     Ok(streamed(stream::iter(parts)))
 }
 
@@ -137,14 +188,25 @@ async fn read(
     request: Request,
 ) -> Reply {
     if request.wants_stream() {
-        return context.watch_pairs(caller, &request, (&key, true), key_event).await;
+        return context
+            .watch_pairs(caller, &request, (&key, true), key_event)
+            .await;
     }
     let is_raw = request.flag("raw")?;
     let is_stale = request.flag("stale")?;
-    let read = ReadConsistentKeys { prefix: key.clone(), is_whole: true, after: String::new(), is_stale };
+    let read = ReadConsistentKeys {
+        prefix: key.clone(),
+        is_whole: true,
+        after: String::new(),
+        is_stale,
+    };
     let found = caller.call(read).await?.pop();
     let found = found.ok_or_else(|| Error::not_found(format!("There is no key '{key}'.")))?;
-    if is_raw { Ok(raw(found.value)) } else { document(&ConsistentKeyDocument::of(found)) }
+    if is_raw {
+        Ok(raw(found.value))
+    } else {
+        document(&ConsistentKeyDocument::of(found))
+    }
 }
 
 async fn write(mut caller: Caller, Path(key): Path<String>, request: Request) -> Reply {
@@ -153,52 +215,82 @@ async fn write(mut caller: Caller, Path(key): Path<String>, request: Request) ->
     } else {
         request.payload()?
     };
-    let edits = vec![ConsistentEdit { value, ..edit(&request, key, EditAction::Put)? }];
+    let edits = vec![ConsistentEdit {
+        value,
+        ..edit(&request, key, EditAction::Put)?
+    }];
     let written = caller.call(WriteConsistentKeys { edits }).await?;
-    let written = written.first().ok_or_else(|| Error::internal("The voters' response contains no key."))?;
+    let written = written
+        .first()
+        .ok_or_else(|| Error::internal("The voters' response contains no key."))?;
     document(&WrittenKey::of(written))
 }
 
 async fn remove(mut caller: Caller, Path(key): Path<String>, request: Request) -> Reply {
-    caller.call(WriteConsistentKeys { edits: vec![edit(&request, key, EditAction::Delete)?] }).await?;
+    caller
+        .call(WriteConsistentKeys {
+            edits: vec![edit(&request, key, EditAction::Delete)?],
+        })
+        .await?;
     done()
 }
 
 fn edit(request: &Request, key: String, action: EditAction) -> Result<ConsistentEdit, Error> {
     let action = action.name().to_owned();
     let expects = request.expected_version()?;
-    Ok(ConsistentEdit { key, action, expects, ..ConsistentEdit::default() })
+    Ok(ConsistentEdit {
+        key,
+        action,
+        expects,
+        ..ConsistentEdit::default()
+    })
 }
 
 /// Applies several edits as one transaction.
 async fn transact(mut caller: Caller, request: Request) -> Reply {
     let documents: Vec<ConsistentEditDocument> =
         request.json(r#"a list of edits, [{"key": "a", "action": "put", "value": "1"}]"#)?;
-    let edits = documents.into_iter().map(ConsistentEditDocument::edit).collect::<Result<_, _>>()?;
+    let edits = documents
+        .into_iter()
+        .map(ConsistentEditDocument::edit)
+        .collect::<Result<_, _>>()?;
     let written = caller.call(WriteConsistentKeys { edits }).await?;
     document(&written.iter().map(WrittenKey::of).collect::<Vec<_>>())
 }
 
 fn schemas(api: &mut Document) {
     api.schema("WrittenKey", versioned_key());
-    api.schema("ConsistentKeyChange", named("ConsistentKey").or(gone("key")));
+    api.schema(
+        "ConsistentKeyChange",
+        named("ConsistentKey").or(gone("key")),
+    );
     api.schema(
         "ConsistentKey",
-        versioned_key().optional("value", string(), "A value that is valid UTF-8.").optional(
-            "base64",
-            base64(),
-            "A value that is not valid UTF-8.",
-        ),
+        versioned_key()
+            .optional("value", string(), "A value that is valid UTF-8.")
+            .optional("base64", base64(), "A value that is not valid UTF-8."),
     );
     api.schema(
         "ConsistentEdit",
         object()
             .field("key", string(), "")
-            .field("action", one_of("put delete delete-tree acquire release"), "")
+            .field(
+                "action",
+                one_of("put delete delete-tree acquire release"),
+                "",
+            )
             .optional("value", string(), "")
-            .optional("base64", base64(), "A binary value. Takes precedence over `value`.")
+            .optional(
+                "base64",
+                base64(),
+                "A binary value. Takes precedence over `value`.",
+            )
             .optional("session", string(), "For `acquire` and `release`.")
-            .optional("cas", string(), "For `put` and `delete`: the `version` that the key must have."),
+            .optional(
+                "cas",
+                string(),
+                "For `put` and `delete`: the `version` that the key must have.",
+            ),
     );
 }
 
@@ -206,11 +298,17 @@ fn versioned_key() -> Schema {
     object()
         .field("key", string(), "")
         .field("version", string(), "Pass this as `cas`.")
-        .optional("session", string(), "The session that holds the key as a lock.")
+        .optional(
+            "session",
+            string(),
+            "The session that holds the key as a lock.",
+        )
         .optional("fence", integer(), "The holder's fencing token.")
 }
 
 /// The event for an entry that no longer exists, and that this field identifies.
 pub(super) fn gone(field: &str) -> Schema {
-    object().field(field, string(), "").field("gone", boolean(), "")
+    object()
+        .field(field, string(), "")
+        .field("gone", boolean(), "")
 }

@@ -28,7 +28,10 @@ impl ConsulControl {
     }
 
     async fn call<O: Operation>(&self, operation: O) -> Result<O::Output, String> {
-        self.caller().call(operation).await.map_err(|error| error.to_string())
+        self.caller()
+            .call(operation)
+            .await
+            .map_err(|error| error.to_string())
     }
 
     fn caller(&self) -> Caller {
@@ -43,7 +46,14 @@ impl Control for ConsulControl {
     }
 
     fn join(&self, address: String) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move { self.call(Join { addresses: &[address], replay: false }).await.map(drop) })
+        Box::pin(async move {
+            self.call(Join {
+                addresses: &[address],
+                replay: false,
+            })
+            .await
+            .map(drop)
+        })
     }
 
     fn leave(&self) -> BoxFuture<'_, Result<(), String>> {
@@ -55,7 +65,14 @@ impl Control for ConsulControl {
     }
 
     fn user_event(&self, name: String, payload: Vec<u8>) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move { self.call(SendEvent { name: &name, payload, coalesce: false }).await })
+        Box::pin(async move {
+            self.call(SendEvent {
+                name: &name,
+                payload,
+                coalesce: false,
+            })
+            .await
+        })
     }
 
     fn metrics(&self) -> BoxFuture<'_, Value> {
@@ -76,15 +93,22 @@ impl Control for ConsulControl {
 
     fn save_snapshot(&self, is_stale: bool) -> BoxFuture<'_, Result<Snapshot, ApiError>> {
         Box::pin(async move {
-            let download = self.caller().save_backup(Consistency::unless_stale(is_stale)).await;
+            let download = self
+                .caller()
+                .save_backup(Consistency::unless_stale(is_stale))
+                .await;
             let download = download.map_err(ApiError::internal)?;
-            Ok(Snapshot { index: download.revision, file: backup::body(download) })
+            Ok(Snapshot {
+                index: download.revision,
+                file: backup::body(download),
+            })
         })
     }
 
     fn restore_snapshot(&self, file: Body) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async {
-            let restored = backup::restore_from(self.caller(), file, RestoreBackup::default()).await;
+            let restored =
+                backup::restore_from(self.caller(), file, RestoreBackup::default()).await;
             restored.map(drop).map_err(ApiError::internal)
         })
     }
@@ -100,9 +124,19 @@ fn raft_status(voters: &[OrderVoter]) -> RaftStatus {
         name: voter.member.clone(),
         is_leader: voter.state == VoterState::Leads,
         is_voter: voter.state != VoterState::Learns,
-        is_healthy: !voters.iter().any(|row| row.member == voter.member && is_unwell(row)),
+        is_healthy: !voters
+            .iter()
+            .any(|row| row.member == voter.member && is_unwell(row)),
         last_index: voter.decided,
     };
-    let servers = voters.iter().filter(|voter| voter.group == 0).map(server).collect();
-    RaftStatus { has_quorum: outlook.works, failure_tolerance: outlook.may_fail, servers }
+    let servers = voters
+        .iter()
+        .filter(|voter| voter.group == 0)
+        .map(server)
+        .collect();
+    RaftStatus {
+        has_quorum: outlook.works,
+        failure_tolerance: outlook.may_fail,
+        servers,
+    }
 }

@@ -11,7 +11,9 @@ use thane::sync::lock;
 use thane::{Error, ErrorCode};
 use thane_api::documents::events::{EventDocument, SentEvent};
 use thane_http::openapi::Document;
-use thane_http::openapi::schema::{boolean, duration, integer, list, map, named, object, one_of, string};
+use thane_http::openapi::schema::{
+    boolean, duration, integer, list, map, named, object, one_of, string,
+};
 use thane_wire::rpc::Record;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tracing::warn;
@@ -35,7 +37,11 @@ use crate::operations::queries::PendingQueries;
 const WAITING_MAX: usize = 512;
 
 pub(super) fn routes(api: &mut Routes) {
-    api.group("thane-events", "User events, queries and the event stream.", common);
+    api.group(
+        "thane-events",
+        "User events, queries and the event stream.",
+        common,
+    );
     api.get("/events", "Stream events and log lines", stream)
         .rpc("stream monitor")
         .query(
@@ -54,31 +60,55 @@ pub(super) fn routes(api: &mut Routes) {
     api.post("/events/{*name}", "Send a user event", send)
         .rpc("event")
         .with(user_event)
-        .returns(object().field("event", string(), "").field("coalesce", boolean(), ""));
-    api.post("/queries/{*name}", "Send a query and collect the responses", queries::ask)
-        .rpc("query")
-        .query("node", list(string()), "Query only these members.")
-        .query("tag", list(string()), "Query only members with this tag, as `KEY=REGEXP`.")
-        .query(
-            "timeout",
-            duration(),
-            "How long to wait for responses. The default depends on the cluster's size.",
-        )
-        .query("no-ack", boolean(), "Do not ask members to acknowledge the query.")
-        .query(
-            "relay-factor",
-            integer(),
-            "The number of other members that also relay each response, from 0 to 255.",
-        )
-        .query("first", integer(), "Finish after this many responses.")
-        .query("until-timeout", boolean(), "Wait for the timeout even if all members have responded.")
-        .takes_payload()
-        .can_stream()
-        .returns(named("QueryResult"))
-        .streams(named("QueryRecord"));
+        .returns(
+            object()
+                .field("event", string(), "")
+                .field("coalesce", boolean(), ""),
+        );
+    api.post(
+        "/queries/{*name}",
+        "Send a query and collect the responses",
+        queries::ask,
+    )
+    .rpc("query")
+    .query("node", list(string()), "Query only these members.")
+    .query(
+        "tag",
+        list(string()),
+        "Query only members with this tag, as `KEY=REGEXP`.",
+    )
+    .query(
+        "timeout",
+        duration(),
+        "How long to wait for responses. The default depends on the cluster's size.",
+    )
+    .query(
+        "no-ack",
+        boolean(),
+        "Do not ask members to acknowledge the query.",
+    )
+    .query(
+        "relay-factor",
+        integer(),
+        "The number of other members that also relay each response, from 0 to 255.",
+    )
+    .query("first", integer(), "Finish after this many responses.")
+    .query(
+        "until-timeout",
+        boolean(),
+        "Wait for the timeout even if all members have responded.",
+    )
+    .takes_payload()
+    .can_stream()
+    .returns(named("QueryResult"))
+    .streams(named("QueryRecord"));
     api.post("/responses/{id}", "Respond to a query", queries::respond)
         .rpc("respond")
-        .path("id", integer(), "The `id` of the query in the event stream.")
+        .path(
+            "id",
+            integer(),
+            "The `id` of the query in the event stream.",
+        )
         .takes_payload()
         .no_content()
         .errors("not-found conflict");
@@ -98,8 +128,17 @@ pub(super) fn user_event(route: &mut Route) {
 
 async fn send(mut caller: Caller, Path(name): Path<String>, request: Request) -> Reply {
     let coalesce = request.optional("coalesce").is_none() || request.flag("coalesce")?;
-    caller.call(SendEvent { name: &name, payload: request.payload()?, coalesce }).await?;
-    document(&SentEvent { event: &name, coalesce })
+    caller
+        .call(SendEvent {
+            name: &name,
+            payload: request.payload()?,
+            coalesce,
+        })
+        .await?;
+    document(&SentEvent {
+        event: &name,
+        coalesce,
+    })
 }
 
 /// Streams what `thane monitor` shows: events and, with `log-level`, the log.
@@ -110,7 +149,10 @@ async fn stream(State(context): State<Context>, mut caller: Caller, request: Req
             EventFilter::SYNTAX
         ))
     })?;
-    if filters.iter().any(|filter| filter.topic().is_some() || filter.keys().is_some()) {
+    if filters
+        .iter()
+        .any(|filter| filter.topic().is_some() || filter.keys().is_some())
+    {
         return Err(Error::invalid(
             "Topics and keys have separate streams: use topics/NAME/messages or kv/KEY.",
         )
@@ -125,7 +167,11 @@ async fn stream(State(context): State<Context>, mut caller: Caller, request: Req
         })
     });
     let level = level.transpose()?;
-    let timing = if request.flag("immediate")? { Timing::Immediate } else { Timing::Coalesced };
+    let timing = if request.flag("immediate")? {
+        Timing::Immediate
+    } else {
+        Timing::Coalesced
+    };
     let hub = caller.call(OpenEvents).await?;
     let (queue, waiting) = mpsc::channel(WAITING_MAX);
     let missed = Arc::new(AtomicU64::new(0));
@@ -137,9 +183,16 @@ async fn stream(State(context): State<Context>, mut caller: Caller, request: Req
         pending: Arc::clone(&context.pending),
         notices: Mutex::default(),
     });
-    let response = context.stream(Events { waiting, missed, hub: Arc::clone(&hub) })?;
+    let response = context.stream(Events {
+        waiting,
+        missed,
+        hub: Arc::clone(&hub),
+    })?;
     if let Some(level) = level {
-        caller.call(OpenLog).await?.monitor(level, Arc::clone(&sink) as _);
+        caller
+            .call(OpenLog)
+            .await?
+            .monitor(level, Arc::clone(&sink) as _);
     }
     hub.subscribe(timing, sink);
     Ok(response)
@@ -179,8 +232,9 @@ impl Sink {
         self.missed.fetch_add(missed, Ordering::Relaxed);
         drop_counters::RPC_RECORDS.count();
         if lock(&self.notices).is_due(Instant::now()) {
-            let text =
-                format!("Dropping events for an HTTP client that is not reading them ({missed} so far)");
+            let text = format!(
+                "Dropping events for an HTTP client that is not reading them ({missed} so far)"
+            );
             return Taken::DroppedAndDue(text);
         }
         Taken::Dropped
@@ -192,7 +246,9 @@ impl Subscriber for Sink {
         if !self.filters.iter().any(|filter| news.event.passes(filter)) {
             return;
         }
-        let Some(event) = news.event.visible_to(&self.principal) else { return };
+        let Some(event) = news.event.visible_to(&self.principal) else {
+            return;
+        };
         let id = match &*event {
             AgentEvent::Query(query) => self.pending.add(query.clone()),
             _ => 0,
@@ -254,10 +310,22 @@ fn schemas(api: &mut Document) {
     api.schema(
         "EventRecord",
         record("event")
-            .field("event", string(), "`user`, `query`, or a member event such as `member-join`.")
-            .optional("members", list(named("Member")), "Present for member events.")
+            .field(
+                "event",
+                string(),
+                "`user`, `query`, or a member event such as `member-join`.",
+            )
+            .optional(
+                "members",
+                list(named("Member")),
+                "Present for member events.",
+            )
             .optional("id", integer(), "Present for queries. Use it to respond.")
-            .optional("ltime", integer(), "The Lamport time of a user event or query.")
+            .optional(
+                "ltime",
+                integer(),
+                "The Lamport time of a user event or query.",
+            )
             .optional("name", string(), "The name of a user event or query.")
             .optional("payload", named("Payload"), "")
             .optional("coalesce", boolean(), "Present for user events."),
@@ -279,12 +347,20 @@ fn schemas(api: &mut Document) {
                 list(string()).nullable(),
                 "The members that acknowledged the query, or `null` if none did.",
             )
-            .field("Responses", map(string()), "The responses as text, by member."),
+            .field(
+                "Responses",
+                map(string()),
+                "The responses as text, by member.",
+            ),
     );
     api.schema(
         "QueryRecord",
         record("ack response done")
-            .optional("from", string(), "Absent from `done`, which ends the stream.")
+            .optional(
+                "from",
+                string(),
+                "Absent from `done`, which ends the stream.",
+            )
             .optional("payload", named("Payload"), "Present in a `response`."),
     );
 }
@@ -330,8 +406,16 @@ mod tests {
         }
         let read: Vec<String> = read.iter().flatten().map(shown).collect();
         assert_eq!(read, ["1", "2", "3", "missed 2", "6"]);
-        let mut events = Events { waiting, missed, hub };
-        assert_eq!(events.next().await.map(|events| events.len()), Some(1), "a trailing gap is reported too");
+        let mut events = Events {
+            waiting,
+            missed,
+            hub,
+        };
+        assert_eq!(
+            events.next().await.map(|events| events.len()),
+            Some(1),
+            "a trailing gap is reported too"
+        );
         drop(events);
         assert_eq!(put("8"), Taken::Gone);
     }

@@ -36,7 +36,11 @@ use crate::operations::locks::{
 };
 
 pub(super) fn routes(api: &mut Routes) {
-    api.group("thane-locks", "Locks, and the sessions that hold them.", defaults);
+    api.group(
+        "thane-locks",
+        "Locks, and the sessions that hold them.",
+        defaults,
+    );
     let session = "/sessions/{id}";
     api.get("/sessions", "List sessions", sessions)
         .rpc("list-sessions")
@@ -50,11 +54,12 @@ pub(super) fn routes(api: &mut Routes) {
             duration(),
             "The session ends unless it is renewed within this time: 2s to 48h. Defaults to 15s.",
         )
-        .returns(object().field("id", string(), "").field("name", string(), "").field(
-            "lease_seconds",
-            number(),
-            "",
-        ))
+        .returns(
+            object()
+                .field("id", string(), "")
+                .field("name", string(), "")
+                .field("lease_seconds", number(), ""),
+        )
         .errors("in-doubt");
     api.get(session, "Get a session", show_session)
         .with(reads)
@@ -69,16 +74,24 @@ pub(super) fn routes(api: &mut Routes) {
         )
         .no_content()
         .errors("not-found conflict in-doubt");
-    api.delete(session, "End a session, and delete the keys that it holds", end_session)
-        .rpc("change-session")
-        .no_content()
-        .errors("not-found in-doubt");
+    api.delete(
+        session,
+        "End a session, and delete the keys that it holds",
+        end_session,
+    )
+    .rpc("change-session")
+    .no_content()
+    .errors("not-found in-doubt");
 
     let lock = "/locks/{*name}";
-    api.get("/locks", "List or watch the locks that are held", list_locks)
-        .with(reads)
-        .returns(list(named("Lock")))
-        .with(can_watch);
+    api.get(
+        "/locks",
+        "List or watch the locks that are held",
+        list_locks,
+    )
+    .with(reads)
+    .returns(list(named("Lock")))
+    .with(can_watch);
     api.get(lock, "Get or watch a lock's holder", show)
         .with(reads)
         .returns(named("Lock"))
@@ -132,8 +145,12 @@ async fn show_session(mut caller: Caller, Path(id): Path<String>, request: Reque
     let id = session_id(&id)?.to_string();
     let sessions = caller.call(ReadSessions(request.consistency()?)).await?;
     let found = sessions.iter().find(|session| session.id == id);
-    let missing =
-        || Error::coded(ErrorCode::UnknownSession, format!("There is no session {id}; it may have ended."));
+    let missing = || {
+        Error::coded(
+            ErrorCode::UnknownSession,
+            format!("There is no session {id}; it may have ended."),
+        )
+    };
     document(&SessionDocument::of(found.ok_or_else(missing)?))
 }
 
@@ -144,8 +161,17 @@ async fn open_session(mut caller: Caller, request: Request) -> Reply {
     }
     let name = request.text("name");
     let lease = lease(&request)?;
-    let id = caller.call(OpenSession { name: name.to_owned(), lease_ms: lease.as_millis() as u64 }).await?;
-    document(&OpenedSession { id: id.to_string(), name, lease_seconds: lease.as_secs_f64() })
+    let id = caller
+        .call(OpenSession {
+            name: name.to_owned(),
+            lease_ms: lease.as_millis() as u64,
+        })
+        .await?;
+    document(&OpenedSession {
+        id: id.to_string(),
+        name,
+        lease_seconds: lease.as_secs_f64(),
+    })
 }
 
 fn lease(request: &Request) -> Result<Duration, Error> {
@@ -162,7 +188,12 @@ fn lease(request: &Request) -> Result<Duration, Error> {
 }
 
 async fn renew_session(mut caller: Caller, Path(id): Path<String>, request: Request) -> Reply {
-    caller.call(RenewHolder { session: session_id(&id)?, locks: request.all("lock") }).await?;
+    caller
+        .call(RenewHolder {
+            session: session_id(&id)?,
+            locks: request.all("lock"),
+        })
+        .await?;
     done()
 }
 
@@ -173,9 +204,18 @@ async fn end_session(mut caller: Caller, Path(id): Path<String>) -> Reply {
 
 async fn list_locks(State(context): State<Context>, mut caller: Caller, request: Request) -> Reply {
     if request.wants_stream() {
-        return context.watch_pairs(caller, &request, (&lock_key(""), false), lock_event).await;
+        return context
+            .watch_pairs(caller, &request, (&lock_key(""), false), lock_event)
+            .await;
     }
-    document(&caller.call(ReadLocks { name: None, consistency: request.consistency()? }).await?)
+    document(
+        &caller
+            .call(ReadLocks {
+                name: None,
+                consistency: request.consistency()?,
+            })
+            .await?,
+    )
 }
 
 async fn show(
@@ -185,9 +225,17 @@ async fn show(
     request: Request,
 ) -> Reply {
     if request.wants_stream() {
-        return context.watch_pairs(caller, &request, (&lock_key(&name), true), lock_event).await;
+        return context
+            .watch_pairs(caller, &request, (&lock_key(&name), true), lock_event)
+            .await;
     }
-    let held = caller.call(ReadLocks { name: Some(&name), consistency: request.consistency()? }).await?.pop();
+    let held = caller
+        .call(ReadLocks {
+            name: Some(&name),
+            consistency: request.consistency()?,
+        })
+        .await?
+        .pop();
     document(&held.ok_or_else(|| Error::not_found(format!("No session holds the lock '{name}'.")))?)
 }
 
@@ -215,11 +263,23 @@ async fn acquire(
     }
     let value = request.payload()?;
     let wait_ns = wait.as_nanos() as u64;
-    match caller.call(TakeLock { name: name.clone(), session: session.to_owned(), value, wait_ns }).await? {
+    match caller
+        .call(TakeLock {
+            name: name.clone(),
+            session: session.to_owned(),
+            value,
+            wait_ns,
+        })
+        .await?
+    {
         LockTaken { fence: 0, .. } => Err(lock_held(&name).into()),
         LockTaken { fence, .. } => {
             context.backend.acquired.add(session_id(session)?, &name);
-            document(&AcquiredLock { name: &name, session, fence })
+            document(&AcquiredLock {
+                name: &name,
+                session,
+                fence,
+            })
         }
     }
 }
@@ -228,13 +288,27 @@ async fn acquire(
 async fn hold(context: &Context, mut caller: Caller, name: &str, request: &Request) -> Reply {
     let lease = lease(request)?;
     let wait = request.duration("wait")?.unwrap_or_default();
-    let options = LockOptions::default().lease(lease).wait(wait).value(request.payload()?);
+    let options = LockOptions::default()
+        .lease(lease)
+        .wait(wait)
+        .value(request.payload()?);
     let principal = caller.principal()?;
     let backend = Arc::clone(&context.backend);
     let (lock, session) = caller.call(HoldLock { name, options }).await?;
-    let acquired = event(&AcquiredLock { name, session: &session.to_string(), fence: lock.fence() });
+    let acquired = event(&AcquiredLock {
+        name,
+        session: &session.to_string(),
+        fence: lock.fence(),
+    });
     let silence = request.silence.clone().unwrap_or_default();
-    context.stream(Holding { lock: Some(lock), acquired: Some(acquired), lease, principal, silence, backend })
+    context.stream(Holding {
+        lock: Some(lock),
+        acquired: Some(acquired),
+        lease,
+        principal,
+        silence,
+        backend,
+    })
 }
 
 async fn release(
@@ -244,9 +318,17 @@ async fn release(
     request: Request,
 ) -> Reply {
     let session = session_id(holder(&request)?)?;
-    let released = caller.call(ReleaseLock { name: &name, session }).await;
+    let released = caller
+        .call(ReleaseLock {
+            name: &name,
+            session,
+        })
+        .await;
     // A client that releases a lock that it has lost no longer relies on it either.
-    if !released.as_ref().is_err_and(|error| error.kind() == ErrorKind::Denied) {
+    if !released
+        .as_ref()
+        .is_err_and(|error| error.kind() == ErrorKind::Denied)
+    {
         context.backend.acquired.remove(session, &name);
     }
     released?;
@@ -263,18 +345,24 @@ fn schemas(api: &mut Document) {
     api.schema("LockChange", named("Lock").or(gone("name")));
     api.schema(
         "Lock",
-        held_lock().optional("since", timestamp(), "").field("value", named("Payload"), "").optional(
-            "waiters",
-            list(string()),
-            "The sessions that wait for the lock, in order.",
-        ),
+        held_lock()
+            .optional("since", timestamp(), "")
+            .field("value", named("Payload"), "")
+            .optional(
+                "waiters",
+                list(string()),
+                "The sessions that wait for the lock, in order.",
+            ),
     );
 }
 
 fn held_lock() -> Schema {
-    object().field("name", string(), "").field("session", string(), "").field(
-        "fence",
-        integer(),
-        "The fencing token, which is higher for each later holder.",
-    )
+    object()
+        .field("name", string(), "")
+        .field("session", string(), "")
+        .field(
+            "fence",
+            integer(),
+            "The fencing token, which is higher for each later holder.",
+        )
 }

@@ -27,8 +27,11 @@ pub(crate) fn describe(api: &mut Document) {
     declared().describe(api);
     ui::describe(api);
 
-    api.group("metrics", "Monitoring.", |operation| _ = operation.errors("forbidden"));
-    api.get("/metrics", "Get the agent's metrics in Prometheus format").returns_as(TEXT, string());
+    api.group("metrics", "Monitoring.", |operation| {
+        _ = operation.errors("forbidden")
+    });
+    api.get("/metrics", "Get the agent's metrics in Prometheus format")
+        .returns_as(TEXT, string());
 }
 
 /// Defines the kinds of errors, which operations refer to by name.
@@ -47,7 +50,9 @@ fn errors(api: &mut Document) {
             ErrorKind::Unavailable => {
                 "The agent is shutting down, or the voters have no quorum. Retry later."
             }
-            ErrorKind::InDoubt => "The outcome is unknown: the request may or may not have taken effect.",
+            ErrorKind::InDoubt => {
+                "The outcome is unknown: the request may or may not have taken effect."
+            }
         };
         api.error(
             kind.name(),
@@ -62,7 +67,11 @@ fn payloads(api: &mut Document) {
     api.schema(
         "Payload",
         object()
-            .field("text", string(), "The payload as text. Invalid UTF-8 is replaced with U+FFFD.")
+            .field(
+                "text",
+                string(),
+                "The payload as text. Invalid UTF-8 is replaced with U+FFFD.",
+            )
             .field("base64", base64(), "The exact bytes."),
     );
     api.schema(
@@ -76,7 +85,9 @@ fn payloads(api: &mut Document) {
 
 /// Adds the parameters and errors that every operation under `/v1/thane/` has.
 pub(super) fn common(operation: &mut Operation) {
-    operation.params("pretty").errors("invalid forbidden internal unavailable");
+    operation
+        .params("pretty")
+        .errors("invalid forbidden internal unavailable");
 }
 
 /// Like [`common`], for a feature that an agent may run without.

@@ -20,14 +20,24 @@ use crate::operations::Caller;
 use crate::operations::operator::ReadAcl;
 
 pub(super) fn routes(api: &mut Routes) {
-    api.group("thane-acl", "Policies and tokens, and the signed records that define them.", optional_feature);
+    api.group(
+        "thane-acl",
+        "Policies and tokens, and the signed records that define them.",
+        optional_feature,
+    );
     let rule = object()
         .field("kind", string(), "`key`, `service`, `operator` and so on.")
         .field("name", string(), "Empty for a kind without names.")
-        .field("prefix", boolean(), "Whether the rule covers every name that starts with `name`.")
+        .field(
+            "prefix",
+            boolean(),
+            "Whether the rule covers every name that starts with `name`.",
+        )
         .field("policy", one_of("read write deny"), "");
-    let policy =
-        object().field("name", string(), "").field("built_in", boolean(), "").field("rules", list(rule), "");
+    let policy = object()
+        .field("name", string(), "")
+        .field("built_in", boolean(), "")
+        .field("rules", list(rule), "");
     let token = object()
         .field("name", string(), "")
         .field("accessor_id", string(), "")
@@ -37,37 +47,73 @@ pub(super) fn routes(api: &mut Routes) {
     api.get("/acl", "List policies and tokens", acl)
         .rpc("operator-records")
         .details("The response contains no secrets.")
-        .returns(object().field("policies", list(policy), "").field("tokens", list(token), ""));
-    api.get("/operator/records", "Read a page of operator records", records)
-        .rpc("operator-records")
-        .query("from", integer(), "The `next` of the previous page.")
-        .returns(page());
-    api.post("/operator/records", "Submit signed operator records", submit)
-        .rpc("operator-submit")
-        .takes(object().field("records", list(base64()), ""))
-        .requires_body()
         .returns(
             object()
-                .field("new", integer(), "The number of records that this agent did not have yet.")
-                .field("outdated", integer(), "The number of records that a later one has replaced.")
-                .field("durable", boolean(), "Whether the records are on this agent's disk.")
-                .field("failed_members", list(string()), "Members that receive the records when they return.")
-                .field(
-                    "missed_cells",
-                    map(string()),
-                    "The reason for each cell that did not accept the records.",
-                ),
-        )
-        .errors("conflict too-large");
+                .field("policies", list(policy), "")
+                .field("tokens", list(token), ""),
+        );
+    api.get(
+        "/operator/records",
+        "Read a page of operator records",
+        records,
+    )
+    .rpc("operator-records")
+    .query("from", integer(), "The `next` of the previous page.")
+    .returns(page());
+    api.post(
+        "/operator/records",
+        "Submit signed operator records",
+        submit,
+    )
+    .rpc("operator-submit")
+    .takes(object().field("records", list(base64()), ""))
+    .requires_body()
+    .returns(
+        object()
+            .field(
+                "new",
+                integer(),
+                "The number of records that this agent did not have yet.",
+            )
+            .field(
+                "outdated",
+                integer(),
+                "The number of records that a later one has replaced.",
+            )
+            .field(
+                "durable",
+                boolean(),
+                "Whether the records are on this agent's disk.",
+            )
+            .field(
+                "failed_members",
+                list(string()),
+                "Members that receive the records when they return.",
+            )
+            .field(
+                "missed_cells",
+                map(string()),
+                "The reason for each cell that did not accept the records.",
+            ),
+    )
+    .errors("conflict too-large");
 }
 
 /// A page of signed records.
 pub(super) fn page() -> Schema {
     object()
-        .field("keys", list(base64()), "The operator keys that this agent trusts.")
+        .field(
+            "keys",
+            list(base64()),
+            "The operator keys that this agent trusts.",
+        )
         .field("records", list(base64()), "")
         .field("next", integer().nullable(), "Null on the last page.")
-        .field("stale", boolean(), "Whether this agent is cut off from the other members.")
+        .field(
+            "stale",
+            boolean(),
+            "Whether this agent is cut off from the other members.",
+        )
 }
 
 async fn acl(mut caller: Caller) -> Reply {
@@ -89,10 +135,23 @@ async fn records(mut caller: Caller, request: Request) -> Reply {
 }
 
 pub(super) fn page_document(
-    OperatorRecordPage { keys, records, next, is_stale }: OperatorRecordPage,
+    OperatorRecordPage {
+        keys,
+        records,
+        next,
+        is_stale,
+    }: OperatorRecordPage,
 ) -> Reply {
-    let records = records.iter().map(|record| STANDARD.encode(record)).collect();
-    document(&Page { keys, records, next, stale: is_stale })
+    let records = records
+        .iter()
+        .map(|record| STANDARD.encode(record))
+        .collect();
+    document(&Page {
+        keys,
+        records,
+        next,
+        stale: is_stale,
+    })
 }
 
 /// Other fields are ignored, so that a [`Page`] can be submitted as it is.
@@ -103,8 +162,13 @@ struct Submission {
 
 async fn submit(mut caller: Caller, request: Request) -> Reply {
     let Submission { records } = request.json(r#"{"records": ["BASE64", ...]}"#)?;
-    let records: Result<_, _> = records.iter().map(|record| STANDARD.decode(record)).collect();
-    let records =
-        records.map_err(|error| Error::invalid(format!("A record is not valid base64: {error}")))?;
-    document(&SubmissionDocument::of(caller.call(SubmitOperatorRecords { records }).await?))
+    let records: Result<_, _> = records
+        .iter()
+        .map(|record| STANDARD.decode(record))
+        .collect();
+    let records = records
+        .map_err(|error| Error::invalid(format!("A record is not valid base64: {error}")))?;
+    document(&SubmissionDocument::of(
+        caller.call(SubmitOperatorRecords { records }).await?,
+    ))
 }

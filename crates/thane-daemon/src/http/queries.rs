@@ -39,7 +39,12 @@ pub(super) async fn ask(
     };
     let enough = request.number("first")?.filter(|first| *first > 0);
     let replies = caller.call(query).await?;
-    let mut answers = Answers { replies, acks: BTreeSet::new(), responses: BTreeMap::new(), enough };
+    let mut answers = Answers {
+        replies,
+        acks: BTreeSet::new(),
+        responses: BTreeMap::new(),
+        enough,
+    };
     if request.wants_stream() {
         return context.stream(answers);
     }
@@ -54,7 +59,13 @@ pub(super) async fn respond(
     Path(id): Path<u64>,
     request: Request,
 ) -> Reply {
-    caller.call(Respond { pending: &context.pending, id, payload: request.payload()? }).await?;
+    caller
+        .call(Respond {
+            pending: &context.pending,
+            id,
+            payload: request.payload()?,
+        })
+        .await?;
     done()
 }
 
@@ -80,19 +91,29 @@ enum ReplyDocument {
 impl Answers {
     /// Returns the next new reply. A relayed reply may arrive several times, but is returned only once.
     async fn next_new(&mut self) -> Option<ReplyDocument> {
-        if self.enough.is_some_and(|enough| self.responses.len() >= enough) {
+        if self
+            .enough
+            .is_some_and(|enough| self.responses.len() >= enough)
+        {
             self.replies = None;
         }
         loop {
             match self.replies.as_mut()?.next().await {
                 None => self.replies = None,
                 Some(thane::Reply::Ack { from }) if self.acks.insert(from.to_string()) => {
-                    return Some(ReplyDocument::Ack { from: from.to_string() });
+                    return Some(ReplyDocument::Ack {
+                        from: from.to_string(),
+                    });
                 }
-                Some(thane::Reply::Response { from, payload }) if !self.responses.contains_key(&*from) => {
+                Some(thane::Reply::Response { from, payload })
+                    if !self.responses.contains_key(&*from) =>
+                {
                     self.responses.insert(from.to_string(), payload.to_vec());
                     let payload = Payload::of(Some(&payload));
-                    return Some(ReplyDocument::Response { from: from.to_string(), payload });
+                    return Some(ReplyDocument::Response {
+                        from: from.to_string(),
+                        payload,
+                    });
                 }
                 Some(_) => {}
             }

@@ -52,9 +52,13 @@ impl<S: Sync> FromRequest<S> for Request {
 }
 
 pub(super) async fn read_body(body: Body) -> Result<Bytes, HttpError> {
-    to_bytes(body, BODY_BYTES_MAX).await.map_err(|_too_long_or_broken| {
-        HttpError::body_too_large(format!("The body is incomplete, or larger than {BODY_BYTES_MAX} bytes."))
-    })
+    to_bytes(body, BODY_BYTES_MAX)
+        .await
+        .map_err(|_too_long_or_broken| {
+            HttpError::body_too_large(format!(
+                "The body is incomplete, or larger than {BODY_BYTES_MAX} bytes."
+            ))
+        })
 }
 
 /// Whether the client wants an event stream.
@@ -66,16 +70,25 @@ pub(super) fn wants_stream(headers: &HeaderMap) -> bool {
 /// Checks that a query string has only `known` and common parameters.
 pub(super) fn check_parameters(query: &str, known: &[&str]) -> Result<(), Error> {
     let is_known = |name: &str| known.contains(&name) || COMMON.contains(&name);
-    let mut names =
-        query.split('&').filter(|pair| !pair.is_empty()).filter_map(|pair| pair.split('=').next());
-    let Some(unknown) = names.find(|name| !is_known(name)) else { return Ok(()) };
-    Err(Error::invalid(match nearest(unknown, known.iter().copied()) {
-        Some(near) => format!("Unknown parameter '{unknown}'; did you mean '{near}'?"),
-        None if known.is_empty() => {
-            format!("Unknown parameter '{unknown}': this route takes no parameters.")
-        }
-        None => format!("Unknown parameter '{unknown}': this route accepts {}.", known.join(", ")),
-    }))
+    let mut names = query
+        .split('&')
+        .filter(|pair| !pair.is_empty())
+        .filter_map(|pair| pair.split('=').next());
+    let Some(unknown) = names.find(|name| !is_known(name)) else {
+        return Ok(());
+    };
+    Err(Error::invalid(
+        match nearest(unknown, known.iter().copied()) {
+            Some(near) => format!("Unknown parameter '{unknown}'; did you mean '{near}'?"),
+            None if known.is_empty() => {
+                format!("Unknown parameter '{unknown}': this route takes no parameters.")
+            }
+            None => format!(
+                "Unknown parameter '{unknown}': this route accepts {}.",
+                known.join(", ")
+            ),
+        },
+    ))
 }
 
 impl Request {
@@ -98,7 +111,9 @@ impl Request {
     pub(super) fn tags(&self) -> Result<Tags, Error> {
         let pair = |tag: &str| match tag.split_once('=') {
             Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
-            None => Err(Error::invalid(format!("Invalid tag '{tag}': expected tag=KEY=VALUE."))),
+            None => Err(Error::invalid(format!(
+                "Invalid tag '{tag}': expected tag=KEY=VALUE."
+            ))),
         };
         self.params.all("tag").map(pair).collect()
     }
@@ -130,18 +145,18 @@ impl Request {
 
     /// Parses a boolean parameter, which defaults to false.
     pub(super) fn flag(&self, name: &str) -> Result<bool, Error> {
-        let flag = self
-            .params
-            .flag(name)
-            .map_err(|_other| Error::invalid(format!("The parameter '{name}' must be true or false.")))?;
+        let flag = self.params.flag(name).map_err(|_other| {
+            Error::invalid(format!("The parameter '{name}' must be true or false."))
+        })?;
         Ok(flag.unwrap_or_default())
     }
 
     /// Parses an optional numeric parameter.
     pub(super) fn number<N: FromStr>(&self, name: &str) -> Result<Option<N>, Error> {
         let parsed = self.optional(name).map(|text| {
-            text.parse()
-                .map_err(|_error| Error::invalid(format!("'{text}' is not a valid number for '{name}'.")))
+            text.parse().map_err(|_error| {
+                Error::invalid(format!("'{text}' is not a valid number for '{name}'."))
+            })
         });
         parsed.transpose()
     }
@@ -151,7 +166,9 @@ impl Request {
         let parsed = self.optional(name).map(|text| {
             let parsed = parse_duration(text).ok().and_then(GoDuration::to_std);
             parsed.ok_or_else(|| {
-                Error::invalid(format!("Invalid duration '{text}': expected a value such as {name}=1m30s."))
+                Error::invalid(format!(
+                    "Invalid duration '{text}': expected a value such as {name}=1m30s."
+                ))
             })
         });
         parsed.transpose()
@@ -187,7 +204,11 @@ impl Request {
 
     /// Returns the payload, which is either the raw body or JSON with `text` or `base64`.
     pub(super) fn payload(&self) -> Result<Vec<u8>, Error> {
-        if self.is_json() { self.json::<JsonPayload>(PAYLOAD)?.bytes() } else { Ok(self.body.to_vec()) }
+        if self.is_json() {
+            self.json::<JsonPayload>(PAYLOAD)?.bytes()
+        } else {
+            Ok(self.body.to_vec())
+        }
     }
 
     /// Returns the payloads in the body, which is a single payload or a JSON list of them.
@@ -200,8 +221,7 @@ impl Request {
     }
 }
 
-const PAYLOAD: &str =
-    r#"{"text": "..."} or {"base64": "..."}; to send JSON itself as payload, say Content-Type: text/plain"#;
+const PAYLOAD: &str = r#"{"text": "..."} or {"base64": "..."}; to send JSON itself as payload, say Content-Type: text/plain"#;
 
 /// A payload in the form that responses use. `base64` takes precedence, since `text` may be lossy.
 #[derive(Deserialize)]
@@ -214,10 +234,15 @@ struct JsonPayload {
 impl JsonPayload {
     fn bytes(self) -> Result<Vec<u8>, Error> {
         match self {
-            Self { base64: Some(base64), .. } => {
-                STANDARD.decode(base64).map_err(|error| Error::invalid(format!("Invalid base64: {error}.")))
-            }
-            Self { text: Some(text), .. } => Ok(text.into_bytes()),
+            Self {
+                base64: Some(base64),
+                ..
+            } => STANDARD
+                .decode(base64)
+                .map_err(|error| Error::invalid(format!("Invalid base64: {error}."))),
+            Self {
+                text: Some(text), ..
+            } => Ok(text.into_bytes()),
             _ => Err(Error::invalid(format!("The body is not {PAYLOAD}."))),
         }
     }
@@ -240,20 +265,47 @@ mod tests {
     async fn a_payload_is_taken_as_it_is_or_out_of_json() {
         for (kind, body, payloads) in [
             ("text/plain", "a", Ok(vec!["a"])),
-            ("application/x-www-form-urlencoded", r#"{"a":1}"#, Ok(vec![r#"{"a":1}"#])),
-            ("application/json; charset=utf-8", r#"{"text":"ü"}"#, Ok(vec!["ü"])),
-            ("application/json", r#"{"text":"?","base64":"YQ=="}"#, Ok(vec!["a"])),
-            ("application/json", r#" [{"text":"a"},{"text":"b"}]"#, Ok(vec!["a", "b"])),
+            (
+                "application/x-www-form-urlencoded",
+                r#"{"a":1}"#,
+                Ok(vec![r#"{"a":1}"#]),
+            ),
+            (
+                "application/json; charset=utf-8",
+                r#"{"text":"ü"}"#,
+                Ok(vec!["ü"]),
+            ),
+            (
+                "application/json",
+                r#"{"text":"?","base64":"YQ=="}"#,
+                Ok(vec!["a"]),
+            ),
+            (
+                "application/json",
+                r#" [{"text":"a"},{"text":"b"}]"#,
+                Ok(vec!["a", "b"]),
+            ),
             ("application/json", r#"{"a":1}"#, Err("unknown field `a`")),
-            ("application/json", "{}", Err("say Content-Type: text/plain")),
-            ("application/json", r#"{"base64":"?"}"#, Err("Invalid base64")),
+            (
+                "application/json",
+                "{}",
+                Err("say Content-Type: text/plain"),
+            ),
+            (
+                "application/json",
+                r#"{"base64":"?"}"#,
+                Err("Invalid base64"),
+            ),
         ] {
             let found = request("/", kind, body).await.payloads();
             match (found, payloads) {
                 (Ok(found), Ok(wanted)) => {
                     assert_eq!(
                         found,
-                        wanted.iter().map(|payload| payload.as_bytes().to_vec()).collect::<Vec<_>>()
+                        wanted
+                            .iter()
+                            .map(|payload| payload.as_bytes().to_vec())
+                            .collect::<Vec<_>>()
                     );
                 }
                 (Err(error), Err(part)) => assert!(error.message().contains(part), "{error:?}"),
@@ -267,7 +319,10 @@ mod tests {
         let query = "form=oldest&token=x&wait=5&count=many";
         let request = request(&format!("/?{query}"), "", "").await;
         let error = check_parameters(query, &["from", "wait", "count"]).unwrap_err();
-        assert_eq!(error.message(), "Unknown parameter 'form'; did you mean 'from'?");
+        assert_eq!(
+            error.message(),
+            "Unknown parameter 'form'; did you mean 'from'?"
+        );
         assert!(check_parameters(query, &["form", "wait", "count"]).is_ok());
         assert_eq!(
             request.duration("wait").unwrap_err().message(),

@@ -23,27 +23,35 @@ pub(crate) type Reply = Result<Response, HttpError>;
 pub(super) fn with_stale_age(reply: Reply, age: Option<Duration>) -> Response {
     let mut response = reply.into_response();
     if let Some(age) = age {
-        response.headers_mut().insert(STALE, (age.as_millis() as u64).into());
+        response
+            .headers_mut()
+            .insert(STALE, (age.as_millis() as u64).into());
     }
     response
 }
 
 /// Responds with a document on one line. The server indents it for a client that sends `?pretty`.
 pub(super) fn document(value: &impl Serialize) -> Reply {
-    let text =
-        json_line(value).map_err(|error| Error::internal(format!("Cannot encode the response: {error}.")))?;
+    let text = json_line(value)
+        .map_err(|error| Error::internal(format!("Cannot encode the response: {error}.")))?;
     Ok(([(CONTENT_TYPE, "application/json")], text + "\n").into_response())
 }
 
 /// Responds with a raw value.
 pub(super) fn raw(value: Vec<u8>) -> Response {
-    let kind =
-        if str::from_utf8(&value).is_ok() { "text/plain; charset=utf-8" } else { "application/octet-stream" };
+    let kind = if str::from_utf8(&value).is_ok() {
+        "text/plain; charset=utf-8"
+    } else {
+        "application/octet-stream"
+    };
     ([(CONTENT_TYPE, kind)], value).into_response()
 }
 
 /// Responds with success and no body.
-#[allow(clippy::unnecessary_wraps, reason = "it is the last expression of handlers that return a Result")]
+#[allow(
+    clippy::unnecessary_wraps,
+    reason = "it is the last expression of handlers that return a Result"
+)]
 pub(super) fn done() -> Reply {
     Ok(StatusCode::NO_CONTENT.into_response())
 }
@@ -58,13 +66,19 @@ pub(crate) struct HttpError {
 impl HttpError {
     /// Creates the error for an oversized body, the only invalid request with a separate HTTP status.
     pub(super) fn body_too_large(message: String) -> Self {
-        Self { status: StatusCode::PAYLOAD_TOO_LARGE, error: Error::invalid(message) }
+        Self {
+            status: StatusCode::PAYLOAD_TOO_LARGE,
+            error: Error::invalid(message),
+        }
     }
 }
 
 impl From<Error> for HttpError {
     fn from(error: Error) -> Self {
-        Self { status: status(error.kind()), error }
+        Self {
+            status: status(error.kind()),
+            error,
+        }
     }
 }
 
@@ -87,7 +101,10 @@ impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         let mut response = (self.status, on_one_line(self.error.message()) + "\n").into_response();
         let headers = response.headers_mut();
-        headers.insert(ERROR_KIND, HeaderValue::from_static(self.error.kind().name()));
+        headers.insert(
+            ERROR_KIND,
+            HeaderValue::from_static(self.error.kind().name()),
+        );
         if let Some(code) = self.error.code() {
             headers.insert(CODE, HeaderValue::from_static(code.name()));
         }
@@ -98,14 +115,19 @@ impl IntoResponse for HttpError {
 /// Adds the error kind to axum's own rejections, such as for a path that is not UTF-8.
 pub(super) async fn classify_rejection(mut response: Response) -> Response {
     if response.status() == StatusCode::BAD_REQUEST {
-        response.headers_mut().insert(ERROR_KIND, HeaderValue::from_static(ErrorKind::Invalid.name()));
+        response.headers_mut().insert(
+            ERROR_KIND,
+            HeaderValue::from_static(ErrorKind::Invalid.name()),
+        );
     }
     response
 }
 
 /// Flattens a Go-style list of errors, such as a failed join returns, onto one line.
 fn on_one_line(message: &str) -> String {
-    let lines = message.lines().map(|line| line.trim().trim_start_matches("* "));
+    let lines = message
+        .lines()
+        .map(|line| line.trim().trim_start_matches("* "));
     let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
     match lines.split_first() {
         Some((first, rest)) if !rest.is_empty() => format!("{first} {}", rest.join("; ")),
@@ -131,7 +153,11 @@ pub(super) fn streamed<E: Into<BoxError> + Send + 'static>(
             part
         }
     });
-    ([(CONTENT_TYPE, "application/json")], Body::from_stream(parts)).into_response()
+    (
+        [(CONTENT_TYPE, "application/json")],
+        Body::from_stream(parts),
+    )
+        .into_response()
 }
 
 #[cfg(test)]
@@ -147,7 +173,9 @@ mod tests {
     async fn sent(error: impl Into<Error>) -> (StatusCode, String) {
         let response = HttpError::from(error.into()).into_response();
         let status = response.status();
-        let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        let body = axum::body::to_bytes(response.into_body(), usize::MAX)
+            .await
+            .unwrap();
         (status, String::from_utf8(body.to_vec()).unwrap())
     }
 
@@ -155,7 +183,10 @@ mod tests {
     async fn a_list_of_errors_becomes_a_sentence() {
         let failed = |host: &str| (host.to_owned(), format!("Failed to join {host}: no"));
         let (status, text) = sent(JoinError::NoneContacted(vec![failed("a"), failed("b")])).await;
-        assert_eq!(text, "2 errors occurred: Failed to join a: no; Failed to join b: no\n");
+        assert_eq!(
+            text,
+            "2 errors occurred: Failed to join a: no; Failed to join b: no\n"
+        );
         assert_eq!(status, StatusCode::BAD_GATEWAY);
     }
 
@@ -165,9 +196,28 @@ mod tests {
             (CommandError::Stopped.into(), 503),
             (CommandError::LeaveInProgress.into(), 409),
             (CommandError::TooManyQueries { limit: 1 }.into(), 429),
-            (CommandError::NotYet { what: "messages", retry_after: Duration::ZERO }.into(), 429),
-            (WriteError::Differs { key: "there is no topic".to_owned() }.into(), 409),
-            (WriteError::NotKept { reason: "full".to_owned() }.into(), 500),
+            (
+                CommandError::NotYet {
+                    what: "messages",
+                    retry_after: Duration::ZERO,
+                }
+                .into(),
+                429,
+            ),
+            (
+                WriteError::Differs {
+                    key: "there is no topic".to_owned(),
+                }
+                .into(),
+                409,
+            ),
+            (
+                WriteError::NotKept {
+                    reason: "full".to_owned(),
+                }
+                .into(),
+                500,
+            ),
             (RespondError::Unknown.into(), 404),
             (CommandError::QueryTooLarge { limit: 9 }.into(), 400),
         ];
@@ -185,7 +235,10 @@ mod tests {
             Ok::<_, Error>("x".repeat(1000))
         });
         let body = streamed(futures_util::stream::iter(parts)).into_body();
-        assert_eq!(axum::body::to_bytes(body, usize::MAX).await.unwrap().len(), 1_000_000);
+        assert_eq!(
+            axum::body::to_bytes(body, usize::MAX).await.unwrap().len(),
+            1_000_000
+        );
     }
 
     #[test]

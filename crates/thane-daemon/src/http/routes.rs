@@ -39,7 +39,10 @@ pub(super) struct Group {
 
 /// One method on one path.
 pub(super) struct Route {
-    #[cfg_attr(not(test), expect(dead_code, reason = "a test generates the reference"))]
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "a test generates the reference")
+    )]
     pub(super) method: &'static str,
     /// In axum's notation, and without [`PREFIX`].
     pub(super) path: String,
@@ -98,7 +101,13 @@ impl Routes {
         description: &'static str,
         defaults: fn(&mut Operation),
     ) {
-        self.groups.push(Group { name, description, defaults, store: Store::Own, routes: Vec::new() });
+        self.groups.push(Group {
+            name,
+            description,
+            defaults,
+            store: Store::Own,
+            routes: Vec::new(),
+        });
     }
 
     /// Selects the store that the handlers of the current group operate on.
@@ -112,21 +121,37 @@ impl Routes {
     }
 
     fn current(&mut self) -> &mut Group {
-        self.groups.last_mut().expect("invariant: every feature starts with a group")
+        self.groups
+            .last_mut()
+            .expect("invariant: every feature starts with a group")
     }
 
     fn add(&mut self, route: Route) -> &mut Route {
         let routes = &mut self.current().routes;
         routes.push(route);
-        routes.last_mut().expect("invariant: a route was just added")
+        routes
+            .last_mut()
+            .expect("invariant: a route was just added")
     }
 
     pub(super) fn router(self, context: &Context) -> Router {
         let mut router = Router::new();
         for Group { store, routes, .. } in self.groups {
-            for Route { path, accepted, handler, .. } in routes {
+            for Route {
+                path,
+                accepted,
+                handler,
+                ..
+            } in routes
+            {
                 let handler = handler.route_layer(from_fn_with_state(Arc::new(accepted), check));
-                router = router.route(&path, handler.with_state(Context { store, ..context.clone() }));
+                router = router.route(
+                    &path,
+                    handler.with_state(Context {
+                        store,
+                        ..context.clone()
+                    }),
+                );
             }
         }
         router
@@ -135,9 +160,22 @@ impl Routes {
     pub(super) fn describe(self, document: &mut Document) {
         for group in self.groups {
             document.group(group.name, group.description, group.defaults);
-            for Route { path, summary, start, description, .. } in group.routes {
-                let operation = start(document, &format!("{PREFIX}{}", path.replace('*', "")), summary);
-                description.into_iter().fold(operation, |operation, step| step(operation));
+            for Route {
+                path,
+                summary,
+                start,
+                description,
+                ..
+            } in group.routes
+            {
+                let operation = start(
+                    document,
+                    &format!("{PREFIX}{}", path.replace('*', "")),
+                    summary,
+                );
+                description
+                    .into_iter()
+                    .fold(operation, |operation, step| step(operation));
             }
         }
         for define in self.schemas {
@@ -149,8 +187,16 @@ impl Routes {
 /// Rejects a request with an oversized body or an undeclared parameter, before its handler runs.
 async fn check(State(accepted): State<Arc<Accepted>>, request: Request, next: Next) -> Reply {
     let (head, body) = request.into_parts();
-    let body = if accepted.is_upload { body } else { Body::from(read_body(body).await?) };
-    let known = if wants_stream(&head.headers) { &accepted.stream } else { &accepted.plain };
+    let body = if accepted.is_upload {
+        body
+    } else {
+        Body::from(read_body(body).await?)
+    };
+    let known = if wants_stream(&head.headers) {
+        &accepted.stream
+    } else {
+        &accepted.plain
+    };
     check_parameters(head.uri.query().unwrap_or_default(), known)?;
     Ok(next.run(Request::from_parts(head, body)).await)
 }
@@ -179,7 +225,10 @@ impl Route {
         errors(names: &'static str);
     }
 
-    fn describe(&mut self, step: impl FnOnce(&mut Operation) -> &mut Operation + 'static) -> &mut Self {
+    fn describe(
+        &mut self,
+        step: impl FnOnce(&mut Operation) -> &mut Operation + 'static,
+    ) -> &mut Self {
         self.description.push(Box::new(step));
         self
     }
@@ -197,7 +246,12 @@ impl Route {
     }
 
     /// Accepts an optional query parameter.
-    pub(super) fn query(&mut self, name: &'static str, schema: Schema, about: &'static str) -> &mut Self {
+    pub(super) fn query(
+        &mut self,
+        name: &'static str,
+        schema: Schema,
+        about: &'static str,
+    ) -> &mut Self {
         self.accepted.stream.push(name);
         self.plain_query(name, schema, about)
     }
@@ -244,7 +298,9 @@ impl Route {
 
     /// Declares that the request body is a payload: raw bytes, or JSON that wraps them.
     pub(super) fn takes_payload(&mut self) -> &mut Self {
-        self.takes_as(BYTES, any()).takes(named("PayloadInput")).errors("too-large")
+        self.takes_as(BYTES, any())
+            .takes(named("PayloadInput"))
+            .errors("too-large")
     }
 
     /// Declares that the request body is required, and that its size is limited.
@@ -259,7 +315,9 @@ impl Route {
 
     /// Declares that the route can respond with server-sent events, which count toward the agent's limit on streams.
     pub(super) fn can_stream(&mut self) -> &mut Self {
-        self.details("With `Accept: text/event-stream`, the response is a stream of server-sent events.")
-            .errors("overloaded")
+        self.details(
+            "With `Accept: text/event-stream`, the response is a stream of server-sent events.",
+        )
+        .errors("overloaded")
     }
 }

@@ -11,13 +11,14 @@ use thane::Error;
 use thane_api::documents::replace::ReplaceDocument;
 use thane_api::documents::store::{EditDocument, KeyDocument, StoreStatus, shown};
 use thane_http::openapi::schema::{
-    Schema, any, base64, boolean, duration, integer, list, map, named, object, one_of, string, timestamp,
+    Schema, any, base64, boolean, duration, integer, list, map, named, object, one_of, string,
+    timestamp,
 };
 use thane_http::openapi::{Document, Operation};
 use thane_term::format::json_line;
 use thane_wire::rpc::{
-    EditAction, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ReadKeys, WatchKeys,
-    WriteKeys,
+    EditAction, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ReadKeys,
+    WatchKeys, WriteKeys,
 };
 
 use super::Context;
@@ -39,9 +40,17 @@ const TTL: &str = "Delete the key after this time.";
 
 pub(super) fn routes(api: &mut Routes) {
     let defaults = |operation: &mut Operation| _ = operation.with(common).errors("disabled");
-    api.group("thane-kv", "The eventually consistent key-value store of the cluster or cell.", defaults);
+    api.group(
+        "thane-kv",
+        "The eventually consistent key-value store of the cluster or cell.",
+        defaults,
+    );
     store_routes(api, Store::Own);
-    api.group("thane-shared", "The key-value store that all cells of a fleet share.", defaults);
+    api.group(
+        "thane-shared",
+        "The key-value store that all cells of a fleet share.",
+        defaults,
+    );
     store_routes(api, Store::Shared);
     api.schemas(schemas);
 }
@@ -65,8 +74,16 @@ fn store_routes(api: &mut Routes, store: Store) {
         .with(write_errors);
     api.get(&key, "Read or watch a key", read)
         .rpc(&format!("{word}-read"))
-        .plain_query("raw", boolean(), "Return the value itself instead of JSON. Not allowed for a stream.")
-        .plain_query("field", string(), "Return the value of this field of a map. Not allowed for a stream.")
+        .plain_query(
+            "raw",
+            boolean(),
+            "Return the value itself instead of JSON. Not allowed for a stream.",
+        )
+        .plain_query(
+            "field",
+            string(),
+            "Return the value of this field of a map. Not allowed for a stream.",
+        )
         .returns(named("Key"))
         .returns_as(TEXT, string())
         .returns_as(BYTES, any())
@@ -82,17 +99,29 @@ fn store_routes(api: &mut Routes, store: Store) {
         .with(write_errors);
     api.post(&key, "Add to a counter", count)
         .rpc(&writes)
-        .query("by", integer(), "The amount to add, which may be negative. Defaults to 1.")
+        .query(
+            "by",
+            integer(),
+            "The amount to add, which may be negative. Defaults to 1.",
+        )
         .returns(named("Key"))
         .with(write_errors);
-    api.delete(&key, "Delete a key, a field of a map, or an element of a set", remove)
-        .rpc(&writes)
-        .with(target)
-        .no_content()
-        .with(write_errors);
-    api.get(&format!("/{word}-status"), "Get the store's size and replication status", status)
-        .rpc(&format!("{word}-status"))
-        .returns(named("StoreStatus"));
+    api.delete(
+        &key,
+        "Delete a key, a field of a map, or an element of a set",
+        remove,
+    )
+    .rpc(&writes)
+    .with(target)
+    .no_content()
+    .with(write_errors);
+    api.get(
+        &format!("/{word}-status"),
+        "Get the store's size and replication status",
+        status,
+    )
+    .rpc(&format!("{word}-status"))
+    .returns(named("StoreStatus"));
 }
 
 fn can_watch(route: &mut Route) {
@@ -101,11 +130,10 @@ fn can_watch(route: &mut Route) {
 
 /// Adds the parameters that select what a write changes, and under which condition.
 fn target(route: &mut Route) {
-    route.query("cas", integer(), CAS).query("field", string(), "The field, if the key is a map.").query(
-        "element",
-        string(),
-        "The element, if the key is a set.",
-    );
+    route
+        .query("cas", integer(), CAS)
+        .query("field", string(), "The field, if the key is a map.")
+        .query("element", string(), "The element, if the key is a set.");
 }
 
 fn write_errors(route: &mut Route) {
@@ -120,13 +148,30 @@ async fn list_keys(State(context): State<Context>, mut caller: Caller, request: 
     }
     let first = page(&mut caller, context.store, &prefix, "").await?;
     let age = caller.stale_age();
-    let reading = Listing { caller, store: context.store, prefix, page: Some(first), is_first: true };
-    let pages = unfold(reading, |mut reading| async { Some((reading.next().await?, reading)) });
+    let reading = Listing {
+        caller,
+        store: context.store,
+        prefix,
+        page: Some(first),
+        is_first: true,
+    };
+    let pages = unfold(reading, |mut reading| async {
+        Some((reading.next().await?, reading))
+    });
     Ok(with_stale_age(Ok(streamed(pages)), age))
 }
 
-async fn page(caller: &mut Caller, store: Store, prefix: &str, after: &str) -> Result<Vec<KeyEntry>, Error> {
-    let read = ReadKeys { prefix: prefix.to_owned(), after: after.to_owned(), ..ReadKeys::default() };
+async fn page(
+    caller: &mut Caller,
+    store: Store,
+    prefix: &str,
+    after: &str,
+) -> Result<Vec<KeyEntry>, Error> {
+    let read = ReadKeys {
+        prefix: prefix.to_owned(),
+        after: after.to_owned(),
+        ..ReadKeys::default()
+    };
     caller.call_on(store, read).await
 }
 
@@ -145,7 +190,11 @@ impl Listing {
         let page_now = self.page.take()?;
         let mut text = String::new();
         for entry in &page_now {
-            text.push_str(if std::mem::take(&mut self.is_first) { "[" } else { ",\n" });
+            text.push_str(if std::mem::take(&mut self.is_first) {
+                "["
+            } else {
+                ",\n"
+            });
             match json_line(&KeyDocument::of(entry)) {
                 Ok(line) => text.push_str(&line),
                 Err(error) => return Some(Err(error.into())),
@@ -172,18 +221,26 @@ async fn read(
     if request.wants_stream() {
         return watch(&context, caller, &request, key, Watched::Key).await;
     }
-    let read = ReadKeys { prefix: key.clone(), is_whole: true, ..ReadKeys::default() };
+    let read = ReadKeys {
+        prefix: key.clone(),
+        is_whole: true,
+        ..ReadKeys::default()
+    };
     let found = caller.call_on(context.store, read).await?;
-    Ok(with_stale_age(value_of(found.first(), &key, &request), caller.stale_age()))
+    Ok(with_stale_age(
+        value_of(found.first(), &key, &request),
+        caller.stale_age(),
+    ))
 }
 
 fn value_of(entry: Option<&KeyEntry>, key: &str, request: &Request) -> Reply {
     let missing = |what: &str| Error::not_found(format!("There is no key '{key}'{what}."));
     let entry = entry.ok_or_else(|| missing(""))?;
     let bytes = match (request.optional("field"), &entry.value) {
-        (Some(field), KeyValue::Map(fields)) => {
-            fields.get(field).ok_or_else(|| missing(&format!(" with a field '{field}'")))?.clone()
-        }
+        (Some(field), KeyValue::Map(fields)) => fields
+            .get(field)
+            .ok_or_else(|| missing(&format!(" with a field '{field}'")))?
+            .clone(),
         (Some(field), _) => return Err(missing(&format!(" with a field '{field}'")).into()),
         (None, value) if request.flag("raw")? => shown(value),
         (None, _) => return document(&KeyDocument::of(entry)),
@@ -225,7 +282,11 @@ async fn write(
     Path(key): Path<String>,
     request: Request,
 ) -> Reply {
-    let edit = edit(&request, key.clone(), [EditAction::Put, EditAction::PutField, EditAction::Insert])?;
+    let edit = edit(
+        &request,
+        key.clone(),
+        [EditAction::Put, EditAction::PutField, EditAction::Insert],
+    )?;
     let edits = match edit.action() {
         Some(EditAction::Insert) => vec![edit],
         Some(EditAction::Put) if request.is_json() => {
@@ -239,7 +300,10 @@ async fn write(
             }
             edits
         }
-        _ => vec![KeyEdit { value: request.payload()?, ..edit }],
+        _ => vec![KeyEdit {
+            value: request.payload()?,
+            ..edit
+        }],
     };
     caller.call_on(context.store, WriteKeys { edits }).await?;
     done()
@@ -254,8 +318,10 @@ pub(super) fn key_in_body<T>(
     const FORM: &str = r#"{"value": "..."}, or another JSON form of a key; to store JSON itself, set Content-Type: text/plain"#;
     let mut fields: Map<String, Value> = request.json(FORM)?;
     fields.insert("key".to_owned(), key.into());
-    let invalid = |reason: &dyn Display| Error::invalid(format!("The body is not {FORM}: {reason}."));
-    let document = serde_json::from_value(Value::Object(fields)).map_err(|error| invalid(&error))?;
+    let invalid =
+        |reason: &dyn Display| Error::invalid(format!("The body is not {FORM}: {reason}."));
+    let document =
+        serde_json::from_value(Value::Object(fields)).map_err(|error| invalid(&error))?;
     convert(document).map_err(|error| invalid(&error))
 }
 
@@ -267,9 +333,17 @@ async fn count(
     request: Request,
 ) -> Reply {
     let by = request.number("by")?.unwrap_or(1);
-    let edit = KeyEdit { by, ..KeyEdit::new(&key, EditAction::Count) };
-    let written = caller.call_on(context.store, WriteKeys { edits: vec![edit] }).await?;
-    document(&KeyDocument::counter(&key, written.sums.first().copied().unwrap_or_default()))
+    let edit = KeyEdit {
+        by,
+        ..KeyEdit::new(&key, EditAction::Count)
+    };
+    let written = caller
+        .call_on(context.store, WriteKeys { edits: vec![edit] })
+        .await?;
+    document(&KeyDocument::counter(
+        &key,
+        written.sums.first().copied().unwrap_or_default(),
+    ))
 }
 
 async fn remove(
@@ -278,8 +352,18 @@ async fn remove(
     Path(key): Path<String>,
     request: Request,
 ) -> Reply {
-    let edit = edit(&request, key, [EditAction::Delete, EditAction::RemoveField, EditAction::Remove])?;
-    caller.call_on(context.store, WriteKeys { edits: vec![edit] }).await?;
+    let edit = edit(
+        &request,
+        key,
+        [
+            EditAction::Delete,
+            EditAction::RemoveField,
+            EditAction::Remove,
+        ],
+    )?;
+    caller
+        .call_on(context.store, WriteKeys { edits: vec![edit] })
+        .await?;
     done()
 }
 
@@ -287,7 +371,10 @@ async fn remove(
 async fn edit_all(State(context): State<Context>, mut caller: Caller, request: Request) -> Reply {
     let documents: Vec<EditDocument> =
         request.json(r#"a list of edits, [{"key": "a", "action": "put", "value": "1"}]"#)?;
-    let edits = documents.into_iter().map(EditDocument::edit).collect::<Result<_, _>>()?;
+    let edits = documents
+        .into_iter()
+        .map(EditDocument::edit)
+        .collect::<Result<_, _>>()?;
     caller.call_on(context.store, WriteKeys { edits }).await?;
     done()
 }
@@ -320,12 +407,23 @@ async fn watch(
     prefix: String,
     watched: Watched,
 ) -> Reply {
-    let begin = WatchKeys { prefix: prefix.clone(), watch: 0, wait_ns: 0 };
+    let begin = WatchKeys {
+        prefix: prefix.clone(),
+        watch: 0,
+        wait_ns: 0,
+    };
     let first = caller.call_on(context.store, begin).await?;
     let markers = Markers::new(request)?;
     let age = caller.stale_age();
-    let changes =
-        Changes { caller, store: context.store, prefix, watched, markers, first: Some(first), watch: 0 };
+    let changes = Changes {
+        caller,
+        store: context.store,
+        prefix,
+        watched,
+        markers,
+        first: Some(first),
+        watch: 0,
+    };
     Ok(with_stale_age(context.stream(changes), age))
 }
 
@@ -344,7 +442,9 @@ impl Changes {
     fn event(&mut self, update: &KeyUpdate) -> Option<Event> {
         let is_meant = |key: &str| self.watched == Watched::Prefix || key == self.prefix;
         match update {
-            KeyUpdate::Is(entry) if is_meant(&entry.key) => self.markers.entry(&KeyDocument::of(entry)),
+            KeyUpdate::Is(entry) if is_meant(&entry.key) => {
+                self.markers.entry(&KeyDocument::of(entry))
+            }
             KeyUpdate::Gone(key) if is_meant(key) => self.markers.entry(&KeyDocument::gone(key)),
             KeyUpdate::Is(_) | KeyUpdate::Gone(_) => None,
             KeyUpdate::Complete => Some(self.markers.complete()),
@@ -359,7 +459,11 @@ impl Source for Changes {
             Ok(first)
         } else {
             let wait_ns = WAIT.as_nanos() as u64;
-            let request = WatchKeys { prefix: self.prefix.clone(), watch: self.watch, wait_ns };
+            let request = WatchKeys {
+                prefix: self.prefix.clone(),
+                watch: self.watch,
+                wait_ns,
+            };
             self.caller.call_on(self.store, request).await
         };
         // The watch ends when the node stops.
@@ -378,7 +482,11 @@ fn value() -> Schema {
         .optional("base64", base64(), "A value that is not valid UTF-8.")
         .optional("counter", integer(), "")
         .optional("set", list(string()), "")
-        .optional("map", map(string().or(object().field("base64", base64(), ""))), "")
+        .optional(
+            "map",
+            map(string().or(object().field("base64", base64(), ""))),
+            "",
+        )
         .optional("ends", timestamp(), "When the key expires.")
 }
 
@@ -386,11 +494,17 @@ fn schemas(api: &mut Document) {
     api.schema(
         "Key",
         value()
-            .describe("A key with exactly one of `value`, `base64`, `counter`, `set`, `map` and `gone`.")
+            .describe(
+                "A key with exactly one of `value`, `base64`, `counter`, `set`, `map` and `gone`.",
+            )
             .field("key", string(), "Empty in `others`.")
             .optional("time", timestamp(), "When the key was last written.")
             .optional("version", string(), "Pass this as `cas`.")
-            .optional("others", list(named("Key")), "Values that were written concurrently.")
+            .optional(
+                "others",
+                list(named("Key")),
+                "Values that were written concurrently.",
+            )
             .optional("gone", boolean(), "In a stream, the key was deleted."),
     );
     api.schema(
@@ -403,10 +517,22 @@ fn schemas(api: &mut Document) {
         "KeyEdit",
         object()
             .field("key", string(), "")
-            .field("action", one_of("put delete delete-tree count insert remove put-field remove-field"), "")
-            .optional("name", string(), "The element of a set, or the field of a map.")
+            .field(
+                "action",
+                one_of("put delete delete-tree count insert remove put-field remove-field"),
+                "",
+            )
+            .optional(
+                "name",
+                string(),
+                "The element of a set, or the field of a map.",
+            )
             .optional("value", string(), "For `put` and `put-field`.")
-            .optional("base64", base64(), "A binary value. Takes precedence over `value`.")
+            .optional(
+                "base64",
+                base64(),
+                "A binary value. Takes precedence over `value`.",
+            )
             .optional("by", integer(), "For `count`.")
             .optional("cas", string(), CAS)
             .optional("ttl", duration(), TTL),
@@ -427,17 +553,37 @@ fn schemas(api: &mut Document) {
         object()
             .field("keys", integer(), "")
             .field("bytes", integer(), "")
-            .field("conflicts", integer(), "The number of keys with concurrent values.")
-            .field("complete", boolean(), "Whether this replica has finished its first copy.")
-            .optional("stale_seconds", integer(), "The age of this replica, while it is stale.")
-            .field("to_come", integer(), "The number of keys that are still being transferred.")
+            .field(
+                "conflicts",
+                integer(),
+                "The number of keys with concurrent values.",
+            )
+            .field(
+                "complete",
+                boolean(),
+                "Whether this replica has finished its first copy.",
+            )
+            .optional(
+                "stale_seconds",
+                integer(),
+                "The age of this replica, while it is stale.",
+            )
+            .field(
+                "to_come",
+                integer(),
+                "The number of keys that are still being transferred.",
+            )
             .field(
                 "differs",
                 integer(),
                 "How long this replica has been out of sync with other members, in seconds.",
             )
             .field("kept", boolean(), "Whether the store is persisted to disk.")
-            .field("spreading", integer(), "The number of changes that are still being gossiped.")
+            .field(
+                "spreading",
+                integer(),
+                "The number of changes that are still being gossiped.",
+            )
             .field("watches", integer(), "")
             .field("writers", integer(), ""),
     );

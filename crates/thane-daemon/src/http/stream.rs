@@ -56,7 +56,9 @@ pub(super) fn failure(error: &Error) -> Event {
     struct ErrorDocument<'a> {
         error: &'a str,
     }
-    event(&ErrorDocument { error: error.message() })
+    event(&ErrorDocument {
+        error: error.message(),
+    })
 }
 
 impl Context {
@@ -76,9 +78,14 @@ impl Context {
             };
             Some((iter(events), (source, backend, permit)))
         });
-        let events = iter([Event::default().retry(RETRY)]).chain(batches.flatten()).map(Ok::<_, Infallible>);
+        let events = iter([Event::default().retry(RETRY)])
+            .chain(batches.flatten())
+            .map(Ok::<_, Infallible>);
         let comments = KeepAlive::new().interval(COMMENT_INTERVAL);
-        Ok(([UNBUFFERED, (CONTENT_TYPE, EVENT_STREAM)], Sse::new(events).keep_alive(comments))
+        Ok((
+            [UNBUFFERED, (CONTENT_TYPE, EVENT_STREAM)],
+            Sse::new(events).keep_alive(comments),
+        )
             .into_response())
     }
 }

@@ -25,7 +25,16 @@ use crate::operations::Caller;
 use crate::operations::topics::WAIT_MAX;
 
 /// The settings of a topic that `thane topics create` takes as flags, and that need no conversion.
-const SETTINGS: [&str; 8] = ["order", "token", "authority", "start", "shard", "stop", "keep", "keep-bytes"];
+const SETTINGS: [&str; 8] = [
+    "order",
+    "token",
+    "authority",
+    "start",
+    "shard",
+    "stop",
+    "keep",
+    "keep-bytes",
+];
 
 /// Maximum number of messages that a stream reads at a time. The rest stay in the topic.
 const BATCH_MAX: u64 = 256;
@@ -38,8 +47,12 @@ const CREATION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn routes(api: &mut Routes) {
     api.group("thane-topics", "Publish and subscribe.", optional_feature);
-    api.get("/topics", "List topics", list_topics).rpc("list-topics").returns(list(named("Topic")));
-    api.get("/topics/{name}", "Get a topic", show).returns(named("Topic")).errors("not-found");
+    api.get("/topics", "List topics", list_topics)
+        .rpc("list-topics")
+        .returns(list(named("Topic")));
+    api.get("/topics/{name}", "Get a topic", show)
+        .returns(named("Topic"))
+        .errors("not-found");
     api.put("/topics/{name}", "Create a topic", create)
         .rpc("create-topic")
         .details("Succeeds if the topic already exists with the same settings.")
@@ -55,45 +68,76 @@ pub(super) fn routes(api: &mut Routes) {
         .rpc("delete-topic")
         .no_content()
         .errors("not-found");
-    api.get("/topics/{name}/messages", "Read or subscribe to messages", read)
-        .rpc("read-topic")
-        .query(
-            "from",
-            string(),
-            "`oldest`, `now` or a cursor. Defaults to `oldest`, or to `now` for a stream.",
-        )
-        .query(
-            "portable",
-            boolean(),
-            "Return cursors that resume at exactly the same position on other agents.",
-        )
-        .plain_query("count", integer(), "Maximum number of messages. Not allowed for a stream.")
-        .query(
-            "wait",
-            duration(),
-            "How long to wait for the topic to be created, and without a stream also for a message.",
-        )
-        .header("Last-Event-ID", "The cursor at which to resume a stream. Takes precedence over `from`.")
-        .can_stream()
-        .returns(named("MessageBatch"))
-        .streams(named("Message").or(object().field("error", string(), "The reason why the stream ended.")))
-        .errors("not-found");
-    api.post("/topics/{name}/messages", "Publish one or more messages", publish)
-        .rpc("publish")
-        .details("If the request has topic settings, the topic is created first.")
-        .query("key", string(), "With `shard=key`, the key that selects the Raft group.")
-        .with(takes_settings)
-        .takes_payload()
-        .takes(named("PayloadInput").or(list(named("PayloadInput"))))
-        .returns(named("Published"))
-        .errors("not-found conflict overloaded in-doubt");
+    api.get(
+        "/topics/{name}/messages",
+        "Read or subscribe to messages",
+        read,
+    )
+    .rpc("read-topic")
+    .query(
+        "from",
+        string(),
+        "`oldest`, `now` or a cursor. Defaults to `oldest`, or to `now` for a stream.",
+    )
+    .query(
+        "portable",
+        boolean(),
+        "Return cursors that resume at exactly the same position on other agents.",
+    )
+    .plain_query(
+        "count",
+        integer(),
+        "Maximum number of messages. Not allowed for a stream.",
+    )
+    .query(
+        "wait",
+        duration(),
+        "How long to wait for the topic to be created, and without a stream also for a message.",
+    )
+    .header(
+        "Last-Event-ID",
+        "The cursor at which to resume a stream. Takes precedence over `from`.",
+    )
+    .can_stream()
+    .returns(named("MessageBatch"))
+    .streams(named("Message").or(object().field(
+        "error",
+        string(),
+        "The reason why the stream ended.",
+    )))
+    .errors("not-found");
+    api.post(
+        "/topics/{name}/messages",
+        "Publish one or more messages",
+        publish,
+    )
+    .rpc("publish")
+    .details("If the request has topic settings, the topic is created first.")
+    .query(
+        "key",
+        string(),
+        "With `shard=key`, the key that selects the Raft group.",
+    )
+    .with(takes_settings)
+    .takes_payload()
+    .takes(named("PayloadInput").or(list(named("PayloadInput"))))
+    .returns(named("Published"))
+    .errors("not-found conflict overloaded in-doubt");
     api.schemas(schemas);
 }
 
 fn takes_settings(route: &mut Route) {
     route
-        .query("order", one_of("none sender causal total"), "The delivery order. Defaults to `sender`.")
-        .query("token", one_of("none hash hmac ed25519"), "How members verify messages. Defaults to `hash`.")
+        .query(
+            "order",
+            one_of("none sender causal total"),
+            "The delivery order. Defaults to `sender`.",
+        )
+        .query(
+            "token",
+            one_of("none hash hmac ed25519"),
+            "How members verify messages. Defaults to `hash`.",
+        )
         .query(
             "authority",
             one_of("required preferred"),
@@ -109,15 +153,34 @@ fn takes_settings(route: &mut Route) {
             one_of("topic sender key"),
             "With several Raft groups, the scope within which messages are totally ordered.",
         )
-        .query("stop", string(), "The rule for when members stop forwarding a message. Defaults to `auto`.")
-        .query("keep", integer(), "Maximum number of messages to retain. Defaults to 10,000.")
-        .query("keep-bytes", integer(), "Maximum number of bytes to retain. Defaults to 16 MiB.")
-        .query("keep-age", duration(), "How long to retain messages. Defaults to 24h.");
+        .query(
+            "stop",
+            string(),
+            "The rule for when members stop forwarding a message. Defaults to `auto`.",
+        )
+        .query(
+            "keep",
+            integer(),
+            "Maximum number of messages to retain. Defaults to 10,000.",
+        )
+        .query(
+            "keep-bytes",
+            integer(),
+            "Maximum number of bytes to retain. Defaults to 16 MiB.",
+        )
+        .query(
+            "keep-age",
+            duration(),
+            "How long to retain messages. Defaults to 24h.",
+        );
 }
 
 async fn list_topics(mut caller: Caller) -> Reply {
     let topics = caller.call(ListTopics).await?;
-    Ok(with_stale_age(document(&topics.iter().map(TopicEntry::of).collect::<Vec<_>>()), caller.stale_age()))
+    Ok(with_stale_age(
+        document(&topics.iter().map(TopicEntry::of).collect::<Vec<_>>()),
+        caller.stale_age(),
+    ))
 }
 
 async fn show(mut caller: Caller, Path(name): Path<String>) -> Reply {
@@ -131,7 +194,12 @@ async fn show(mut caller: Caller, Path(name): Path<String>) -> Reply {
 async fn find(caller: &mut Caller, name: &str) -> Result<Topic, Error> {
     let topics = caller.call(ListTopics).await?;
     let found = topics.into_iter().find(|topic| topic.name == name);
-    found.ok_or_else(|| Error::coded(ErrorCode::UnknownTopic, format!("There is no topic '{name}'.")))
+    found.ok_or_else(|| {
+        Error::coded(
+            ErrorCode::UnknownTopic,
+            format!("There is no topic '{name}'."),
+        )
+    })
 }
 
 #[derive(Deserialize)]
@@ -145,16 +213,29 @@ struct Settings {
 async fn create(mut caller: Caller, Path(name): Path<String>, request: Request) -> Reply {
     let mut settings = settings(&request)?;
     if !request.body().is_empty() {
-        settings.extend(request.json::<Settings>(r#"{"settings": {"order": "causal"}}"#)?.settings);
+        settings.extend(
+            request
+                .json::<Settings>(r#"{"settings": {"order": "causal"}}"#)?
+                .settings,
+        );
     }
-    caller.call(CreateTopic { name: name.clone(), settings }).await?;
+    caller
+        .call(CreateTopic {
+            name: name.clone(),
+            settings,
+        })
+        .await?;
     document(&TopicEntry::of(&find(&mut caller, &name).await?))
 }
 
 fn settings(request: &Request) -> Result<BTreeMap<String, String>, Error> {
     let mut settings = BTreeMap::new();
     for name in SETTINGS {
-        settings.extend(request.optional(name).map(|value| (name.to_owned(), value.to_owned())));
+        settings.extend(
+            request
+                .optional(name)
+                .map(|value| (name.to_owned(), value.to_owned())),
+        );
     }
     if let Some(age) = request.duration("keep-age")? {
         settings.insert("keep-seconds".to_owned(), age.as_secs().to_string());
@@ -173,13 +254,25 @@ async fn publish(mut caller: Caller, Path(topic): Path<String>, request: Request
     let messages = request.payloads()?;
     let settings = settings(&request)?;
     if !settings.is_empty() {
-        let create = CreateTopic { name: topic.clone(), settings };
+        let create = CreateTopic {
+            name: topic.clone(),
+            settings,
+        };
         caller.call(create).await?;
     }
     let count = messages.len();
-    let publish = Publish { topic: topic.clone(), messages, key: request.text("key").into() };
+    let publish = Publish {
+        topic: topic.clone(),
+        messages,
+        key: request.text("key").into(),
+    };
     let published = caller.call(publish).await?;
-    document(&PublishedDocument::of(&topic, &published, count, &published.doubted_by))
+    document(&PublishedDocument::of(
+        &topic,
+        &published,
+        count,
+        &published.doubted_by,
+    ))
 }
 
 /// A batch of a topic's messages.
@@ -213,25 +306,47 @@ async fn read(
         .map_err(|_too_long| Error::invalid("The 'wait' duration is too long."))?;
     if request.wants_stream() {
         // A reconnecting browser sends the ID of the last event that it received.
-        let from = request.header("last-event-id").filter(|id| !id.is_empty()).or(request.optional("from"));
-        let read = ReadTopic { count: BATCH_MAX, ..part(from.unwrap_or("now")) };
+        let from = request
+            .header("last-event-id")
+            .filter(|id| !id.is_empty())
+            .or(request.optional("from"));
+        let read = ReadTopic {
+            count: BATCH_MAX,
+            ..part(from.unwrap_or("now"))
+        };
         // Read once before the stream starts, so that errors get a proper status.
         let first = match caller.call(read.clone()).await {
             Err(error) if is_missing(&error) && !wait.is_zero() => First::Awaited,
             first => First::Read(first?),
         };
         let created_by = Instant::now() + wait;
-        return context.stream(Messages { caller, read, first: Some(first), created_by, has_failed: false });
+        return context.stream(Messages {
+            caller,
+            read,
+            first: Some(first),
+            created_by,
+            has_failed: false,
+        });
     }
     let mut read = ReadTopic {
         count: request.number("count")?.unwrap_or_default(),
         wait_ns,
         ..part(request.optional("from").unwrap_or("oldest"))
     };
-    let TopicPart { messages, cursor, note } =
-        read_once_created(&mut caller, &mut read, Instant::now() + wait.min(WAIT_MAX)).await?;
-    let messages = messages.iter().map(|message| MessageDocument::of(&topic, message)).collect();
-    document(&PartDocument { messages, cursor: &cursor, note: &note })
+    let TopicPart {
+        messages,
+        cursor,
+        note,
+    } = read_once_created(&mut caller, &mut read, Instant::now() + wait.min(WAIT_MAX)).await?;
+    let messages = messages
+        .iter()
+        .map(|message| MessageDocument::of(&topic, message))
+        .collect();
+    document(&PartDocument {
+        messages,
+        cursor: &cursor,
+        note: &note,
+    })
 }
 
 fn is_missing(error: &Error) -> bool {
@@ -250,7 +365,9 @@ async fn read_once_created(
             result => return result,
         }
         sleep(CREATION_CHECK_INTERVAL).await;
-        read.wait_ns = read.wait_ns.saturating_sub(CREATION_CHECK_INTERVAL.as_nanos() as u64);
+        read.wait_ns = read
+            .wait_ns
+            .saturating_sub(CREATION_CHECK_INTERVAL.as_nanos() as u64);
     }
 }
 
@@ -286,7 +403,10 @@ impl Messages {
             events.push(Event::default().comment(part.note.replace(['\r', '\n'], " ")));
         }
         for message in &part.messages {
-            events.push(event_with_id(&message.cursor, &MessageDocument::of(&self.read.topic, message)));
+            events.push(event_with_id(
+                &message.cursor,
+                &MessageDocument::of(&self.read.topic, message),
+            ));
         }
         // An event without data is not dispatched to the client, but it updates the position for resuming.
         if part.messages.is_empty() && self.read.from != part.cursor {
@@ -329,15 +449,24 @@ impl Source for Messages {
 }
 
 fn schemas(api: &mut Document) {
-    const ORDERED_BY: &str = "The authority that assigned the sequence number, in a totally ordered topic.";
+    const ORDERED_BY: &str =
+        "The authority that assigned the sequence number, in a totally ordered topic.";
     api.schema(
         "Topic",
         object()
             .field("name", string(), "")
             .field("by", string(), "The member that created the topic.")
             .field("settings", map(string()), "")
-            .field("messages", integer(), "The number of messages that this agent retains.")
-            .field("bytes", integer(), "The size of the retained messages in memory, in bytes.")
+            .field(
+                "messages",
+                integer(),
+                "The number of messages that this agent retains.",
+            )
+            .field(
+                "bytes",
+                integer(),
+                "The size of the retained messages in memory, in bytes.",
+            )
             .field(
                 "waiting",
                 integer(),
@@ -355,7 +484,11 @@ fn schemas(api: &mut Document) {
             .field("topic", string(), "")
             .field("member", string(), "The publisher.")
             .field("life", integer(), "Identifies the publisher's current run.")
-            .field("number", integer(), "The sequence number of the first message.")
+            .field(
+                "number",
+                integer(),
+                "The sequence number of the first message.",
+            )
             .optional("ordered_by", string(), ORDERED_BY)
             .field("count", integer(), "The number of messages published.")
             .optional(
@@ -389,7 +522,15 @@ fn schemas(api: &mut Document) {
         "MessageBatch",
         object()
             .field("messages", list(named("Message")), "")
-            .field("cursor", string(), "Pass this as `from` to continue after this batch.")
-            .optional("note", string(), "Explains why reading did not resume exactly at the given cursor."),
+            .field(
+                "cursor",
+                string(),
+                "Pass this as `from` to continue after this batch.",
+            )
+            .optional(
+                "note",
+                string(),
+                "Explains why reading did not resume exactly at the given cursor.",
+            ),
     );
 }

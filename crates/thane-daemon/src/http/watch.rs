@@ -21,8 +21,14 @@ const SEEN: &str = "seen";
 pub(super) fn declare(route: &mut Route, entry: &str) {
     route
         .can_stream()
-        .details("The stream sends the current entries, then `{\"complete\": true}`, then each change.")
-        .stream_query("only-changes", boolean(), "Omit the current entries. Allowed only for a stream.")
+        .details(
+            "The stream sends the current entries, then `{\"complete\": true}`, then each change.",
+        )
+        .stream_query(
+            "only-changes",
+            boolean(),
+            "Omit the current entries. Allowed only for a stream.",
+        )
         .header(
             "Last-Event-ID",
             "Marks a reconnection, which receives `{\"again\": true}` and all current entries.",
@@ -40,9 +46,14 @@ pub(super) struct Markers {
 
 impl Markers {
     pub(super) fn new(request: &Request) -> Result<Self, Error> {
-        let is_resuming = request.header("last-event-id").is_some_and(|id| !id.is_empty());
+        let is_resuming = request
+            .header("last-event-id")
+            .is_some_and(|id| !id.is_empty());
         // A reconnecting client has missed changes, so it needs the existing entries even with `only-changes`.
-        Ok(Self { is_shown: !request.flag("only-changes")? || is_resuming, is_resuming })
+        Ok(Self {
+            is_shown: !request.flag("only-changes")? || is_resuming,
+            is_resuming,
+        })
     }
 
     /// Starts a batch of events.
@@ -60,7 +71,11 @@ impl Markers {
 
     pub(super) fn complete(&mut self) -> Event {
         let event = Event::default().id(SEEN);
-        if std::mem::replace(&mut self.is_shown, true) { event.data(r#"{"complete":true}"#) } else { event }
+        if std::mem::replace(&mut self.is_shown, true) {
+            event.data(r#"{"complete":true}"#)
+        } else {
+            event
+        }
     }
 }
 
@@ -78,8 +93,18 @@ impl Context {
     ) -> Reply {
         let markers = Markers::new(request)?;
         let is_stale = request.flag("stale")?;
-        let watch = caller.call(OpenWatch { prefix: prefix.to_owned(), is_whole, is_stale }).await?;
-        self.stream(Pairs { watch: Some(watch), markers, describe })
+        let watch = caller
+            .call(OpenWatch {
+                prefix: prefix.to_owned(),
+                is_whole,
+                is_stale,
+            })
+            .await?;
+        self.stream(Pairs {
+            watch: Some(watch),
+            markers,
+            describe,
+        })
     }
 }
 

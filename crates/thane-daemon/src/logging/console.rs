@@ -38,8 +38,13 @@ struct Lines {
 }
 
 enum Job {
-    Line { prefix: &'static str, text: Arc<str> },
-    Flush { done: SyncSender<()> },
+    Line {
+        prefix: &'static str,
+        text: Arc<str>,
+    },
+    Flush {
+        done: SyncSender<()>,
+    },
 }
 
 impl Console {
@@ -85,7 +90,11 @@ impl Console {
 
     fn send(&self, prefix: &'static str, text: Arc<str>) {
         let one_more = |queued: usize| (queued < QUEUE_LINES_MAX).then_some(queued + 1);
-        let fits = self.lines.queued.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_ok();
+        let fits = self
+            .lines
+            .queued
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more)
+            .is_ok();
         if !fits || self.queue.send(Job::Line { prefix, text }).is_err() {
             self.lines.dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -115,10 +124,12 @@ fn run(jobs: &Receiver<Job>, lines: &Lines, out: &mut impl Write) {
                 }
                 let lost = lines.dropped.swap(0, Ordering::Relaxed);
                 if lost > 0 {
-                    let notice = format!("    ({lost} lines dropped: standard output cannot keep up)\n");
+                    let notice =
+                        format!("    ({lost} lines dropped: standard output cannot keep up)\n");
                     buffer.extend_from_slice(notice.as_bytes());
                 }
-                has_reader = has_reader && out.write_all(&buffer).and_then(|()| out.flush()).is_ok();
+                has_reader =
+                    has_reader && out.write_all(&buffer).and_then(|()| out.flush()).is_ok();
                 buffer.shrink_to(BUFFER_RETAINED_BYTES_MAX);
             }
             // The caller may have given up waiting.
@@ -159,19 +170,30 @@ mod tests {
     #[test]
     fn the_three_styles_match_serf() {
         let written = Arc::new(Mutex::new(Vec::new()));
-        let console = Console::start(Paused { go: None, written: Arc::clone(&written) }).unwrap();
+        let console = Console::start(Paused {
+            go: None,
+            written: Arc::clone(&written),
+        })
+        .unwrap();
         console.output("Starting");
         console.info("first\nsecond");
         console.blank();
         console.flush(Duration::from_secs(10));
-        assert_eq!(String::from_utf8_lossy(&written.lock().unwrap()), "==> Starting\n    first\nsecond\n\n");
+        assert_eq!(
+            String::from_utf8_lossy(&written.lock().unwrap()),
+            "==> Starting\n    first\nsecond\n\n"
+        );
     }
 
     #[test]
     fn a_blocked_reader_costs_lines_but_never_blocks_the_agent() {
         let (permit, go) = channel();
         let written = Arc::new(Mutex::new(Vec::new()));
-        let console = Console::start(Paused { go: Some(go), written: Arc::clone(&written) }).unwrap();
+        let console = Console::start(Paused {
+            go: Some(go),
+            written: Arc::clone(&written),
+        })
+        .unwrap();
         for number in 0..3 * QUEUE_LINES_MAX {
             console.info(&number.to_string());
         }
@@ -179,11 +201,21 @@ mod tests {
         console.flush(Duration::from_secs(10));
         let text = String::from_utf8(written.lock().unwrap().clone()).unwrap();
         let lines = text.lines().count();
-        assert!((QUEUE_LINES_MAX..2 * QUEUE_LINES_MAX).contains(&lines), "{lines} lines");
+        assert!(
+            (QUEUE_LINES_MAX..2 * QUEUE_LINES_MAX).contains(&lines),
+            "{lines} lines"
+        );
         assert!(text.starts_with("    0\n"), "the oldest lines are kept");
-        assert!(text.contains("lines dropped: standard output cannot keep up"), "{}", &text[..200]);
+        assert!(
+            text.contains("lines dropped: standard output cannot keep up"),
+            "{}",
+            &text[..200]
+        );
         console.info("later");
         console.flush(Duration::from_secs(10));
-        assert!(written.lock().unwrap().ends_with(b"    later\n"), "a drained queue accepts lines again");
+        assert!(
+            written.lock().unwrap().ends_with(b"    later\n"),
+            "a drained queue accepts lines again"
+        );
     }
 }

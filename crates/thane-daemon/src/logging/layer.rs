@@ -28,7 +28,11 @@ impl Subscriber for LogSubscriber {
         if let Some(news) = sentence.of_file {
             news.note(&sentence.text);
         }
-        self.0.write((*metadata.level()).into(), component(metadata.target()), &sentence.finish());
+        self.0.write(
+            (*metadata.level()).into(),
+            component(metadata.target()),
+            &sentence.finish(),
+        );
     }
 
     fn new_span(&self, _span: &Attributes<'_>) -> Id {

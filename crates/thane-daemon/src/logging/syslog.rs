@@ -121,7 +121,9 @@ impl SyslogSink {
     /// # Errors
     /// A message for the user, if there is no such facility.
     pub(crate) fn facility(name: &str) -> anyhow::Result<u8> {
-        let found = FACILITIES.iter().find(|(known, _number)| known.eq_ignore_ascii_case(name));
+        let found = FACILITIES
+            .iter()
+            .find(|(known, _number)| known.eq_ignore_ascii_case(name));
         found.map(|(_name, number)| *number).ok_or_else(|| {
             let names: Vec<&str> = FACILITIES.iter().map(|(name, _number)| *name).collect();
             anyhow!(
@@ -134,7 +136,12 @@ impl SyslogSink {
     /// Like [`open`](Self::open), but with custom socket paths.
     fn open_at(facility: &str, paths: Vec<PathBuf>) -> anyhow::Result<Self> {
         let facility = Self::facility(facility)?;
-        let state = State { link: connect(&paths), queue: VecDeque::new(), dropped: 0, flushing: false };
+        let state = State {
+            link: connect(&paths),
+            queue: VecDeque::new(),
+            dropped: 0,
+            flushing: false,
+        };
         let shared = Shared {
             facility,
             paths,
@@ -142,13 +149,19 @@ impl SyslogSink {
             runtime: Handle::try_current().ok(),
             state: Mutex::new(state),
         };
-        Ok(Self { shared: Arc::new(shared) })
+        Ok(Self {
+            shared: Arc::new(shared),
+        })
     }
 
     /// Returns a warning if no syslog daemon is listening.
     pub(crate) fn warning(&self) -> Option<String> {
         let shared = &self.shared;
-        let first = shared.paths.first().map(|path| path.display().to_string()).unwrap_or_default();
+        let first = shared
+            .paths
+            .first()
+            .map(|path| path.display().to_string())
+            .unwrap_or_default();
         lock(&shared.state).link.is_none().then(|| {
             format!(
                 "Warning: no syslog daemon is listening at {first}; logging only to standard output until one is. \
@@ -194,9 +207,16 @@ async fn flush_until_empty(shared: Arc<Shared>) {
 impl Shared {
     fn message(&self, severity: u8, text: &str) -> Vec<u8> {
         let priority = self.facility * 8 + severity;
-        let time = Timestamp::now().to_zoned(self.time_zone.clone()).strftime("%b %e %H:%M:%S").to_string();
+        let time = Timestamp::now()
+            .to_zoned(self.time_zone.clone())
+            .strftime("%b %e %H:%M:%S")
+            .to_string();
         let pid = std::process::id();
-        format!("<{priority}>{time} {TAG}[{pid}]: {}\n", text.trim_end_matches('\n')).into_bytes()
+        format!(
+            "<{priority}>{time} {TAG}[{pid}]: {}\n",
+            text.trim_end_matches('\n')
+        )
+        .into_bytes()
     }
 
     /// Sends as many queued messages as the socket accepts, and returns whether the queue is empty. Reconnects at most
@@ -218,7 +238,9 @@ impl Shared {
                     if state.dropped > 0 && state.queue.is_empty() {
                         let lost = std::mem::take(&mut state.dropped);
                         let text = format!("agent: {lost} lines could not be sent to syslog");
-                        state.queue.push_back(self.message(severity(LogLevel::Warn), &text));
+                        state
+                            .queue
+                            .push_back(self.message(severity(LogLevel::Warn), &text));
                     }
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return false,
@@ -244,13 +266,16 @@ const MESSAGE_TOO_LONG: i32 = if cfg!(target_os = "linux") { 90 } else { 40 };
 
 /// Returns the text that follows the level in a log line.
 fn text_of(line: &str) -> &str {
-    line.split_once("] ").map_or(line, |(_time_and_level, text)| text)
+    line.split_once("] ")
+        .map_or(line, |(_time_and_level, text)| text)
 }
 
 /// Connects to the first path that listens, preferring datagram sockets to stream sockets.
 fn connect(paths: &[PathBuf]) -> Option<Link> {
-    let datagram = |path: &PathBuf| connect_as(Type::DGRAM, path).map(|socket| Link::Datagram(socket.into()));
-    let stream = |path: &PathBuf| connect_as(Type::STREAM, path).map(|socket| Link::Stream(socket.into()));
+    let datagram =
+        |path: &PathBuf| connect_as(Type::DGRAM, path).map(|socket| Link::Datagram(socket.into()));
+    let stream =
+        |path: &PathBuf| connect_as(Type::STREAM, path).map(|socket| Link::Stream(socket.into()));
     paths
         .iter()
         .find_map(|path| datagram(path).ok())
@@ -295,7 +320,8 @@ mod tests {
 
     impl Place {
         fn new(name: &str) -> Self {
-            let folder = std::env::temp_dir().join(format!("thane-syslog-{name}-{}", std::process::id()));
+            let folder =
+                std::env::temp_dir().join(format!("thane-syslog-{name}-{}", std::process::id()));
             _ = std::fs::remove_dir_all(&folder);
             std::fs::create_dir_all(&folder).unwrap();
             Self(folder)
@@ -307,7 +333,9 @@ mod tests {
 
         fn listen(&self) -> UnixDatagram {
             let listener = UnixDatagram::bind(self.socket()).unwrap();
-            listener.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+            listener
+                .set_read_timeout(Some(Duration::from_secs(30)))
+                .unwrap();
             listener
         }
 
@@ -351,9 +379,11 @@ mod tests {
         let mut cases = 0;
         for json in RECORDED {
             let document: Value = serde_json::from_str(json).unwrap();
-            for (facility, group) in
-                [("local0", "debug_local0"), ("LOCAL4", "info_local4"), ("Local0", "warn_local0")]
-            {
+            for (facility, group) in [
+                ("local0", "debug_local0"),
+                ("LOCAL4", "info_local4"),
+                ("Local0", "warn_local0"),
+            ] {
                 let sink = place.open(facility).unwrap();
                 for message in document[group].as_array().unwrap() {
                     cases += 1;
@@ -387,7 +417,10 @@ mod tests {
         let document: Value = serde_json::from_str(RECORDED[1]).unwrap();
         let refusal = place.open("NOPE").unwrap_err().to_string();
         let recorded = document["bad_facility_stdout"].as_str().unwrap().trim_end();
-        assert!(format!("==> {refusal}").starts_with(recorded) && refusal.ends_with("LOCAL7"), "{refusal}");
+        assert!(
+            format!("==> {refusal}").starts_with(recorded) && refusal.ends_with("LOCAL7"),
+            "{refusal}"
+        );
     }
 
     #[tokio::test]
@@ -396,7 +429,8 @@ mod tests {
         let sink = place.open("USER").unwrap();
         let warning = sink.warning().unwrap();
         assert!(
-            warning.contains("no syslog daemon is listening at /") && warning.contains("enable_syslog"),
+            warning.contains("no syslog daemon is listening at /")
+                && warning.contains("enable_syslog"),
             "{warning}"
         );
         sink.write(LogLevel::Info, "said to nobody");
@@ -417,9 +451,15 @@ mod tests {
         sink.write(LogLevel::Trace, "no level");
         let mut lines = BufReader::new(listener.accept().unwrap().0).lines();
         let first = parts(&lines.next().unwrap().unwrap());
-        assert_eq!((first.0.as_str(), first.2.as_str()), ("<27", " serf: agent: [odd] text"));
+        assert_eq!(
+            (first.0.as_str(), first.2.as_str()),
+            ("<27", " serf: agent: [odd] text")
+        );
         let second = parts(&lines.next().unwrap().unwrap());
-        assert_eq!((second.0.as_str(), second.2.as_str()), ("<31", " serf: no level"));
+        assert_eq!(
+            (second.0.as_str(), second.2.as_str()),
+            ("<31", " serf: no level")
+        );
     }
 
     #[tokio::test]
@@ -433,7 +473,10 @@ mod tests {
         assert_eq!(lock(&sink.shared.state).queue.len(), QUEUE_MAX);
         let reading = tokio::task::spawn_blocking(move || {
             let mut lines = Vec::new();
-            while !lines.last().is_some_and(|line: &String| line.contains("lines could not be sent")) {
+            while !lines
+                .last()
+                .is_some_and(|line: &String| line.contains("lines could not be sent"))
+            {
                 lines.push(receive(&listener));
             }
             lines
@@ -463,7 +506,9 @@ mod tests {
         sink.write(LogLevel::Info, "said while nobody listened");
         assert_eq!(lock(&sink.shared.state).queue.len(), 1);
         let listener = place.listen();
-        let said = tokio::task::spawn_blocking(move || receive(&listener)).await.unwrap();
+        let said = tokio::task::spawn_blocking(move || receive(&listener))
+            .await
+            .unwrap();
         assert!(said.ends_with(": said while nobody listened\n"));
     }
 }

@@ -11,12 +11,20 @@ struct Collected {
 
 impl Collected {
     fn with_room(room: usize) -> Arc<Self> {
-        Arc::new(Self { room, ..Self::default() })
+        Arc::new(Self {
+            room,
+            ..Self::default()
+        })
     }
 
     fn texts(&self) -> Vec<String> {
         // Strip the time, which takes 20 characters including the space after it.
-        self.lines.lock().unwrap().iter().map(|line| line[20..].to_owned()).collect()
+        self.lines
+            .lock()
+            .unwrap()
+            .iter()
+            .map(|line| line[20..].to_owned())
+            .collect()
     }
 }
 
@@ -68,15 +76,29 @@ fn lines_have_serfs_form() {
         "2026/11/21 19:56:01 [WARN] serf: a\\x1b[31m\\u202eb\\x0d\\n\tc"
     );
     let long = format_line(&now, LogLevel::Info, "agent", &"é".repeat(LINE_BYTES_MAX));
-    assert!(long.len() <= LINE_BYTES_MAX + 3 && long.ends_with("é..."), "{} bytes", long.len());
+    assert!(
+        long.len() <= LINE_BYTES_MAX + 3 && long.ends_with("é..."),
+        "{} bytes",
+        long.len()
+    );
 }
 
 #[test]
 fn levels_are_read_in_any_case() {
     assert_eq!(LogLevel::parse("WaRn"), Ok(LogLevel::Warn));
     assert_eq!(LogLevel::parse("err"), Ok(LogLevel::Err));
-    assert_eq!(LogLevel::parse("loud"), Err(UnknownLevel { name: "LOUD".to_owned() }));
-    assert_eq!(LogLevel::parse(""), Err(UnknownLevel { name: String::new() }));
+    assert_eq!(
+        LogLevel::parse("loud"),
+        Err(UnknownLevel {
+            name: "LOUD".to_owned()
+        })
+    );
+    assert_eq!(
+        LogLevel::parse(""),
+        Err(UnknownLevel {
+            name: String::new()
+        })
+    );
 }
 
 #[test]
@@ -110,7 +132,10 @@ fn a_monitor_gets_the_backlog_at_its_own_level_and_then_new_lines() {
     let all = all.texts();
     assert_eq!(all.len(), RING_LINES + 1);
     assert_eq!(all[0], "[DEBUG] agent: 3");
-    assert_eq!(warnings.texts(), ["[WARN] agent: bad", "[ERR] agent: worse"]);
+    assert_eq!(
+        warnings.texts(),
+        ["[WARN] agent: bad", "[ERR] agent: worse"]
+    );
 }
 
 #[test]
@@ -125,7 +150,11 @@ fn a_monitor_that_is_behind_costs_one_notice_and_no_flood() {
     assert_eq!(behind.texts(), ["[INFO] agent: one"]);
     assert_eq!(
         other.texts(),
-        ["[INFO] agent: one", "[INFO] agent: two", "[WARN] agent.ipc: Dropping logs to ipc.client: test"],
+        [
+            "[INFO] agent: one",
+            "[INFO] agent: two",
+            "[WARN] agent.ipc: Dropping logs to ipc.client: test"
+        ],
         "a notice about a drop must not trigger another notice"
     );
 }

@@ -49,7 +49,10 @@ pub(super) enum Verdict {
 impl Candidates {
     /// Creates an empty set. `own` is never a candidate.
     pub(super) fn new(own: SocketAddr) -> Self {
-        Self { own, known: BTreeMap::new() }
+        Self {
+            own,
+            known: BTreeMap::new(),
+        }
     }
 
     /// Decides what to do with an address that was just found.
@@ -57,7 +60,9 @@ impl Candidates {
         if address == self.own {
             return Verdict::Skip;
         }
-        let Some(known) = self.known.get_mut(&address) else { return Verdict::New };
+        let Some(known) = self.known.get_mut(&address) else {
+            return Verdict::New;
+        };
         known.heard = now;
         match known.state {
             State::Failed { retry_at, .. } if retry_at <= now => Verdict::Again,
@@ -67,25 +72,46 @@ impl Candidates {
 
     /// Records a successful join. From now on, the cluster tracks the member.
     pub(super) fn joined(&mut self, address: SocketAddr, now: Instant) {
-        self.remember(address, Known { heard: now, state: State::Joined });
+        self.remember(
+            address,
+            Known {
+                heard: now,
+                state: State::Joined,
+            },
+        );
     }
 
     /// Records a failed join.
     pub(super) fn failed(&mut self, address: SocketAddr, now: Instant) {
         let failures = match self.known.get(&address) {
-            Some(Known { state: State::Failed { failures, .. }, .. }) => failures.saturating_add(1),
+            Some(Known {
+                state: State::Failed { failures, .. },
+                ..
+            }) => failures.saturating_add(1),
             _ => 1,
         };
-        let pause = RETRY_FIRST.saturating_mul(1 << (failures - 1).min(10)).min(RETRY_MAX);
+        let pause = RETRY_FIRST
+            .saturating_mul(1 << (failures - 1).min(10))
+            .min(RETRY_MAX);
         self.remember(
             address,
-            Known { heard: now, state: State::Failed { failures, retry_at: now + pause } },
+            Known {
+                heard: now,
+                state: State::Failed {
+                    failures,
+                    retry_at: now + pause,
+                },
+            },
         );
     }
 
     fn remember(&mut self, address: SocketAddr, known: Known) {
         if self.known.len() >= KNOWN_MAX && !self.known.contains_key(&address) {
-            let oldest = self.known.iter().min_by_key(|(_, known)| known.heard).map(|(address, _)| *address);
+            let oldest = self
+                .known
+                .iter()
+                .min_by_key(|(_, known)| known.heard)
+                .map(|(address, _)| *address);
             if let Some(oldest) = oldest {
                 self.known.remove(&oldest);
             }
@@ -110,12 +136,23 @@ mod tests {
         for pause_seconds in [55, 110, 220, 440, 880, 960, 960] {
             candidates.failed(address(1), now);
             let before = now + Duration::from_secs(pause_seconds - 1);
-            assert_eq!(candidates.judge(address(1), before), Verdict::Skip, "before {pause_seconds} s");
+            assert_eq!(
+                candidates.judge(address(1), before),
+                Verdict::Skip,
+                "before {pause_seconds} s"
+            );
             now += Duration::from_secs(pause_seconds);
-            assert_eq!(candidates.judge(address(1), now), Verdict::Again, "after {pause_seconds} s");
+            assert_eq!(
+                candidates.judge(address(1), now),
+                Verdict::Again,
+                "after {pause_seconds} s"
+            );
         }
         candidates.joined(address(1), now);
-        assert_eq!(candidates.judge(address(1), now + Duration::from_secs(100_000)), Verdict::Skip);
+        assert_eq!(
+            candidates.judge(address(1), now + Duration::from_secs(100_000)),
+            Verdict::Skip
+        );
     }
 
     #[test]
@@ -132,7 +169,11 @@ mod tests {
             candidates.joined(address(number), start + Duration::from_secs(number.into()));
         }
         let later = start + Duration::from_secs(5_000);
-        assert_eq!(candidates.judge(address(1), later), Verdict::Skip, "the address was seen again");
+        assert_eq!(
+            candidates.judge(address(1), later),
+            Verdict::Skip,
+            "the address was seen again"
+        );
         candidates.failed(address(5_000), later);
         assert_eq!(candidates.known.len(), KNOWN_MAX);
         assert_eq!(candidates.judge(address(1), later), Verdict::Skip);

@@ -45,12 +45,20 @@ const ADDRESS: &[Rtype] = &[Rtype::A, Rtype::AAAA];
 impl Collector {
     /// `is_ours` returns whether a packet with this source comes from this machine.
     pub(super) fn new(service: Name, is_ours: fn(SocketAddr) -> bool) -> Self {
-        Self { service, is_ours, places: Vec::new(), hosts: Vec::new(), reported: BTreeSet::new() }
+        Self {
+            service,
+            is_ours,
+            places: Vec::new(),
+            hosts: Vec::new(),
+            reported: BTreeSet::new(),
+        }
     }
 
     /// Processes a packet from `from`, and returns the addresses that are new in this round.
     pub(super) fn take(&mut self, from: SocketAddr, packet: &[u8]) -> Vec<SocketAddr> {
-        let Some(packet) = records::parse(packet) else { return Vec::new() };
+        let Some(packet) = records::parse(packet) else {
+            return Vec::new();
+        };
         if !packet.header.qr() {
             return Vec::new();
         }
@@ -66,7 +74,8 @@ impl Collector {
                     }
                 }
                 Data::Instance(instance)
-                    if same(&record.name, &self.service) && is_instance_of(instance, &self.service) =>
+                    if same(&record.name, &self.service)
+                        && is_instance_of(instance, &self.service) =>
                 {
                     let reported = |other: &Record| {
                         matches!(other.data, Data::Place { .. }) && same(&other.name, instance)
@@ -81,7 +90,9 @@ impl Collector {
         }
         found.extend(self.completed());
         found.retain(|address| self.is_usable(*address, from));
-        found.retain(|address| self.reported.len() < ADDRESSES_MAX && self.reported.insert(*address));
+        found.retain(|address| {
+            self.reported.len() < ADDRESSES_MAX && self.reported.insert(*address)
+        });
         found
     }
 
@@ -106,7 +117,10 @@ impl Collector {
     }
 
     fn keep_place(&mut self, instance: &Name, port_and_host: Option<(u16, &Name)>) {
-        let known = self.places.iter().position(|place| same(&place.instance, instance));
+        let known = self
+            .places
+            .iter()
+            .position(|place| same(&place.instance, instance));
         let at = match known {
             Some(at) => at,
             None if self.places.len() >= LOOSE_ENDS_MAX => return,
@@ -115,7 +129,12 @@ impl Collector {
                 let port_and_host = None;
                 let asked_where = false;
                 let asked_address = false;
-                self.places.push(Place { instance, port_and_host, asked_where, asked_address });
+                self.places.push(Place {
+                    instance,
+                    port_and_host,
+                    asked_where,
+                    asked_address,
+                });
                 self.places.len() - 1
             }
         };
@@ -152,7 +171,10 @@ impl Collector {
 }
 
 fn lookup(hosts: &[(Name, IpAddr)], wanted: &Name) -> Option<IpAddr> {
-    hosts.iter().find(|(host, _ip)| same(host, wanted)).map(|(_host, ip)| *ip)
+    hosts
+        .iter()
+        .find(|(host, _ip)| same(host, wanted))
+        .map(|(_host, ip)| *ip)
 }
 
 /// Returns the address in a record, if it is an address record for `host`.

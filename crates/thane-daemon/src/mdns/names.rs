@@ -70,14 +70,23 @@ fn service_text(cluster: &str) -> String {
 /// Builds a name by splitting `text` at dots, as Serf does, without any escaping.
 fn name(text: &str) -> Result<Name, NameProblem> {
     let text = text.trim_matches('.');
-    if let Some(label) = text.split('.').find(|label| !(1..=LABEL_BYTES_MAX).contains(&label.len())) {
-        return Err(NameProblem::Label { label: label.to_owned() });
+    if let Some(label) = text
+        .split('.')
+        .find(|label| !(1..=LABEL_BYTES_MAX).contains(&label.len()))
+    {
+        return Err(NameProblem::Label {
+            label: label.to_owned(),
+        });
     }
     // The wire form adds the first label's length and the empty label at the end.
-    let too_long = || NameProblem::Name { name: text.to_owned(), bytes: text.len() + 2 };
+    let too_long = || NameProblem::Name {
+        name: text.to_owned(),
+        bytes: text.len() + 2,
+    };
     let mut name = NameBuilder::new_vec();
     for label in text.split('.') {
-        name.append_label(label.as_bytes()).map_err(|_full| too_long())?;
+        name.append_label(label.as_bytes())
+            .map_err(|_full| too_long())?;
     }
     name.into_name().map_err(|_full| too_long())
 }
@@ -89,7 +98,10 @@ pub(super) fn same(left: &Name, right: &Name) -> bool {
 
 /// Whether `instance` is `service` with at least one more label in front.
 pub(super) fn is_instance_of(instance: &Name, service: &Name) -> bool {
-    instance.iter_suffixes().skip(1).any(|suffix| suffix.as_slice() == service.as_slice())
+    instance
+        .iter_suffixes()
+        .skip(1)
+        .any(|suffix| suffix.as_slice() == service.as_slice())
 }
 
 #[cfg(test)]
@@ -97,7 +109,9 @@ mod tests {
     use super::*;
 
     fn labels(name: &Name) -> Vec<String> {
-        let labels = name.iter().map(|label| String::from_utf8_lossy(label.as_slice()).into_owned());
+        let labels = name
+            .iter()
+            .map(|label| String::from_utf8_lossy(label.as_slice()).into_owned());
         labels.filter(|label| !label.is_empty()).collect()
     }
 
@@ -105,7 +119,10 @@ mod tests {
     fn labels_are_the_parts_between_dots_and_nothing_is_escaped() {
         let names = Names::new(r"my \cl", "web 1.example", "host").unwrap();
         assert_eq!(labels(&names.service), [r"_serf_my \cl", "_tcp", "local"]);
-        assert_eq!(labels(&names.instance), ["web 1", "example", r"_serf_my \cl", "_tcp", "local"]);
+        assert_eq!(
+            labels(&names.instance),
+            ["web 1", "example", r"_serf_my \cl", "_tcp", "local"]
+        );
         assert_eq!(labels(&names.host), ["host"]);
         assert!(is_instance_of(&names.instance, &names.service));
         assert!(!is_instance_of(&names.service, &names.service));
@@ -121,9 +138,17 @@ mod tests {
             format!("\"_serf_{long}\" has a label of 64 bytes, but DNS allows 1 to 63")
         );
         assert!(service(&"x".repeat(57)).is_ok());
-        assert_eq!(service("a..b").unwrap_err(), NameProblem::Label { label: String::new() });
+        assert_eq!(
+            service("a..b").unwrap_err(),
+            NameProblem::Label {
+                label: String::new()
+            }
+        );
         let many = vec!["y".repeat(60); 4].join(".");
-        assert!(matches!(Names::new("cl", &many, "h"), Err(NameProblem::Name { bytes: 265, .. })));
+        assert!(matches!(
+            Names::new("cl", &many, "h"),
+            Err(NameProblem::Name { bytes: 265, .. })
+        ));
     }
 
     #[test]

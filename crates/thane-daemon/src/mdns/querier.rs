@@ -58,10 +58,21 @@ async fn round(
     offers: &Sender<SocketAddr>,
     buffer: &mut [u8],
 ) -> io::Result<()> {
-    let asker = Asker::open(interfaces, !config.disable_ipv4, !config.disable_ipv6, pace.port)?;
+    let asker = Asker::open(
+        interfaces,
+        !config.disable_ipv4,
+        !config.disable_ipv6,
+        pace.port,
+    )?;
     let until = Instant::now() + pace.poll_window;
     let id = question_id()?;
-    asker.ask(records::question(id, service, &[Rtype::PTR]).as_deref().unwrap_or_default()).await?;
+    asker
+        .ask(
+            records::question(id, service, &[Rtype::PTR])
+                .as_deref()
+                .unwrap_or_default(),
+        )
+        .await?;
     let mut collector = Collector::new(service.clone(), sockets::is_ours);
     while let Ok(received) = timeout_at(until, receive(&asker, buffer)).await {
         let (length, from) = received?;
@@ -103,7 +114,8 @@ async fn receive(asker: &Asker, buffer: &mut [u8]) -> io::Result<(usize, SocketA
 
 fn question_id() -> io::Result<u16> {
     let mut bytes = [0; 2];
-    getrandom::fill(&mut bytes)
-        .map_err(|_unavailable| io::Error::other("the system's random number generator is unavailable"))?;
+    getrandom::fill(&mut bytes).map_err(|_unavailable| {
+        io::Error::other("the system's random number generator is unavailable")
+    })?;
     Ok(u16::from_be_bytes(bytes))
 }

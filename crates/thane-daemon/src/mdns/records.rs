@@ -88,14 +88,20 @@ pub(super) struct Identity {
 
 impl Identity {
     pub(super) fn new(names: Names, cluster: &str, address: SocketAddr) -> Self {
-        Self { names, address, text: format!("Serf '{cluster}' cluster") }
+        Self {
+            names,
+            address,
+            text: format!("Serf '{cluster}' cluster"),
+        }
     }
 
     /// Returns the responses to a packet, all of which go to its sender. There are at most two: one for the questions
     /// that request a unicast response, and one for the others. Only the former carries the query's ID.
     /// (hashicorp/mdns: `server.go`, handleQuery.)
     pub(super) fn answers(&self, packet: &[u8]) -> Vec<Vec<u8>> {
-        let Some(packet) = parse(packet) else { return Vec::new() };
+        let Some(packet) = parse(packet) else {
+            return Vec::new();
+        };
         let header = packet.header;
         if header.qr() || header.opcode() != Opcode::QUERY || header.rcode() != Rcode::NOERROR {
             return Vec::new();
@@ -103,7 +109,11 @@ impl Identity {
         let mut to_all = Vec::new();
         let mut to_sender = Vec::new();
         for question in &packet.questions {
-            let answer = if question.is_for_sender { &mut to_sender } else { &mut to_all };
+            let answer = if question.is_for_sender {
+                &mut to_sender
+            } else {
+                &mut to_all
+            };
             for say in self.answer(question) {
                 // Send each record once even if it is requested twice, so that a small query never gets a large
                 // response.
@@ -124,7 +134,11 @@ impl Identity {
             return &[];
         }
         let name = &question.name;
-        let address_type = if self.address.is_ipv4() { Rtype::A } else { Rtype::AAAA };
+        let address_type = if self.address.is_ipv4() {
+            Rtype::A
+        } else {
+            Rtype::AAAA
+        };
         if same(name, &self.names.enumeration) {
             match question.rtype {
                 Rtype::PTR | Rtype::ANY => &[Say::Service],
@@ -190,7 +204,9 @@ pub(super) fn question(id: u16, name: &Name, types: &[Rtype]) -> Option<Vec<u8>>
     let mut packet = MessageBuilder::new_vec();
     packet.header_mut().set_id(id);
     let mut packet = packet.question();
-    let pushed: Result<(), PushError> = types.iter().try_for_each(|wanted| packet.push((name, *wanted)));
+    let pushed: Result<(), PushError> = types
+        .iter()
+        .try_for_each(|wanted| packet.push((name, *wanted)));
     pushed.ok().map(|()| packet.finish())
 }
 
@@ -199,8 +215,10 @@ pub(super) fn parse(bytes: &[u8]) -> Option<Packet> {
     let message = Message::from_slice(bytes).ok()?;
     let counts = message.header_counts();
     let questions = usize::from(counts.qdcount());
-    let records: usize =
-        [counts.ancount(), counts.nscount(), counts.arcount()].into_iter().map(usize::from).sum();
+    let records: usize = [counts.ancount(), counts.nscount(), counts.arcount()]
+        .into_iter()
+        .map(usize::from)
+        .sum();
     if questions * QUESTION_BYTES_MIN + records * RECORD_BYTES_MIN > bytes.len() - HEADER_BYTES {
         return None;
     }
@@ -216,14 +234,20 @@ pub(super) fn parse(bytes: &[u8]) -> Option<Packet> {
         })
     });
     let questions = questions.collect::<Option<_>>()?;
-    let mut records = answers.map(|record| read(&record.ok()?)).collect::<Option<Vec<_>>>()?;
+    let mut records = answers
+        .map(|record| read(&record.ok()?))
+        .collect::<Option<Vec<_>>>()?;
     for record in authority {
         read(&record.ok()?)?;
     }
     for record in additional {
         records.push(read(&record.ok()?)?);
     }
-    Some(Packet { header: message.header(), questions, records })
+    Some(Packet {
+        header: message.header(),
+        questions,
+        records,
+    })
 }
 
 fn read(record: &ParsedRecord<'_, [u8]>) -> Option<Record> {
@@ -231,14 +255,27 @@ fn read(record: &ParsedRecord<'_, [u8]>) -> Option<Record> {
     let class = Class::from_int(record.class().to_int() & !HIGHEST_BIT);
     let data = match record.rtype() {
         _ if class != Class::IN => Data::Other,
-        Rtype::PTR => Data::Instance(record.to_record::<Ptr<_>>().ok()??.data().ptrdname().to_name()),
+        Rtype::PTR => Data::Instance(
+            record
+                .to_record::<Ptr<_>>()
+                .ok()??
+                .data()
+                .ptrdname()
+                .to_name(),
+        ),
         Rtype::SRV => {
             let record = record.to_record::<Srv<_>>().ok()??;
-            Data::Place { port: record.data().port(), host: record.data().target().to_name() }
+            Data::Place {
+                port: record.data().port(),
+                host: record.data().target().to_name(),
+            }
         }
         Rtype::A => Data::Address(record.to_record::<A>().ok()??.data().addr().into()),
         Rtype::AAAA => Data::Address(record.to_record::<Aaaa>().ok()??.data().addr().into()),
         _ => Data::Other,
     };
-    Some(Record { name: record.owner().to_name(), data })
+    Some(Record {
+        name: record.owner().to_name(),
+        data,
+    })
 }

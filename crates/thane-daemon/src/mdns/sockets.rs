@@ -39,16 +39,19 @@ pub(super) fn interfaces(wanted: Option<&str>) -> io::Result<Vec<Interface>> {
         if wanted.is_some_and(|wanted| interface::device(wanted) != name) {
             continue;
         }
-        let position = all.iter().position(|known| known.name == name).unwrap_or_else(|| {
-            all.push(Interface {
-                name: name.to_owned(),
-                index: address.index,
-                v4: None,
-                v6: false,
-                loopback: address.is_loopback(),
+        let position = all
+            .iter()
+            .position(|known| known.name == name)
+            .unwrap_or_else(|| {
+                all.push(Interface {
+                    name: name.to_owned(),
+                    index: address.index,
+                    v4: None,
+                    v6: false,
+                    loopback: address.is_loopback(),
+                });
+                all.len() - 1
             });
-            all.len() - 1
-        });
         match address.ip() {
             IpAddr::V4(ip) => all[position].v4 = all[position].v4.or(Some(ip)),
             IpAddr::V6(_) => all[position].v6 = true,
@@ -88,7 +91,10 @@ pub(super) fn listen(interfaces: &[Interface], port: u16) -> io::Result<Vec<UdpS
     }
     for interface in interfaces.iter().filter(|interface| interface.v6) {
         if let Some(index) = interface.index {
-            add(listen_v6(index, port), &format!("IPv6 on {}", interface.name));
+            add(
+                listen_v6(index, port),
+                &format!("IPv6 on {}", interface.name),
+            );
         }
     }
     if sockets.is_empty() {
@@ -126,7 +132,10 @@ fn shared_socket(domain: Domain) -> io::Result<Socket> {
     let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_reuse_address(true)?;
     // The BSDs share a port only if both sockets set `SO_REUSEPORT`. On Linux, `SO_REUSEADDR` is enough.
-    #[cfg(all(unix, not(any(target_os = "linux", target_os = "solaris", target_os = "illumos"))))]
+    #[cfg(all(
+        unix,
+        not(any(target_os = "linux", target_os = "solaris", target_os = "illumos"))
+    ))]
     socket.set_reuse_port(true)?;
     socket.set_nonblocking(true)?;
     Ok(socket)
@@ -145,9 +154,17 @@ pub(super) struct Asker {
 impl Asker {
     /// # Errors
     /// If no socket can be opened at all.
-    pub(super) fn open(interfaces: &[Interface], v4: bool, v6: bool, port: u16) -> io::Result<Self> {
-        let v4_interfaces: Vec<Ipv4Addr> =
-            interfaces.iter().filter_map(|interface| interface.v4).filter(|_ip| v4).collect();
+    pub(super) fn open(
+        interfaces: &[Interface],
+        v4: bool,
+        v6: bool,
+        port: u16,
+    ) -> io::Result<Self> {
+        let v4_interfaces: Vec<Ipv4Addr> = interfaces
+            .iter()
+            .filter_map(|interface| interface.v4)
+            .filter(|_ip| v4)
+            .collect();
         let v6_interfaces: Vec<u32> = interfaces
             .iter()
             .filter(|interface| v6 && interface.v6)
@@ -172,10 +189,18 @@ impl Asker {
         let v6 = (!v6_interfaces.is_empty()).then(open_v6);
         let (v4, v6) = match (v4, v6) {
             (None, None) => return Err(io::Error::other("no interface has a usable address")),
-            (Some(Err(error)), None | Some(Err(_))) | (None, Some(Err(error))) => return Err(error),
+            (Some(Err(error)), None | Some(Err(_))) | (None, Some(Err(error))) => {
+                return Err(error);
+            }
             (v4, v6) => (v4.and_then(Result::ok), v6.and_then(Result::ok)),
         };
-        Ok(Self { v4, v6, v4_interfaces, v6_interfaces, port })
+        Ok(Self {
+            v4,
+            v6,
+            v4_interfaces,
+            v6_interfaces,
+            port,
+        })
     }
 
     /// Sends a query on every interface.
@@ -183,7 +208,9 @@ impl Asker {
     /// # Errors
     /// The first failure, if sending failed on every interface.
     pub(super) async fn ask(&self, question: &[u8]) -> io::Result<()> {
-        let mut outcome = Err(io::Error::other("there is no interface to send the query on"));
+        let mut outcome = Err(io::Error::other(
+            "there is no interface to send the query on",
+        ));
         let mut failure = None;
         let mut note = |result: io::Result<usize>| match result {
             Ok(_bytes) => outcome = Ok(()),

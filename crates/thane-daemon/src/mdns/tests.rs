@@ -40,7 +40,11 @@ struct Recorded {
 
 fn recorded(json: &str) -> Vec<Recorded> {
     let document: Value = serde_json::from_str(json).unwrap();
-    let packets = document["packets"].as_array().unwrap().iter().filter(|packet| packet["hex"].is_string());
+    let packets = document["packets"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|packet| packet["hex"].is_string());
     packets
         .map(|packet| Recorded {
             to: packet["to"].as_str().unwrap().parse().unwrap(),
@@ -51,7 +55,10 @@ fn recorded(json: &str) -> Vec<Recorded> {
 }
 
 fn unhex(text: &str) -> Vec<u8> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+    (0..text.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
+        .collect()
 }
 
 fn identity(cluster: &str, node: &str, port: u16) -> Identity {
@@ -80,12 +87,19 @@ fn only(bytes: &[u8], retained: Range<usize>) -> Vec<u8> {
     let mut copy = copy.question();
     questions.for_each(|question| copy.push(question.unwrap()).unwrap());
     let mut copy = copy.answer();
-    let answers = answers.into_records::<Any<'_>>().enumerate().filter(|(at, _)| retained.contains(at));
+    let answers = answers
+        .into_records::<Any<'_>>()
+        .enumerate()
+        .filter(|(at, _)| retained.contains(at));
     answers.for_each(|(_, record)| copy.push(record.unwrap()).unwrap());
     let mut copy = copy.authority();
-    authority.into_records::<Any<'_>>().for_each(|record| copy.push(record.unwrap()).unwrap());
+    authority
+        .into_records::<Any<'_>>()
+        .for_each(|record| copy.push(record.unwrap()).unwrap());
     let mut copy = copy.additional();
-    additional.into_records::<Any<'_>>().for_each(|record| copy.push(record.unwrap()).unwrap());
+    additional
+        .into_records::<Any<'_>>()
+        .for_each(|record| copy.push(record.unwrap()).unwrap());
     copy.finish()
 }
 
@@ -96,11 +110,19 @@ type Answers = BTreeSet<Vec<u8>>;
 /// first query.
 fn questions_and_answers(json: &str, cluster: &str) -> Vec<(Answers, Answers)> {
     let packets = recorded(json);
-    let both = [identity(cluster, "alpha", 7946), identity(cluster, "beta", 7947)];
-    let questions = packets.iter().enumerate().filter(|(_, packet)| packet.to.port() == PORT);
+    let both = [
+        identity(cluster, "alpha", 7946),
+        identity(cluster, "beta", 7947),
+    ];
+    let questions = packets
+        .iter()
+        .enumerate()
+        .filter(|(_, packet)| packet.to.port() == PORT);
     questions
         .map(|(at, question)| {
-            let answers = packets[at + 1..].iter().take_while(|packet| packet.to.port() != PORT);
+            let answers = packets[at + 1..]
+                .iter()
+                .take_while(|packet| packet.to.port() != PORT);
             let serfs = answers.map(|packet| said(&packet.bytes)).collect();
             let up = if at == 0 { &both[..1] } else { &both[..] };
             let ours = up.iter().flat_map(|agent| agent.answers(&question.bytes));
@@ -133,7 +155,10 @@ fn each_recorded_question_is_answered_as_serf_answers_it() {
         }
     }
     assert!(same >= 24, "only {same} questions were compared");
-    eprintln!("compat: agent multicast DNS | cases={} same={same} listed={listed}", same + listed);
+    eprintln!(
+        "compat: agent multicast DNS | cases={} same={same} listed={listed}",
+        same + listed
+    );
 }
 
 #[test]
@@ -152,12 +177,18 @@ fn names_with_a_space_are_answered() {
     let mut found = Collector::new(names::service("my cl").unwrap(), is_here);
     let answers = agent.answers(&packets[0].bytes);
     assert_eq!(answers.len(), 1);
-    assert_eq!(found.take(SocketAddr::from(([10, 0, 0, 1], PORT)), &answers[0]), []);
+    assert_eq!(
+        found.take(SocketAddr::from(([10, 0, 0, 1], PORT)), &answers[0]),
+        []
+    );
     assert_eq!(
         found.take(SocketAddr::from(([127, 0, 0, 1], PORT)), &answers[0]),
         ["127.0.0.1:7946".parse().unwrap()]
     );
-    let answered = packets.iter().filter(|packet| !agent.answers(&packet.bytes).is_empty()).count();
+    let answered = packets
+        .iter()
+        .filter(|packet| !agent.answers(&packet.bytes).is_empty())
+        .count();
     // The agents' own two queries, then PTR, ANY, ANY, SRV, TXT, A, A of the host, enumeration, and one unicast query.
     assert_eq!(answered, 11);
 }
@@ -166,9 +197,17 @@ fn names_with_a_space_are_answered() {
 fn recorded_answers_give_the_addresses_once() {
     for json in RECORDED {
         let mut found = Collector::new(names::service("cl").unwrap(), is_here);
-        let all: Vec<_> =
-            recorded(json).iter().flat_map(|packet| found.take(packet.from, &packet.bytes)).collect();
-        assert_eq!(all, ["127.0.0.1:7946".parse().unwrap(), "127.0.0.1:7947".parse().unwrap()]);
+        let all: Vec<_> = recorded(json)
+            .iter()
+            .flat_map(|packet| found.take(packet.from, &packet.bytes))
+            .collect();
+        assert_eq!(
+            all,
+            [
+                "127.0.0.1:7946".parse().unwrap(),
+                "127.0.0.1:7947".parse().unwrap()
+            ]
+        );
     }
 }
 
@@ -178,7 +217,10 @@ fn an_answer_for_another_cluster_gives_nothing() {
     let other = identity("other", "gamma", 7946).answers(&question);
     let mut found = Collector::new(names::service("cl").unwrap(), is_here);
     assert_eq!(other.len(), 1);
-    assert_eq!(found.take(SocketAddr::from(([127, 0, 0, 1], PORT)), &other[0]), []);
+    assert_eq!(
+        found.take(SocketAddr::from(([127, 0, 0, 1], PORT)), &other[0]),
+        []
+    );
 }
 
 /// Avahi may send the PTR, SRV and address records in separate packets.
@@ -203,7 +245,10 @@ fn missing_records_are_queried() {
     let question = records::question(1, &next[0].0, next[0].1).unwrap();
     let answers = agent.answers(&question);
     assert_eq!(answers.len(), 1);
-    assert_eq!(found.take(here, &answers[0]), ["127.0.0.1:7946".parse().unwrap()]);
+    assert_eq!(
+        found.take(here, &answers[0]),
+        ["127.0.0.1:7946".parse().unwrap()]
+    );
 }
 
 #[test]
@@ -213,8 +258,14 @@ fn malformed_packets_are_ignored() {
     for packet in recorded(RECORDED[1]) {
         for length in 0..packet.bytes.len() {
             let mut found = Collector::new(names::service("cl").unwrap(), is_here);
-            assert!(agent.answers(&packet.bytes[..length]).is_empty(), "cut to {length} bytes");
-            assert!(found.take(here, &packet.bytes[..length]).is_empty(), "cut to {length} bytes");
+            assert!(
+                agent.answers(&packet.bytes[..length]).is_empty(),
+                "cut to {length} bytes"
+            );
+            assert!(
+                found.take(here, &packet.bytes[..length]).is_empty(),
+                "cut to {length} bytes"
+            );
         }
         for at in 0..packet.bytes.len() {
             for value in [0, 1, 0x3f, 0x40, 0x80, 0xc0, 0xff] {
@@ -254,7 +305,9 @@ fn a_round_keeps_a_bounded_number_of_addresses_and_loose_ends() {
     for number in 0..2_000_u16 {
         let names = Names::new("cl", &format!("node-{number}"), "serfhost").unwrap();
         let address = SocketAddr::from(([10, 0, (number >> 8) as u8, number as u8], 7946));
-        let whole = Identity::new(names, "cl", address).answers(&question).remove(0);
+        let whole = Identity::new(names, "cl", address)
+            .answers(&question)
+            .remove(0);
         addresses += found.take(address, &whole).len();
         assert_eq!(found.take(address, &only(&whole, 0..1)), []);
     }
@@ -272,13 +325,22 @@ struct Joins {
 impl Joins {
     fn add(&self, addresses: Vec<String>) -> usize {
         let count = addresses.len();
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner).push(addresses);
+        self.calls
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(addresses);
         self.changed.notify_one();
         count
     }
 
     fn all(&self) -> BTreeSet<String> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner).iter().flatten().cloned().collect()
+        self.calls
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+            .flatten()
+            .cloned()
+            .collect()
     }
 
     async fn wait_for(&self, wanted: &[&str]) {
@@ -293,7 +355,11 @@ impl Joins {
             }
         };
         let outcome = timeout(limit, waiting).await;
-        assert!(outcome.is_ok(), "expected joins of {wanted:?}, but got only {:?}", self.all());
+        assert!(
+            outcome.is_ok(),
+            "expected joins of {wanted:?}, but got only {:?}",
+            self.all()
+        );
     }
 }
 
@@ -326,7 +392,11 @@ fn begin(port: u16, config: MdnsConfig) -> (MdnsHandle, Joins) {
 }
 
 fn free_port() -> u16 {
-    std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+    std::net::UdpSocket::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port()
 }
 
 #[tokio::test]
@@ -339,7 +409,11 @@ async fn agents_find_each_other_but_not_themselves_nor_other_clusters() {
     one.wait_for(&["127.0.0.1:7002", "[::1]:7003"]).await;
     two.wait_for(&["127.0.0.1:7001", "[::1]:7003"]).await;
     three.wait_for(&["127.0.0.1:7001", "127.0.0.1:7002"]).await;
-    for (joins, own) in [(one, "127.0.0.1:7001"), (two, "127.0.0.1:7002"), (three, "[::1]:7003")] {
+    for (joins, own) in [
+        (one, "127.0.0.1:7001"),
+        (two, "127.0.0.1:7002"),
+        (three, "[::1]:7003"),
+    ] {
         assert!(!joins.all().contains(own));
         assert!(!joins.all().contains("127.0.0.1:7004"));
     }
@@ -375,11 +449,16 @@ async fn agents_find_each_other_over_ipv6_alone() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn new_interfaces_are_used_for_listening_and_querying() {
-    if !own_network::entered(module_path!(), "new_interfaces_are_used_for_listening_and_querying") {
+    if !own_network::entered(
+        module_path!(),
+        "new_interfaces_are_used_for_listening_and_querying",
+    ) {
         return;
     }
-    let config =
-        |node: &str, advertise: &str| MdnsConfig { interface: None, ..on_loopback("late", node, advertise) };
+    let config = |node: &str, advertise: &str| MdnsConfig {
+        interface: None,
+        ..on_loopback("late", node, advertise)
+    };
     // This agent starts on loopback, and queries only when its interfaces change.
     let port = free_port();
     let rarely = Pace {
@@ -412,10 +491,15 @@ async fn new_interfaces_are_used_for_listening_and_querying() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn an_interface_without_an_address_is_waited_for() {
-    if !own_network::entered(module_path!(), "an_interface_without_an_address_is_waited_for") {
+    if !own_network::entered(
+        module_path!(),
+        "an_interface_without_an_address_is_waited_for",
+    ) {
         return;
     }
-    own_network::run("ip link add a0 type veth peer name a1 && ip link set a1 up && ip link set a0 up");
+    own_network::run(
+        "ip link add a0 type veth peer name a1 && ip link set a1 up && ip link set a0 up",
+    );
     let on_it = |node: &str, advertise: &str| MdnsConfig {
         interface: Some("a0".to_owned()),
         disable_ipv6: true,
@@ -450,7 +534,10 @@ async fn joined_addresses_are_joined_together_and_only_once() {
     drop(offers);
     running.await.unwrap();
     let calls = joins.calls.lock().unwrap().clone();
-    assert_eq!(calls, [vec!["127.0.0.1:2", "127.0.0.1:3"], vec!["127.0.0.1:4"]]);
+    assert_eq!(
+        calls,
+        [vec!["127.0.0.1:2", "127.0.0.1:3"], vec!["127.0.0.1:4"]]
+    );
 }
 
 #[tokio::test]
@@ -458,12 +545,25 @@ async fn invalid_settings_are_rejected_with_a_reason() {
     let never = |_addresses: Vec<String>| async { Ok(0) };
     let refused = |config: MdnsConfig| start(config, never).unwrap_err().to_string();
     let good = on_loopback("cl", "node", "127.0.0.1:7946");
-    let both_off = MdnsConfig { disable_ipv4: true, disable_ipv6: true, ..good.clone() };
+    let both_off = MdnsConfig {
+        disable_ipv4: true,
+        disable_ipv6: true,
+        ..good.clone()
+    };
     assert!(refused(both_off).contains("disabled for both IPv4 and IPv6"));
-    let long = MdnsConfig { cluster: "x".repeat(60), ..good.clone() };
+    let long = MdnsConfig {
+        cluster: "x".repeat(60),
+        ..good.clone()
+    };
     assert!(refused(long).contains("a label of 66 bytes"));
-    let nowhere = MdnsConfig { interface: Some("nowhere0".to_owned()), ..good };
-    assert_eq!(refused(nowhere), "interface 'nowhere0' does not exist; check mdns.interface and interface");
+    let nowhere = MdnsConfig {
+        interface: Some("nowhere0".to_owned()),
+        ..good
+    };
+    assert_eq!(
+        refused(nowhere),
+        "interface 'nowhere0' does not exist; check mdns.interface and interface"
+    );
 }
 
 struct Killed(Child);
@@ -492,17 +592,31 @@ async fn serf_and_thane_find_each_other() {
     let ours = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let cluster = format!("peers-{address}");
     let advertise = ours.local_addr().unwrap().to_string();
-    let (_thane, joins) =
-        begin(PORT, MdnsConfig { interface: None, ..on_loopback(&cluster, "thane", &advertise) });
+    let (_thane, joins) = begin(
+        PORT,
+        MdnsConfig {
+            interface: None,
+            ..on_loopback(&cluster, "thane", &advertise)
+        },
+    );
     let serf = Command::new("serf")
         .args(["agent", "-node=serf", &format!("-discover={cluster}")])
-        .args([format!("-bind={address}:7946"), format!("-rpc-addr={address}:7373")])
+        .args([
+            format!("-bind={address}:7946"),
+            format!("-rpc-addr={address}:7373"),
+        ])
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
-    let _serf = Killed(serf.expect("this test needs serf; install it, or set THANE_WITHOUT_PEERS=1"));
-    joins.wait_within(ROUNDS, &[&format!("{address}:7946")]).await;
+    let _serf =
+        Killed(serf.expect("this test needs serf; install it, or set THANE_WITHOUT_PEERS=1"));
+    joins
+        .wait_within(ROUNDS, &[&format!("{address}:7946")])
+        .await;
     let found = timeout(ROUNDS, ours.accept()).await;
-    assert!(found.is_ok(), "Serf did not connect to the address in our response");
+    assert!(
+        found.is_ok(),
+        "Serf did not connect to the address in our response"
+    );
 }

@@ -37,7 +37,14 @@ impl Watcher {
     ) -> Self {
         let responders = JoinSet::new();
         let interfaces = watch::Sender::new(interfaces);
-        let mut watcher = Self { pace, wanted, identity, responders, interfaces, failed: false };
+        let mut watcher = Self {
+            pace,
+            wanted,
+            identity,
+            responders,
+            interfaces,
+            failed: false,
+        };
         watcher.answer_on(listeners);
         watcher
     }
@@ -54,7 +61,9 @@ impl Watcher {
         loop {
             looks.tick().await;
             // If the interfaces cannot be listed, try again on the next tick.
-            let Ok(found) = sockets::interfaces(self.wanted.as_deref()) else { continue };
+            let Ok(found) = sockets::interfaces(self.wanted.as_deref()) else {
+                continue;
+            };
             if self.failed || *self.interfaces.borrow() != found {
                 self.listen_again(&found);
                 self.interfaces.send_replace(found);
@@ -69,8 +78,15 @@ impl Watcher {
         if self.identity.is_none() {
             return;
         }
-        let names: Vec<&str> = found.iter().map(|interface| interface.name.as_str()).collect();
-        let names = if names.is_empty() { "no interface".to_owned() } else { names.join(", ") };
+        let names: Vec<&str> = found
+            .iter()
+            .map(|interface| interface.name.as_str())
+            .collect();
+        let names = if names.is_empty() {
+            "no interface".to_owned()
+        } else {
+            names.join(", ")
+        };
         match sockets::listen(found, self.pace.port) {
             Ok(listeners) => {
                 info!(target: "agent.mdns", "Interfaces have changed: listening for mDNS queries on {names}");
@@ -90,7 +106,8 @@ impl Watcher {
         while self.responders.try_join_next().is_some() {}
         if let Some(identity) = &self.identity {
             for socket in listeners {
-                self.responders.spawn(responder::run(socket, identity.clone()));
+                self.responders
+                    .spawn(responder::run(socket, identity.clone()));
             }
         }
     }

@@ -41,7 +41,10 @@ const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) fn page(metrics: &Metrics) -> Router {
     let metrics = metrics.clone();
     let text = move || async move {
-        ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], metrics.scrape().await)
+        (
+            [(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
+            metrics.scrape().await,
+        )
     };
     Router::new().route("/metrics", get(text))
 }
@@ -51,7 +54,10 @@ pub(super) async fn serve(listener: TcpListener, metrics: Metrics) {
     let page = page(&metrics)
         .fallback(|| ready((StatusCode::NOT_FOUND, "Metrics are at /metrics.\n")))
         .method_not_allowed_fallback(|| {
-            ready((StatusCode::METHOD_NOT_ALLOWED, "Only GET and HEAD are served.\n"))
+            ready((
+                StatusCode::METHOD_NOT_ALLOWED,
+                "Only GET and HEAD are served.\n",
+            ))
         });
     let mut limiter = ConnectionLimiter::new(CLIENTS_MAX);
     let mut clients = JoinSet::new();

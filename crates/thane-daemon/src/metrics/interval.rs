@@ -51,17 +51,29 @@ struct Aggregate {
 
 impl Intervals {
     pub(super) fn new(now: Timestamp) -> Self {
-        let first = Interval { start: start_of(now), metrics: BTreeMap::new() };
-        Self { recent: VecDeque::from([first]) }
+        let first = Interval {
+            start: start_of(now),
+            metrics: BTreeMap::new(),
+        };
+        Self {
+            recent: VecDeque::from([first]),
+        }
     }
 
     /// Starts a new interval if one is due. Periods in which nothing was recorded get no interval.
     pub(super) fn advance(&mut self, now: Timestamp) {
         let start = start_of(now);
-        if self.recent.back().is_some_and(|running| running.start == start) {
+        if self
+            .recent
+            .back()
+            .is_some_and(|running| running.start == start)
+        {
             return;
         }
-        self.recent.push_back(Interval { start, metrics: BTreeMap::new() });
+        self.recent.push_back(Interval {
+            start,
+            metrics: BTreeMap::new(),
+        });
         while self.recent.len() > INTERVALS_MAX {
             self.recent.pop_front();
         }
@@ -69,7 +81,9 @@ impl Intervals {
 
     /// Adds `count` observations whose sum is `value`. For a gauge, `value` becomes the current value.
     pub(super) fn add(&mut self, name: &Name, kind: Kind, count: u64, value: f64, updated: Moment) {
-        let Some(running) = self.recent.back_mut() else { return };
+        let Some(running) = self.recent.back_mut() else {
+            return;
+        };
         let each = value / count.max(1) as f64;
         let fresh = || Aggregate {
             count: 0,
@@ -80,7 +94,10 @@ impl Intervals {
             last: value,
             updated,
         };
-        let aggregate = running.metrics.entry((kind, name.clone())).or_insert_with(fresh);
+        let aggregate = running
+            .metrics
+            .entry((kind, name.clone()))
+            .or_insert_with(fresh);
         aggregate.count += count;
         aggregate.sum += value;
         aggregate.sum_of_squares += each * each * count as f64;
@@ -103,9 +120,19 @@ impl Intervals {
                         writeln!(text, "[{time}][G] '{name}': {:.3}", aggregate.last)
                     }
                     Kind::Counter => {
-                        writeln!(text, "[{time}][C] '{}': {}", name.text(), aggregate.describe())
+                        writeln!(
+                            text,
+                            "[{time}][C] '{}': {}",
+                            name.text(),
+                            aggregate.describe()
+                        )
                     }
-                    Kind::Timer => writeln!(text, "[{time}][S] '{}': {}", name.text(), aggregate.describe()),
+                    Kind::Timer => writeln!(
+                        text,
+                        "[{time}][S] '{}': {}",
+                        name.text(),
+                        aggregate.describe()
+                    ),
                 };
             }
         }
@@ -119,7 +146,10 @@ impl Intervals {
             return Value::Null;
         };
         let of = |wanted: Kind| {
-            let metrics = interval.metrics.iter().filter(move |((kind, _), _)| *kind == wanted);
+            let metrics = interval
+                .metrics
+                .iter()
+                .filter(move |((kind, _), _)| *kind == wanted);
             metrics.map(|((_, name), aggregate)| (name.text(), aggregate))
         };
         let gauge = |(name, aggregate): (String, &Aggregate)| json!({ "Name": name, "Value": aggregate.last, "Labels": {} });
@@ -152,11 +182,21 @@ impl Aggregate {
         let divisor = count * (count - 1.0);
         let variance = (count * self.sum_of_squares - self.sum * self.sum) / divisor;
         // Do not report rounding errors among equal values as a deviation.
-        if divisor <= 0.0 || variance <= f64::EPSILON * self.sum_of_squares { 0.0 } else { variance.sqrt() }
+        if divisor <= 0.0 || variance <= f64::EPSILON * self.sum_of_squares {
+            0.0
+        } else {
+            variance.sqrt()
+        }
     }
 
     fn describe(&self) -> String {
-        let Self { count, sum, min, max, .. } = self;
+        let Self {
+            count,
+            sum,
+            min,
+            max,
+            ..
+        } = self;
         let updated = format!(
             "{} m=+{}.{:09}",
             go_time(self.updated.now),
@@ -187,7 +227,10 @@ fn go_time(time: Timestamp) -> String {
     let fraction = fraction.trim_end_matches('0');
     let dot = if fraction.is_empty() { "" } else { "." };
     let zone = local.strftime("%z %Z").to_string();
-    format!("{}{dot}{fraction} {zone}", local.strftime("%Y-%m-%d %H:%M:%S"))
+    format!(
+        "{}{dot}{fraction} {zone}",
+        local.strftime("%Y-%m-%d %H:%M:%S")
+    )
 }
 
 #[cfg(test)]
@@ -196,17 +239,32 @@ mod tests {
 
     fn at(second: i64) -> Moment {
         let now = Timestamp::from_second(1_700_000_000 + second).unwrap();
-        Moment { now, since_start: Duration::new(3, 626_376) }
+        Moment {
+            now,
+            since_start: Duration::new(3, 626_376),
+        }
     }
 
     #[test]
     fn a_completed_interval_is_written_as_serf_writes_it() {
         let mut intervals = Intervals::new(at(0).now);
         for (value, second) in [(19.0, 1), (113.0, 2), (32.0, 3)] {
-            intervals.add(&Name::plain("serf.msgs.sent"), Kind::Timer, 1, value, at(second));
+            intervals.add(
+                &Name::plain("serf.msgs.sent"),
+                Kind::Timer,
+                1,
+                value,
+                at(second),
+            );
         }
         intervals.add(&Name::plain("serf.events"), Kind::Counter, 3, 3.0, at(3));
-        intervals.add(&Name::plain("memberlist.health.score"), Kind::Gauge, 1, 2.0, at(4));
+        intervals.add(
+            &Name::plain("memberlist.health.score"),
+            Kind::Gauge,
+            1,
+            2.0,
+            at(4),
+        );
         assert_eq!(intervals.dump(""), "", "the current interval is not shown");
         intervals.advance(at(11).now);
         let start = go_time(at(0).now);
@@ -227,7 +285,11 @@ mod tests {
         let mut intervals = Intervals::new(at(0).now);
         let gauge = Name::plain("memberlist.health.score");
         intervals.add(&gauge, Kind::Gauge, 1, 2.0, at(1));
-        assert_eq!(intervals.summary()["Gauges"][0]["Value"], 2.0, "only the current interval exists");
+        assert_eq!(
+            intervals.summary()["Gauges"][0]["Value"],
+            2.0,
+            "only the current interval exists"
+        );
         for value in [1.0, 3.0] {
             intervals.add(&Name::plain("serf.msgs.sent"), Kind::Timer, 1, value, at(2));
         }
@@ -237,10 +299,10 @@ mod tests {
             "Name": "serf-agent.serf.msgs.sent", "Count": 2, "Rate": 0.4, "Sum": 4.0, "Min": 1.0, "Max": 3.0,
             "Mean": 2.0, "Stddev": 2.0_f64.sqrt(), "Labels": {},
         });
-        let score = json!({ "Name": "serf-agent.memberlist.health.score", "Value": 2.0, "Labels": {} });
+        let score =
+            json!({ "Name": "serf-agent.memberlist.health.score", "Value": 2.0, "Labels": {} });
         let start = "2023-11-14 22:13:20 +0000 UTC";
-        let summary =
-            json!({ "Timestamp": start, "Gauges": [score], "Points": [], "Counters": [], "Samples": [sent] });
+        let summary = json!({ "Timestamp": start, "Gauges": [score], "Points": [], "Counters": [], "Samples": [sent] });
         assert_eq!(intervals.summary(), summary);
     }
 
@@ -249,7 +311,13 @@ mod tests {
         let mut intervals = Intervals::new(at(0).now);
         for second in (0..300).step_by(10) {
             intervals.advance(at(second).now);
-            intervals.add(&Name::plain("serf.events"), Kind::Counter, 1, 1.0, at(second));
+            intervals.add(
+                &Name::plain("serf.events"),
+                Kind::Counter,
+                1,
+                1.0,
+                at(second),
+            );
         }
         assert_eq!(intervals.dump("").lines().count(), INTERVALS_MAX - 1);
     }
@@ -258,7 +326,10 @@ mod tests {
     fn times_are_written_as_go_writes_them() {
         let time: Timestamp = "2026-11-21T19:49:05.68484824Z".parse().unwrap();
         let text = go_time(time);
-        assert!(text.contains(":05.68484824 +") || text.contains(":05.68484824 -"), "{text}");
+        assert!(
+            text.contains(":05.68484824 +") || text.contains(":05.68484824 -"),
+            "{text}"
+        );
         assert!(!go_time("2026-11-21T19:49:00Z".parse().unwrap()).contains('.'));
     }
 }

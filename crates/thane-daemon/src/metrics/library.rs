@@ -45,7 +45,14 @@ impl Numbers {
         let tasks = agent.metrics().num_alive_tasks();
         // A node without a store reports an empty one.
         (
-            Self { counters, io, stats, unreachable: unreachable.len(), kv: kv.unwrap_or_default(), tasks },
+            Self {
+                counters,
+                io,
+                stats,
+                unreachable: unreachable.len(),
+                kv: kv.unwrap_or_default(),
+                tasks,
+            },
             measurements,
         )
     }
@@ -71,15 +78,21 @@ impl Reading {
         for (name, count, value) in COUNTERS {
             let values = value(&now.counters).saturating_sub(value(&before.counters));
             let counts = *count;
-            let counts =
-                counts.map_or(values, |count| count(&now.counters).saturating_sub(count(&before.counters)));
+            let counts = counts.map_or(values, |count| {
+                count(&now.counters).saturating_sub(count(&before.counters))
+            });
             if values > 0 {
                 observed.push((name, Kind::Counter, counts.max(1), values as f64));
             }
         }
         let probes = now.counters.probes.saturating_sub(before.counters.probes);
         if now.stats.health_score > 0 && probes > 0 {
-            observed.push(("memberlist.degraded.probe", Kind::Counter, probes, probes as f64));
+            observed.push((
+                "memberlist.degraded.probe",
+                Kind::Counter,
+                probes,
+                probes as f64,
+            ));
         }
         let again = self.readings.is_multiple_of(READINGS_PER_GAUGE);
         for (name, value) in GAUGES {
@@ -105,20 +118,34 @@ type Queue = (&'static str, fn(&Stats) -> usize);
 
 /// Serf's counters: the name, the number of observations if it differs from the value, and the value.
 const COUNTERS: &[(&str, Option<Count>, Count)] = &[
-    ("memberlist.udp.sent", Some(|c| c.packets_sent), |c| c.packet_bytes_sent),
-    ("memberlist.udp.received", Some(|c| c.packets_received), |c| c.packet_bytes_received),
-    ("memberlist.tcp.sent", Some(|c| c.push_pulls), |c| c.stream_bytes_sent),
+    ("memberlist.udp.sent", Some(|c| c.packets_sent), |c| {
+        c.packet_bytes_sent
+    }),
+    (
+        "memberlist.udp.received",
+        Some(|c| c.packets_received),
+        |c| c.packet_bytes_received,
+    ),
+    ("memberlist.tcp.sent", Some(|c| c.push_pulls), |c| {
+        c.stream_bytes_sent
+    }),
     ("memberlist.tcp.accept", None, |c| c.streams_accepted),
     ("memberlist.tcp.connect", None, |c| c.streams_dialed),
     ("memberlist.msg.alive", None, |c| c.alive_accepted),
     ("memberlist.msg.suspect", None, |c| c.suspect_accepted),
     ("memberlist.msg.dead", None, |c| c.dead_accepted),
-    ("memberlist.degraded.timeout", None, |c| c.suspicions_expired_unconfirmed),
+    ("memberlist.degraded.timeout", None, |c| {
+        c.suspicions_expired_unconfirmed
+    }),
     ("serf.member.flap", None, |c| c.member_flaps),
     ("serf.query_acks", None, |c| c.query_acks),
     ("serf.query_responses", None, |c| c.query_responses),
-    ("serf.query_duplicate_acks", None, |c| c.query_acks_duplicate),
-    ("serf.query_duplicate_responses", None, |c| c.query_responses_duplicate),
+    ("serf.query_duplicate_acks", None, |c| {
+        c.query_acks_duplicate
+    }),
+    ("serf.query_duplicate_responses", None, |c| {
+        c.query_responses_duplicate
+    }),
     ("serf.coordinate.rejected", None, |c| c.coordinate_rejected),
     ("serf.coordinate.zero-rtt", None, |c| c.coordinate_zero_rtt),
 ];
@@ -126,9 +153,15 @@ const COUNTERS: &[(&str, Option<Count>, Count)] = &[
 const GAUGES: &[Gauge] = &[
     ("memberlist.health.score", |n| n.stats.health_score.into()),
     // Differs from Serf, which reads this number two bytes too early, in the middle of the message.
-    ("memberlist.size.local", |n| n.stats.local_state_bytes as u64),
-    ("memberlist.node.instances.alive", |n| n.stats.live.saturating_sub(n.stats.suspect) as u64),
-    ("memberlist.node.instances.suspect", |n| n.stats.suspect as u64),
+    ("memberlist.size.local", |n| {
+        n.stats.local_state_bytes as u64
+    }),
+    ("memberlist.node.instances.alive", |n| {
+        n.stats.live.saturating_sub(n.stats.suspect) as u64
+    }),
+    ("memberlist.node.instances.suspect", |n| {
+        n.stats.suspect as u64
+    }),
     ("memberlist.node.instances.dead", |n| n.stats.failed as u64),
     ("memberlist.node.instances.left", |n| n.stats.left as u64),
     ("thane.kv.keys", |n| n.kv.keys),
@@ -177,7 +210,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_reading_takes_one_round_trip_to_the_node() {
-        let node = Node::builder().name("a").bind("127.0.0.1:0").start().await.unwrap();
+        let node = Node::builder()
+            .name("a")
+            .bind("127.0.0.1:0")
+            .start()
+            .await
+            .unwrap();
         let agent = Handle::current();
         let mut reading = pin!(Numbers::read(&node, &agent));
         assert!(
@@ -186,8 +224,9 @@ mod tests {
         );
         // The node handles requests in order, so it has now responded to all earlier ones.
         node.stats().await;
-        let (numbers, _measurements) =
-            reading.now_or_never().expect("all requests were sent at the first poll");
+        let (numbers, _measurements) = reading
+            .now_or_never()
+            .expect("all requests were sent at the first poll");
         assert_eq!(numbers.stats.members, 1);
     }
 }

@@ -30,12 +30,19 @@ pub(super) struct Name {
 
 impl Name {
     pub(super) fn plain(fixed: &'static str) -> Self {
-        Self { host: None, fixed, chosen: None }
+        Self {
+            host: None,
+            fixed,
+            chosen: None,
+        }
     }
 
     /// Returns this name prefixed with a host, as gauges are.
     pub(super) fn under(&self, host: &str) -> Self {
-        Self { host: Some(host.into()), ..self.clone() }
+        Self {
+            host: Some(host.into()),
+            ..self.clone()
+        }
     }
 
     /// Returns the full name as it is kept in memory. (armon/go-metrics: `inmem.go`, flattenKey: no spaces.)
@@ -74,12 +81,19 @@ impl Known {
             Family::Event => (&mut self.events, EVENT_NAMES_MAX),
             Family::Script => (&mut self.scripts, SCRIPTS_MAX),
         };
-        let name = Name { host: None, fixed, chosen: Some(chosen.into()) };
+        let name = Name {
+            host: None,
+            fixed,
+            chosen: Some(chosen.into()),
+        };
         if let Some(known) = known.get(&name) {
             return known.clone();
         }
         if known.len() >= limit || chosen.len() > PART_BYTES_MAX {
-            return Name { chosen: Some(OTHER.into()), ..name };
+            return Name {
+                chosen: Some(OTHER.into()),
+                ..name
+            };
         }
         known.insert(name.clone());
         name

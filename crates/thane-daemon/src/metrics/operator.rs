@@ -5,7 +5,11 @@ use thane::access::Status;
 use super::text::Text;
 
 pub(super) fn write_expiring(text: &mut Text, tokens: usize) {
-    text.gauge("thane_operator_tokens_expiring", "Long-lived tokens that are due for renewal.", tokens);
+    text.gauge(
+        "thane_operator_tokens_expiring",
+        "Long-lived tokens that are due for renewal.",
+        tokens,
+    );
 }
 
 pub(super) fn write(text: &mut Text, status: &Status) {
@@ -20,7 +24,11 @@ pub(super) fn write(text: &mut Text, status: &Status) {
             "Number of policies and tokens at which new ones are rejected.",
             status.grants_max().records,
         ),
-        ("thane_operator_bytes", "Size of the policies and tokens on this agent.", status.grants.bytes),
+        (
+            "thane_operator_bytes",
+            "Size of the policies and tokens on this agent.",
+            status.grants.bytes,
+        ),
         (
             "thane_operator_max_bytes",
             "Size of the policies and tokens at which new ones are rejected.",

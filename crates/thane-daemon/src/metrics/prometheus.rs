@@ -28,11 +28,17 @@ impl Totals {
         if kind == Kind::Gauge {
             return;
         }
-        let Some((shape, _label)) = family(name) else { return };
+        let Some((shape, _label)) = family(name) else {
+            return;
+        };
         let total = self.metrics.entry(name.clone()).or_default();
         match shape.form {
             Form::Counter => total.sum += value,
-            Form::Histogram(scale) => total.histogram.observe(scale.bounds(), value * scale.unit(), count),
+            Form::Histogram(scale) => {
+                total
+                    .histogram
+                    .observe(scale.bounds(), value * scale.unit(), count)
+            }
         }
     }
 }
@@ -79,21 +85,40 @@ impl Scale {
     /// Returns the buckets' upper bounds, in seconds or bytes.
     fn bounds(self) -> &'static [f64] {
         match self {
-            Self::Local => &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.05, 0.25, 1.0],
-            Self::Network => {
-                &[0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.0, 5.0, 10.0]
-            }
+            Self::Local => &[
+                0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.05, 0.25, 1.0,
+            ],
+            Self::Network => &[
+                0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.0, 5.0,
+                10.0,
+            ],
             Self::Script => &[0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0, 60.0, 300.0],
             Self::Message => &[32.0, 64.0, 128.0, 256.0, 512.0, 1_024.0, 1_400.0],
-            Self::State => &[512.0, 2_048.0, 8_192.0, 32_768.0, 131_072.0, 524_288.0, 2_097_152.0],
+            Self::State => &[
+                512.0,
+                2_048.0,
+                8_192.0,
+                32_768.0,
+                131_072.0,
+                524_288.0,
+                2_097_152.0,
+            ],
         }
     }
 }
 
 /// Returns a metric's family and label, or `None` if the library's counters already cover it.
 fn family(name: &Name) -> Option<(Shape, Option<(&'static str, &str)>)> {
-    let counter = |name, help| Shape { name, help, form: Form::Counter };
-    let histogram = |name, scale, help| Shape { name, help, form: Form::Histogram(scale) };
+    let counter = |name, help| Shape {
+        name,
+        help,
+        form: Form::Counter,
+    };
+    let histogram = |name, scale, help| Shape {
+        name,
+        help,
+        form: Form::Histogram(scale),
+    };
     let Some(chosen) = name.chosen.as_deref() else {
         return member_event(name.fixed)
             .map(|event| (MEMBER_EVENTS, Some(("event", event))))
@@ -102,22 +127,33 @@ fn family(name: &Name) -> Option<(Shape, Option<(&'static str, &str)>)> {
     Some(match name.fixed {
         "agent.invoke" => {
             let help = "Run time of handler scripts.";
-            (histogram("thane_handler_seconds", Scale::Script, help), Some(("script", chosen)))
+            (
+                histogram("thane_handler_seconds", Scale::Script, help),
+                Some(("script", chosen)),
+            )
         }
         "agent.handler.dropped" => {
             let help = "Events dropped because a handler's queue was full.";
-            (counter("thane_handler_events_dropped_total", help), Some(("script", chosen)))
+            (
+                counter("thane_handler_events_dropped_total", help),
+                Some(("script", chosen)),
+            )
         }
         "agent.handler.killed" => {
             let help = "Handler scripts killed because they exceeded their timeout.";
-            (counter("thane_handler_kills_total", help), Some(("script", chosen)))
+            (
+                counter("thane_handler_kills_total", help),
+                Some(("script", chosen)),
+            )
         }
-        "serf.events" => {
-            (counter("thane_user_events_total", "User events delivered, by name."), Some(("name", chosen)))
-        }
-        "serf.queries" => {
-            (counter("thane_queries_total", "Queries delivered, by name."), Some(("name", chosen)))
-        }
+        "serf.events" => (
+            counter("thane_user_events_total", "User events delivered, by name."),
+            Some(("name", chosen)),
+        ),
+        "serf.queries" => (
+            counter("thane_queries_total", "Queries delivered, by name."),
+            Some(("name", chosen)),
+        ),
         _ => return None,
     })
 }
@@ -140,8 +176,16 @@ fn member_event(fixed: &str) -> Option<&'static str> {
 
 fn unlabelled(fixed: &str) -> Option<Shape> {
     let (name, form, help) = match fixed {
-        "agent.ipc.accept" => ("thane_rpc_clients_total", Form::Counter, "RPC clients accepted."),
-        "agent.ipc.command" => ("thane_rpc_commands_total", Form::Counter, "RPC commands received."),
+        "agent.ipc.accept" => (
+            "thane_rpc_clients_total",
+            Form::Counter,
+            "RPC clients accepted.",
+        ),
+        "agent.ipc.command" => (
+            "thane_rpc_commands_total",
+            Form::Counter,
+            "RPC commands received.",
+        ),
         "memberlist.gossip" => (
             "thane_gossip_round_seconds",
             Form::Histogram(Scale::Local),
@@ -154,7 +198,11 @@ fn unlabelled(fixed: &str) -> Option<Shape> {
         ),
         "memberlist.pushPullNode" => {
             let help = "Duration of a state exchange (push/pull), including the connection setup.";
-            ("thane_state_exchange_seconds", Form::Histogram(Scale::Network), help)
+            (
+                "thane_state_exchange_seconds",
+                Form::Histogram(Scale::Network),
+                help,
+            )
         }
         "memberlist.size.remote" => (
             "thane_remote_state_bytes",
@@ -163,15 +211,27 @@ fn unlabelled(fixed: &str) -> Option<Shape> {
         ),
         "serf.msgs.sent" => {
             let help = "Size of the intents, events and queries gossiped, counted once per packet.";
-            ("thane_message_sent_bytes", Form::Histogram(Scale::Message), help)
+            (
+                "thane_message_sent_bytes",
+                Form::Histogram(Scale::Message),
+                help,
+            )
         }
         "serf.msgs.received" => {
             let help = "Size of the intents, events, queries and query responses received.";
-            ("thane_message_received_bytes", Form::Histogram(Scale::Message), help)
+            (
+                "thane_message_received_bytes",
+                Form::Histogram(Scale::Message),
+                help,
+            )
         }
         "serf.coordinate.adjustment-ms" => {
             let help = "Distance by which a probe moved this node's network coordinate.";
-            ("thane_coordinate_moved_seconds", Form::Histogram(Scale::Network), help)
+            (
+                "thane_coordinate_moved_seconds",
+                Form::Histogram(Scale::Network),
+                help,
+            )
         }
         "serf.snapshot.appendLine" => (
             "thane_snapshot_append_seconds",
@@ -190,7 +250,12 @@ fn unlabelled(fixed: &str) -> Option<Shape> {
 
 /// Renders all metrics. `missed` is the number of measurements that the library dropped, and `dropped` is the number of
 /// metrics that each sink lost.
-pub(super) fn text(totals: &Totals, reading: &Reading, missed: u64, dropped: &[(&str, u64)]) -> String {
+pub(super) fn text(
+    totals: &Totals,
+    reading: &Reading,
+    missed: u64,
+    dropped: &[(&str, u64)],
+) -> String {
     let mut text = Text::default();
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     text.family(
@@ -206,8 +271,16 @@ pub(super) fn text(totals: &Totals, reading: &Reading, missed: u64, dropped: &[(
     }
     let io = reading.last.io;
     for (name, value, help) in [
-        ("packets_unsent", io.packets_unsent, "Packets dropped because the socket's send buffer was full."),
-        ("send_errors", io.send_errors, "Packets that the operating system refused to send."),
+        (
+            "packets_unsent",
+            io.packets_unsent,
+            "Packets dropped because the socket's send buffer was full.",
+        ),
+        (
+            "send_errors",
+            io.send_errors,
+            "Packets that the operating system refused to send.",
+        ),
         (
             "receive_errors",
             io.receive_errors,
@@ -228,7 +301,11 @@ pub(super) fn text(totals: &Totals, reading: &Reading, missed: u64, dropped: &[(
             io.snapshot_records_lost,
             "Records not appended to the member snapshot because the disk was slow. The file is rewritten afterward.",
         ),
-        ("events_missed", io.events_missed, "Events dropped because a subscriber did not keep up."),
+        (
+            "events_missed",
+            io.events_missed,
+            "Events dropped because a subscriber did not keep up.",
+        ),
         (
             "inputs_unrecorded",
             io.inputs_unrecorded,
@@ -239,8 +316,12 @@ pub(super) fn text(totals: &Totals, reading: &Reading, missed: u64, dropped: &[(
     }
     let help = "Histogram observations dropped because too many arrived within one second.";
     text.counter("thane_measurements_lost_total", help, missed);
-    let labels: Vec<[(&str, &str); 1]> = dropped.iter().map(|(sink, _)| [("sink", *sink)]).collect();
-    let lost = labels.iter().zip(dropped).map(|(label, (_, count))| (&label[..], *count));
+    let labels: Vec<[(&str, &str); 1]> =
+        dropped.iter().map(|(sink, _)| [("sink", *sink)]).collect();
+    let lost = labels
+        .iter()
+        .zip(dropped)
+        .map(|(label, (_, count))| (&label[..], *count));
     text.family(
         "thane_metrics_lost_total",
         "counter",
@@ -252,7 +333,11 @@ pub(super) fn text(totals: &Totals, reading: &Reading, missed: u64, dropped: &[(
 
 fn stats(text: &mut Text, reading: &Reading) {
     let stats = &reading.last.stats;
-    let members = [("alive", stats.live), ("failed", stats.failed), ("left", stats.left)];
+    let members = [
+        ("alive", stats.live),
+        ("failed", stats.failed),
+        ("left", stats.left),
+    ];
     text.labelled(
         "thane_members",
         "Known members by status. Suspect members count as alive.",
@@ -262,8 +347,13 @@ fn stats(text: &mut Text, reading: &Reading) {
     let suspects = "Members that are suspected of having failed.";
     text.gauge("thane_suspects", suspects, stats.suspect);
     let unreachable = "Members that are marked as unreachable. They also count as alive.";
-    text.gauge("thane_unreachable_members", unreachable, reading.last.unreachable);
-    let state = "Size of the state that this node sent in its last state exchange, or 0 before the first.";
+    text.gauge(
+        "thane_unreachable_members",
+        unreachable,
+        reading.last.unreachable,
+    );
+    let state =
+        "Size of the state that this node sent in its last state exchange, or 0 before the first.";
     text.gauge("thane_local_state_bytes", state, stats.local_state_bytes);
     let queues = [
         ("membership", stats.membership_queue),
@@ -271,15 +361,32 @@ fn stats(text: &mut Text, reading: &Reading) {
         ("event", stats.event_queue),
         ("query", stats.query_queue),
     ];
-    text.labelled("thane_queue_depth", "Messages waiting to be gossiped.", "queue", &queues);
-    let clocks = [("member", stats.member_time), ("event", stats.event_time), ("query", stats.query_time)];
-    text.labelled("thane_lamport_time", "Current value of each Lamport clock.", "clock", &clocks);
+    text.labelled(
+        "thane_queue_depth",
+        "Messages waiting to be gossiped.",
+        "queue",
+        &queues,
+    );
+    let clocks = [
+        ("member", stats.member_time),
+        ("event", stats.event_time),
+        ("query", stats.query_time),
+    ];
+    text.labelled(
+        "thane_lamport_time",
+        "Current value of each Lamport clock.",
+        "clock",
+        &clocks,
+    );
     let health = "Lifeguard's local health score. 0 is healthy, and higher values mean that this node is missing responses.";
     text.gauge("thane_health_score", health, stats.health_score);
-    let encrypted =
-        "1 if this node encrypts its outgoing gossip, with a gossip key or identities, otherwise 0.";
+    let encrypted = "1 if this node encrypts its outgoing gossip, with a gossip key or identities, otherwise 0.";
     text.gauge("thane_encrypted", encrypted, u8::from(stats.encrypted));
-    text.gauge("thane_tasks", "Live tasks in the agent's async runtime.", reading.last.tasks);
+    text.gauge(
+        "thane_tasks",
+        "Live tasks in the agent's async runtime.",
+        reading.last.tasks,
+    );
 }
 
 /// A metric of a family, with its labels.
@@ -290,7 +397,10 @@ fn agent(text: &mut Text, totals: &Totals) {
     let mut families: BTreeMap<Shape, Vec<Labelled<'_>>> = BTreeMap::new();
     for (name, total) in &totals.metrics {
         if let Some((shape, label)) = family(name) {
-            families.entry(shape).or_default().push((label.into_iter().collect(), total));
+            families
+                .entry(shape)
+                .or_default()
+                .push((label.into_iter().collect(), total));
         }
     }
     for (shape, metrics) in families {

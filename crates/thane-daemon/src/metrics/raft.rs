@@ -48,25 +48,43 @@ impl Group {
     pub(super) fn new(group: u32, own: &str, status: Option<VoterStatus>) -> Self {
         let label = group.to_string();
         let Some(status) = status.filter(|status| status.problem.is_none()) else {
-            return Self { label, role: Role::Stopped, status: VoterStatus::default() };
+            return Self {
+                label,
+                role: Role::Stopped,
+                status: VoterStatus::default(),
+            };
         };
         let role = match status.leader.as_deref() {
             Some(leader) if leader != own => Role::Follower,
             Some(_) if failure_tolerance(&status).is_some() => Role::Leader,
             _ => Role::Leaderless,
         };
-        Self { label, role, status }
+        Self {
+            label,
+            role,
+            status,
+        }
     }
 }
 
 /// The number of additional voters that may fail, or `None` if the reachable voters are not a quorum.
 fn failure_tolerance(status: &VoterStatus) -> Option<usize> {
     let voters = || distinct_voters(&status.voters).filter(|voter| voter.has_vote);
-    voters().filter(|voter| voter.is_reached).count().checked_sub(voters().count() / 2 + 1)
+    voters()
+        .filter(|voter| voter.is_reached)
+        .count()
+        .checked_sub(voters().count() / 2 + 1)
 }
 
 async fn own_status(node: &Node, group: u32) -> Option<VoterStatus> {
-    let response = node.call(node.name(), service(group), Question::Status.encode(), STATUS_TIMEOUT).await;
+    let response = node
+        .call(
+            node.name(),
+            service(group),
+            Question::Status.encode(),
+            STATUS_TIMEOUT,
+        )
+        .await;
     match Answer::decode(&response.ok()?) {
         Ok(Answer::Status(status)) => Some(*status),
         _ => None,
@@ -77,14 +95,31 @@ impl Raft {
     /// Returns `None` if the cluster has no voters, and none are configured.
     pub(super) async fn read(node: &Node) -> Option<Self> {
         let Some(card) = node.authority().await.ok()? else {
-            return node.missing_authority().await.map(|_| Self { voters: 0, alive: 0, groups: Vec::new() });
+            return node.missing_authority().await.map(|_| Self {
+                voters: 0,
+                alive: 0,
+                groups: Vec::new(),
+            });
         };
         let members = join_all(card.voters.iter().map(|name| node.member(name))).await;
         let is_alive = |state| matches!(state, State::Alive | State::Suspect);
-        let alive = members.iter().flatten().filter(|member| is_alive(member.state)).count();
-        let own_groups = if card.voters.iter().any(|name| name == node.name()) { card.groups } else { 0 };
-        let read = |group| async move { Group::new(group, node.name(), own_status(node, group).await) };
-        Some(Self { voters: card.voters.len(), alive, groups: join_all((0..own_groups).map(read)).await })
+        let alive = members
+            .iter()
+            .flatten()
+            .filter(|member| is_alive(member.state))
+            .count();
+        let own_groups = if card.voters.iter().any(|name| name == node.name()) {
+            card.groups
+        } else {
+            0
+        };
+        let read =
+            |group| async move { Group::new(group, node.name(), own_status(node, group).await) };
+        Some(Self {
+            voters: card.voters.len(),
+            alive,
+            groups: join_all((0..own_groups).map(read)).await,
+        })
     }
 
     pub(super) fn write(&self, text: &mut Text) {
@@ -93,19 +128,33 @@ impl Raft {
         let help = "Raft voters that this agent's failure detector considers alive.";
         text.gauge("thane_raft_voters_alive", help, self.alive);
         let help = "1 if this agent is a Raft voter, otherwise 0.";
-        text.gauge("thane_raft_is_voter", help, u8::from(!self.groups.is_empty()));
+        text.gauge(
+            "thane_raft_is_voter",
+            help,
+            u8::from(!self.groups.is_empty()),
+        );
         for (name, help, value) in GROUP_GAUGES {
-            let samples =
-                self.groups.iter().filter_map(|group| Some(([("group", &*group.label)], value(group)?)));
+            let samples = self
+                .groups
+                .iter()
+                .filter_map(|group| Some(([("group", &*group.label)], value(group)?)));
             text.family(name, "gauge", help, samples);
         }
         // Only a leader contacts every voter, so the other voters cannot report these.
-        let leading = || self.groups.iter().filter(|group| group.role == Role::Leader);
+        let leading = || {
+            self.groups
+                .iter()
+                .filter(|group| group.role == Role::Leader)
+        };
         for (name, help, value) in PEER_GAUGES {
-            let peers = leading()
-                .flat_map(|group| distinct_voters(&group.status.voters).map(move |voter| (group, voter)));
+            let peers = leading().flat_map(|group| {
+                distinct_voters(&group.status.voters).map(move |voter| (group, voter))
+            });
             let samples = peers.filter_map(|(group, voter)| {
-                Some(([("group", &*group.label), ("voter", &*voter.name)], value(voter)?))
+                Some((
+                    [("group", &*group.label), ("voter", &*voter.name)],
+                    value(voter)?,
+                ))
             });
             text.family(name, "gauge", help, samples);
         }
@@ -121,11 +170,23 @@ fn write_disk(text: &mut Text, status: &VoterStatus) {
     let (used, free) = status.disk;
     let seconds = |micros| Duration::from_micros(micros).as_secs_f64();
     let help = "Median duration of a synced write to the Raft log in the last minute.";
-    text.gauge("thane_raft_disk_write_median_seconds", help, seconds(median));
+    text.gauge(
+        "thane_raft_disk_write_median_seconds",
+        help,
+        seconds(median),
+    );
     let help = "Longest duration of a synced write to the Raft log in the last minute.";
     text.gauge("thane_raft_disk_write_max_seconds", help, seconds(slowest));
-    text.gauge("thane_raft_disk_used_bytes", "Size of this voter's Raft files.", used);
-    text.gauge("thane_raft_disk_free_bytes", "Free space on the file system that holds the Raft log.", free);
+    text.gauge(
+        "thane_raft_disk_used_bytes",
+        "Size of this voter's Raft files.",
+        used,
+    );
+    text.gauge(
+        "thane_raft_disk_free_bytes",
+        "Free space on the file system that holds the Raft log.",
+        free,
+    );
 }
 
 /// A name, a help text, and the value if it is known.
@@ -151,15 +212,21 @@ const GROUP_GAUGES: [Gauge<Group>; 6] = [
         "thane_raft_failure_tolerance",
         "Additional voters that can fail without loss of the quorum. Only the leader reports it.",
         |group| {
-            failure_tolerance(&group.status).filter(|_| group.role == Role::Leader).map(|count| count as u64)
+            failure_tolerance(&group.status)
+                .filter(|_| group.role == Role::Leader)
+                .map(|count| count as u64)
         },
     ),
-    ("thane_raft_term", "Current Raft term. It rises with every election.", |group| {
-        (group.role != Role::Stopped).then_some(group.status.term)
-    }),
-    ("thane_raft_applied_index", "Index of the last Raft log entry that this voter has applied.", |group| {
-        (group.role != Role::Stopped).then_some(group.status.decided)
-    }),
+    (
+        "thane_raft_term",
+        "Current Raft term. It rises with every election.",
+        |group| (group.role != Role::Stopped).then_some(group.status.term),
+    ),
+    (
+        "thane_raft_applied_index",
+        "Index of the last Raft log entry that this voter has applied.",
+        |group| (group.role != Role::Stopped).then_some(group.status.decided),
+    ),
 ];
 
 const PEER_GAUGES: [Gauge<Voter>; 2] = [
@@ -187,46 +254,101 @@ mod tests {
             behind: Some(7),
         };
         let voters = ["a", "b", "c", "learner"].map(voter).to_vec();
-        VoterStatus { leader: leader.map(str::to_owned), voters, ..VoterStatus::default() }
+        VoterStatus {
+            leader: leader.map(str::to_owned),
+            voters,
+            ..VoterStatus::default()
+        }
     }
 
     fn scrape(status: Option<VoterStatus>) -> String {
         let mut text = Text::default();
-        Raft { voters: 3, alive: 3, groups: vec![Group::new(0, "a", status)] }.write(&mut text);
+        Raft {
+            voters: 3,
+            alive: 3,
+            groups: vec![Group::new(0, "a", status)],
+        }
+        .write(&mut text);
         text.into_string()
     }
 
     #[test]
     fn only_a_leader_with_a_quorum_counts_as_a_leader() {
-        let full_disk =
-            VoterStatus { problem: Some("the disk is full".to_owned()), ..VoterStatus::default() };
+        let full_disk = VoterStatus {
+            problem: Some("the disk is full".to_owned()),
+            ..VoterStatus::default()
+        };
         for (case, status, expected) in [
-            ("healthy", Some(status(Some("a"), &["a", "b", "c"])), [Some(1), Some(1), Some(1), Some(1)]),
-            ("degraded", Some(status(Some("a"), &["a", "b"])), [Some(1), Some(1), Some(1), Some(0)]),
-            ("cut off", Some(status(Some("a"), &["a", "learner"])), [Some(1), Some(0), Some(0), None]),
-            ("follower", Some(status(Some("b"), &["a"])), [Some(1), Some(1), Some(0), None]),
-            ("candidate", Some(status(None, &["a", "b"])), [Some(1), Some(0), Some(0), None]),
-            ("full disk", Some(full_disk), [Some(0), Some(0), Some(0), None]),
+            (
+                "healthy",
+                Some(status(Some("a"), &["a", "b", "c"])),
+                [Some(1), Some(1), Some(1), Some(1)],
+            ),
+            (
+                "degraded",
+                Some(status(Some("a"), &["a", "b"])),
+                [Some(1), Some(1), Some(1), Some(0)],
+            ),
+            (
+                "cut off",
+                Some(status(Some("a"), &["a", "learner"])),
+                [Some(1), Some(0), Some(0), None],
+            ),
+            (
+                "follower",
+                Some(status(Some("b"), &["a"])),
+                [Some(1), Some(1), Some(0), None],
+            ),
+            (
+                "candidate",
+                Some(status(None, &["a", "b"])),
+                [Some(1), Some(0), Some(0), None],
+            ),
+            (
+                "full disk",
+                Some(full_disk),
+                [Some(0), Some(0), Some(0), None],
+            ),
             ("hung", None, [Some(0), Some(0), Some(0), None]),
         ] {
             let text = scrape(status);
-            let values = ["participating", "has_leader", "is_leader", "failure_tolerance"].map(|name| {
+            let values = [
+                "participating",
+                "has_leader",
+                "is_leader",
+                "failure_tolerance",
+            ]
+            .map(|name| {
                 let series = format!("thane_raft_{name}{{group=\"0\"}} ");
-                text.lines().find_map(|line| line.strip_prefix(&series)?.parse::<u64>().ok())
+                text.lines()
+                    .find_map(|line| line.strip_prefix(&series)?.parse::<u64>().ok())
             });
             assert_eq!(values, expected, "{case}:\n{text}");
-            assert_eq!(text.contains("replication_lag"), expected[2] == Some(1), "{case}:\n{text}");
+            assert_eq!(
+                text.contains("replication_lag"),
+                expected[2] == Some(1),
+                "{case}:\n{text}"
+            );
         }
     }
 
     #[test]
     fn a_voter_with_two_disks_has_one_series() {
         let mut status = status(Some("a"), &["a", "b"]);
-        status
-            .voters
-            .insert(3, Voter { name: "c".to_owned(), has_vote: false, is_reached: true, behind: Some(9) });
+        status.voters.insert(
+            3,
+            Voter {
+                name: "c".to_owned(),
+                has_vote: false,
+                is_reached: true,
+                behind: Some(9),
+            },
+        );
         let text = scrape(Some(status));
-        let series: Vec<_> = text.lines().filter(|line| line.contains("voter=\"c\"")).collect();
+        let series: Vec<_> = text
+            .lines()
+            .filter(|line| line.contains("voter=\"c\""))
+            .collect();
         assert_eq!(
             series,
             [

@@ -87,7 +87,10 @@ impl Drop for InFlight {
     fn drop(&mut self) {
         let mut totals = lock(&self.requests.0);
         totals.in_flight -= 1;
-        *totals.counts.entry((self.route, self.method, self.status)).or_default() += 1;
+        *totals
+            .counts
+            .entry((self.route, self.method, self.status))
+            .or_default() += 1;
         if let Some(started) = self.started {
             totals.durations.entry(self.route).or_default().observe(
                 &BOUNDS,
@@ -104,7 +107,10 @@ impl Observer for HttpRequests {
         let request = InFlight {
             requests: self.clone(),
             route: route(uri.path()),
-            method: METHODS.into_iter().find(|known| *known == method.as_str()).unwrap_or(OTHER),
+            method: METHODS
+                .into_iter()
+                .find(|known| *known == method.as_str())
+                .unwrap_or(OTHER),
             started: (!is_blocking(uri)).then(Instant::now),
             status: CLIENT_CLOSED,
         };
@@ -121,21 +127,46 @@ impl HttpRequests {
         let totals = lock(&self.0);
         let help = "HTTP requests that are waiting for a response, including blocking queries.";
         text.gauge("thane_http_requests_in_flight", help, totals.in_flight);
-        let codes: Vec<String> = totals.counts.keys().map(|(.., status)| status.to_string()).collect();
-        let counts = totals.counts.iter().zip(&codes).map(|((&(route, method, _), count), code)| {
-            ([("route", route), ("method", method), ("code", code.as_str())], count)
+        let codes: Vec<String> = totals
+            .counts
+            .keys()
+            .map(|(.., status)| status.to_string())
+            .collect();
+        let counts =
+            totals
+                .counts
+                .iter()
+                .zip(&codes)
+                .map(|((&(route, method, _), count), code)| {
+                    (
+                        [
+                            ("route", route),
+                            ("method", method),
+                            ("code", code.as_str()),
+                        ],
+                        count,
+                    )
+                });
+        let help = "Completed HTTP requests. Code 499 means that the client disconnected before the response.";
+        text.family("thane_http_requests_total", "counter", help, counts);
+        let refusals = Refusal::ALL.iter().map(|refusal| {
+            (
+                [("reason", refusal.name())],
+                totals.refusals.get(refusal).unwrap_or(&0),
+            )
         });
         let help =
-            "Completed HTTP requests. Code 499 means that the client disconnected before the response.";
-        text.family("thane_http_requests_total", "counter", help, counts);
-        let refusals = Refusal::ALL
-            .iter()
-            .map(|refusal| ([("reason", refusal.name())], totals.refusals.get(refusal).unwrap_or(&0)));
-        let help = "HTTP connections that the agent closed because of a connection limit or a timeout.";
-        text.family("thane_http_connections_refused_total", "counter", help, refusals);
+            "HTTP connections that the agent closed because of a connection limit or a timeout.";
+        text.family(
+            "thane_http_connections_refused_total",
+            "counter",
+            help,
+            refusals,
+        );
         let name = "thane_http_request_seconds";
         if !totals.durations.is_empty() {
-            let help = "Time until the response to an HTTP request starts. Blocking queries are excluded.";
+            let help =
+                "Time until the response to an HTTP request starts. Blocking queries are excluded.";
             text.heading(name, "histogram", help);
         }
         for (route, histogram) in &totals.durations {
@@ -145,22 +176,32 @@ impl HttpRequests {
 }
 
 fn route(path: &str) -> &'static str {
-    let contains =
-        |route: &&str| path.strip_prefix(route).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+    let contains = |route: &&str| {
+        path.strip_prefix(route)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
     ROUTES.into_iter().find(contains).unwrap_or(OTHER)
 }
 
 /// Returns whether the client asked to wait for a change or for a lock. Such a duration says nothing about the agent's speed.
 fn is_blocking(uri: &Uri) -> bool {
-    let mut names = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
+    let mut names = uri
+        .query()
+        .unwrap_or_default()
+        .split('&')
+        .filter_map(|pair| pair.split_once('='));
     names.any(|(name, _)| matches!(name, "index" | "hash" | "wait"))
 }
 
 pub(super) fn write_dns(text: &mut Text, counts: &RequestCounts) {
-    let samples = counts
-        .iter()
-        .map(|count| ([("transport", count.transport), ("code", count.outcome)], count.requests));
-    let help = "DNS requests by response code. Requests that got no response have the code dropped.";
+    let samples = counts.iter().map(|count| {
+        (
+            [("transport", count.transport), ("code", count.outcome)],
+            count.requests,
+        )
+    });
+    let help =
+        "DNS requests by response code. Requests that got no response have the code dropped.";
     text.family("thane_dns_requests_total", "counter", help, samples);
 }
 
@@ -175,7 +216,10 @@ mod tests {
     fn samples(requests: &HttpRequests, name: &str) -> Vec<String> {
         let mut text = Text::default();
         requests.write(&mut text);
-        text.into_string().lines().filter_map(|line| Some(line.strip_prefix(name)?.to_owned())).collect()
+        text.into_string()
+            .lines()
+            .filter_map(|line| Some(line.strip_prefix(name)?.to_owned()))
+            .collect()
     }
 
     #[test]
@@ -184,7 +228,11 @@ mod tests {
         for number in 0..100 {
             begin(&requests, "GET", &format!("/v1/kv/key-{number}"))(StatusCode::OK);
             begin(&requests, "GET", &format!("/v1/thane/route-{number}"))(StatusCode::NOT_FOUND);
-            begin(&requests, &format!("VERB{number}"), &format!("/v1/kv{number}"))(StatusCode::NOT_FOUND);
+            begin(
+                &requests,
+                &format!("VERB{number}"),
+                &format!("/v1/kv{number}"),
+            )(StatusCode::NOT_FOUND);
         }
         assert_eq!(
             samples(&requests, "thane_http_requests_total"),
@@ -208,6 +256,9 @@ mod tests {
             samples(&requests, "thane_http_requests_total")[0],
             r#"{route="/v1/health",method="GET",code="499"} 1"#
         );
-        assert_eq!(samples(&requests, "thane_http_request_seconds_count"), [r#"{route="/v1/kv"} 1"#]);
+        assert_eq!(
+            samples(&requests, "thane_http_request_seconds_count"),
+            [r#"{route="/v1/kv"} 1"#]
+        );
     }
 }

@@ -41,12 +41,18 @@ impl Metrics {
 
     /// Includes the refused requests in every later scrape.
     pub(crate) fn report_access(&self, authorizer: &Authorizer) {
-        self.shared.sources.authorizer.get_or_init(|| authorizer.clone());
+        self.shared
+            .sources
+            .authorizer
+            .get_or_init(|| authorizer.clone());
     }
 
     /// Includes the states of health checks, and the DNS server's requests, in every later scrape.
     pub(crate) fn report_services(&self, registry: &Registry, dns: Option<RequestCounts>) {
-        self.shared.sources.registry.get_or_init(|| registry.clone());
+        self.shared
+            .sources
+            .registry
+            .get_or_init(|| registry.clone());
         if let Some(dns) = dns {
             self.shared.sources.dns.get_or_init(|| dns);
         }
@@ -59,12 +65,25 @@ impl Metrics {
 
     /// Returns the observer that counts the HTTP server's requests.
     pub(crate) fn http_observer(&self) -> Arc<dyn Observer> {
-        Arc::new(self.shared.sources.http.get_or_init(HttpRequests::default).clone())
+        Arc::new(
+            self.shared
+                .sources
+                .http
+                .get_or_init(HttpRequests::default)
+                .clone(),
+        )
     }
 
     /// Returns all metrics in Prometheus' format.
     pub(super) async fn scrape(&self) -> String {
-        let Sources { node, authorizer, registry, dns, http, tls } = &self.shared.sources;
+        let Sources {
+            node,
+            authorizer,
+            registry,
+            dns,
+            http,
+            tls,
+        } = &self.shared.sources;
         let mut text = Text::default();
         if let Some(node) = node.get() {
             let (raft, replicas) = tokio::join!(Raft::read(node), Replicas::read(node));
@@ -83,7 +102,11 @@ impl Metrics {
             if let Some(identities) = node.identities()
                 && let Ok(report) = identities.report().await
             {
-                identity::write(&mut text, &identity::State::of(&report), &identities.counters().await);
+                identity::write(
+                    &mut text,
+                    &identity::State::of(&report),
+                    &identities.counters().await,
+                );
             }
             if node.cells().own().is_some() {
                 write_links(&mut text, &node.cells().links().await);
@@ -93,7 +116,11 @@ impl Metrics {
             write_access(&mut text, authorizer);
         }
         if let Some(registry) = registry.get() {
-            let states: Vec<Health> = registry.checks().iter().map(|own| own.check.health).collect();
+            let states: Vec<Health> = registry
+                .checks()
+                .iter()
+                .map(|own| own.check.health)
+                .collect();
             write_checks(&mut text, &states, registry.counters());
         }
         if let Some(node) = registry.get().and(node.get()) {
@@ -116,23 +143,41 @@ impl Metrics {
 
 /// Round trips have no series per cell, since every member of a large fleet would then export hundreds.
 pub(super) fn write_links(text: &mut Text, links: &Links) {
-    let help =
-        "Open links to and from other cells, including links between a gateway and its cell's members.";
-    text.labelled("thane_cell_links", help, "direction", &[("out", links.outgoing), ("in", links.incoming)]);
-    let help =
-        "Calls between cells in progress, including blocking queries. A gateway counts a relayed call twice.";
+    let help = "Open links to and from other cells, including links between a gateway and its cell's members.";
+    text.labelled(
+        "thane_cell_links",
+        help,
+        "direction",
+        &[("out", links.outgoing), ("in", links.incoming)],
+    );
+    let help = "Calls between cells in progress, including blocking queries. A gateway counts a relayed call twice.";
     let calls = [("out", links.calls_outgoing), ("in", links.calls_incoming)];
     text.labelled("thane_cell_calls_in_progress", help, "direction", &calls);
-    let longest = links.distances.values().map(|distance| distance.round_trip).max().unwrap_or_default();
-    let help =
-        "Longest smoothed round-trip time to a cell that this agent has called, or 0 if there is none.";
-    text.gauge("thane_cell_round_trip_max_seconds", help, longest.as_secs_f64());
+    let longest = links
+        .distances
+        .values()
+        .map(|distance| distance.round_trip)
+        .max()
+        .unwrap_or_default();
+    let help = "Longest smoothed round-trip time to a cell that this agent has called, or 0 if there is none.";
+    text.gauge(
+        "thane_cell_round_trip_max_seconds",
+        help,
+        longest.as_secs_f64(),
+    );
 }
 
 pub(super) fn write_certificate(text: &mut Text, validity: &Range<SystemTime>) {
-    let end = validity.end.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let end = validity
+        .end
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
     let help = "When the HTTPS certificate expires, in seconds since 1970.";
-    text.gauge("thane_http_certificate_expiry_timestamp_seconds", help, end.as_secs());
+    text.gauge(
+        "thane_http_certificate_expiry_timestamp_seconds",
+        help,
+        end.as_secs(),
+    );
     let help = "1 if the HTTPS certificate has expired or is due for renewal, otherwise 0.";
     text.gauge(
         "thane_http_certificate_expiring",
@@ -148,7 +193,10 @@ pub(super) fn write_disk(text: &mut Text, latest: std::time::Duration) {
 
 pub(super) fn write_access(text: &mut Text, authorizer: &Authorizer) {
     let refusals = authorizer.refusals();
-    let counts = [("unauthenticated", refusals.unauthenticated), ("denied", refusals.denied)];
+    let counts = [
+        ("unauthenticated", refusals.unauthenticated),
+        ("denied", refusals.denied),
+    ];
     let help = "Requests that were refused, by reason: the token was missing or invalid, or its rules denied the request.";
     text.family(
         "thane_access_refusals_total",
@@ -156,19 +204,28 @@ pub(super) fn write_access(text: &mut Text, authorizer: &Authorizer) {
         help,
         counts.map(|(reason, count)| ([("reason", reason)], count)),
     );
-    let help = "Lines that are missing from the audit log, because its disk was too slow or failed.";
+    let help =
+        "Lines that are missing from the audit log, because its disk was too slow or failed.";
     text.counter("thane_audit_lines_dropped_total", help, AUDIT_LINES.total());
 }
 
 /// Clients choose the names of checks and services, so they are not labels.
 pub(super) fn write_checks(text: &mut Text, states: &[Health], counters: Counters) {
-    let counts = [Health::Passing, Health::Warning, Health::Critical]
-        .map(|state| (state.as_str(), states.iter().filter(|found| **found == state).count()));
-    let help =
-        "Health checks registered on this agent, by state. Maintenance mode counts as a critical check.";
+    let counts = [Health::Passing, Health::Warning, Health::Critical].map(|state| {
+        (
+            state.as_str(),
+            states.iter().filter(|found| **found == state).count(),
+        )
+    });
+    let help = "Health checks registered on this agent, by state. Maintenance mode counts as a critical check.";
     text.labelled("thane_health_checks", help, "state", &counts);
-    let help = "Probes that the agent could not run, for example because it had no free file descriptor.";
-    text.counter("thane_health_probes_not_run_total", help, counters.probes_not_run);
+    let help =
+        "Probes that the agent could not run, for example because it had no free file descriptor.";
+    text.counter(
+        "thane_health_probes_not_run_total",
+        help,
+        counters.probes_not_run,
+    );
     let help = "Changes that were announced with shortened check outputs, because the full outputs exceeded a limit.";
     text.counter("thane_health_outputs_cut_total", help, counters.outputs_cut);
 }

@@ -45,7 +45,9 @@ pub(super) async fn run(
     let mut notices = NoticeLimit::default();
     let mut known = Vec::new();
     loop {
-        let Err(error) = send_all(kind, &address, &mut known, &mut samples, &dropped).await else { return };
+        let Err(error) = send_all(kind, &address, &mut known, &mut samples, &dropped).await else {
+            return;
+        };
         if notices.is_due(Instant::now().into_std()) {
             let lost = dropped.load(Ordering::Relaxed);
             warn!(
@@ -86,16 +88,22 @@ async fn send_all(
     let mut buffer = Buffer::default();
     loop {
         let next = match buffer.since {
-            Some(since) => timeout_at(since + FLUSH_INTERVAL, samples.recv()).await.ok(),
+            Some(since) => timeout_at(since + FLUSH_INTERVAL, samples.recv())
+                .await
+                .ok(),
             None => Some(samples.recv().await),
         };
         let line = match &next {
             Some(Some(sample)) => Some(line(sample)),
             _ => None,
         };
-        let fits = line.as_ref().is_some_and(|line| buffer.text.len() + line.len() <= link.bytes_max());
+        let fits = line
+            .as_ref()
+            .is_some_and(|line| buffer.text.len() + line.len() <= link.bytes_max());
         if !fits && !buffer.text.is_empty() {
-            let sent = timeout(IO_TIMEOUT, link.send(buffer.text.as_bytes())).await.map_err(io::Error::from);
+            let sent = timeout(IO_TIMEOUT, link.send(buffer.text.as_bytes()))
+                .await
+                .map_err(io::Error::from);
             if let Err(error) = sent.and_then(|sent| sent) {
                 dropped.fetch_add(buffer.lines + u64::from(line.is_some()), Ordering::Relaxed);
                 return Err(error);
@@ -114,7 +122,11 @@ async fn send_all(
 /// the background, and the next attempt waits for that same lookup.
 async fn look_up(address: &str, known: &mut Vec<SocketAddr>) -> io::Result<()> {
     let (host, port) = hostport::split_target(address).map_err(io::Error::other)?;
-    let time_limit = if known.is_empty() { IO_TIMEOUT } else { KNOWN_NAME_TIMEOUT };
+    let time_limit = if known.is_empty() {
+        IO_TIMEOUT
+    } else {
+        KNOWN_NAME_TIMEOUT
+    };
     let problem = match timeout(time_limit, thane::look_up(host, port)).await {
         Ok(Ok(found)) => {
             *known = found;

@@ -78,7 +78,11 @@ fn record_all(metrics: &Metrics) {
     metrics.handler_ran("echo hi there", Duration::from_micros(1_698));
     metrics.named("serf.events", "deploy:x y");
     metrics.named("serf.queries", "load");
-    for name in ["serf.member.join", "serf.member.failed", "serf.member.update"] {
+    for name in [
+        "serf.member.join",
+        "serf.member.failed",
+        "serf.member.update",
+    ] {
         metrics.incr(name);
     }
     metrics.measured(&measurements());
@@ -121,37 +125,66 @@ fn receive(socket: &UdpSocket) -> String {
 #[tokio::test]
 async fn statsd_gets_serfs_names_in_serfs_lines() {
     let (socket, address) = local_udp();
-    let config =
-        MetricsConfig { host: "serfhost".to_owned(), statsd_addr: Some(address), ..MetricsConfig::default() };
+    let config = MetricsConfig {
+        host: "serfhost".to_owned(),
+        statsd_addr: Some(address),
+        ..MetricsConfig::default()
+    };
     let (metrics, _tasks) = start(config).await;
     record_all(&metrics);
     metrics.incr("serf.the.last");
     let lines = tokio::task::spawn_blocking(move || {
         let mut lines = Vec::new();
-        while !lines.iter().any(|line: &String| line.contains("serf.the.last")) {
+        while !lines
+            .iter()
+            .any(|line: &String| line.contains("serf.the.last"))
+        {
             lines.extend(receive(&socket).lines().map(str::to_owned));
         }
         lines
     })
     .await
     .unwrap();
-    assert!(lines.contains(&"serf-agent.memberlist.udp.sent:555.000000|c".to_owned()), "{lines:?}");
-    assert!(lines.contains(&"serf-agent.agent.invoke.echo_hi_there:1.698000|ms".to_owned()), "{lines:?}");
+    assert!(
+        lines.contains(&"serf-agent.memberlist.udp.sent:555.000000|c".to_owned()),
+        "{lines:?}"
+    );
+    assert!(
+        lines.contains(&"serf-agent.agent.invoke.echo_hi_there:1.698000|ms".to_owned()),
+        "{lines:?}"
+    );
     let ours: BTreeSet<String> = lines.iter().map(|line| name_and_type(line)).collect();
     let names = |json: &str| -> BTreeSet<String> {
         let document: Value = serde_json::from_str(json).unwrap();
-        document["statsd_metric_names"].as_object().unwrap().keys().cloned().collect()
+        document["statsd_metric_names"]
+            .as_object()
+            .unwrap()
+            .keys()
+            .cloned()
+            .collect()
     };
     let serfs: BTreeSet<String> = RECORDED.iter().flat_map(|json| names(json)).collect();
     // The recorded agents never compacted their snapshot or initiated a state exchange, and Serf has no store.
-    let beyond = ["serf.the.last", "serf.snapshot.compact", "memberlist.pushPullNode", ".thane.kv."];
-    let unknown: Vec<_> =
-        ours.difference(&serfs).filter(|name| !beyond.iter().any(|known| name.contains(known))).collect();
+    let beyond = [
+        "serf.the.last",
+        "serf.snapshot.compact",
+        "memberlist.pushPullNode",
+        ".thane.kv.",
+    ];
+    let unknown: Vec<_> = ours
+        .difference(&serfs)
+        .filter(|name| !beyond.iter().any(|known| name.contains(known)))
+        .collect();
     assert!(unknown.is_empty(), "Serf has no such metrics: {unknown:?}");
-    let (missing, same): (Vec<String>, Vec<String>) =
-        RECORDED.iter().flat_map(|json| names(json)).partition(|name| !ours.contains(name));
+    let (missing, same): (Vec<String>, Vec<String>) = RECORDED
+        .iter()
+        .flat_map(|json| names(json))
+        .partition(|name| !ours.contains(name));
     // Of Go's runtime metrics, Thane has an equivalent only for the number of goroutines.
-    assert!(missing.iter().all(|name| name.contains(".runtime.")), "metrics that only Serf has: {missing:?}");
+    assert!(
+        missing.iter().all(|name| name.contains(".runtime.")),
+        "metrics that only Serf has: {missing:?}"
+    );
     let cases = same.len() + missing.len();
     eprintln!(
         "compat: agent telemetry, names of metrics | cases={cases} same={} listed={}",
@@ -163,14 +196,21 @@ async fn statsd_gets_serfs_names_in_serfs_lines() {
 fn name_and_type(line: &str) -> String {
     let (name, rest) = line.rsplit_once(':').unwrap();
     let (value, kind) = rest.split_once('|').unwrap();
-    assert_eq!(value.split_once('.').unwrap().1.len(), 6, "{line} has six decimals");
+    assert_eq!(
+        value.split_once('.').unwrap().1.len(),
+        6,
+        "{line} has six decimals"
+    );
     format!("{name}|{kind}")
 }
 
 #[tokio::test]
 async fn datagrams_stay_below_their_limit() {
     let (socket, address) = local_udp();
-    let config = MetricsConfig { statsd_addr: Some(address), ..MetricsConfig::default() };
+    let config = MetricsConfig {
+        statsd_addr: Some(address),
+        ..MetricsConfig::default()
+    };
     let (metrics, _tasks) = start(config).await;
     let reading = tokio::task::spawn_blocking(move || {
         let mut lines = 0;
@@ -198,13 +238,26 @@ async fn datagrams_stay_below_their_limit() {
 async fn statsite_gets_the_same_over_a_stream_and_again_after_it_was_gone() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let config = MetricsConfig { statsite_addr: Some(address), ..MetricsConfig::default() };
+    let config = MetricsConfig {
+        statsite_addr: Some(address),
+        ..MetricsConfig::default()
+    };
     let (metrics, _tasks) = start(config).await;
     metrics.named("serf.events", "deploy:x y");
     let (stream, _) = timeout(DEADLINE, listener.accept()).await.unwrap().unwrap();
     let mut lines = BufReader::new(stream).lines();
-    for expected in ["serf-agent.serf.events:1.000000|c", "serf-agent.serf.events.deploy_x_y:1.000000|c"] {
-        assert_eq!(timeout(DEADLINE, lines.next_line()).await.unwrap().unwrap().unwrap(), expected);
+    for expected in [
+        "serf-agent.serf.events:1.000000|c",
+        "serf-agent.serf.events.deploy_x_y:1.000000|c",
+    ] {
+        assert_eq!(
+            timeout(DEADLINE, lines.next_line())
+                .await
+                .unwrap()
+                .unwrap()
+                .unwrap(),
+            expected
+        );
     }
     drop(lines);
     // The agent notices on its next write, and then reconnects by itself.
@@ -220,7 +273,9 @@ async fn statsite_gets_the_same_over_a_stream_and_again_after_it_was_gone() {
     metrics.ipc_accepted();
     let mut lines = BufReader::new(stream).lines();
     let found = async {
-        while lines.next_line().await.unwrap().unwrap() != "serf-agent.agent.ipc.accept:1.000000|c" {}
+        while lines.next_line().await.unwrap().unwrap() != "serf-agent.agent.ipc.accept:1.000000|c"
+        {
+        }
     };
     timeout(DEADLINE, found).await.unwrap();
     assert!(
@@ -233,13 +288,20 @@ async fn statsite_gets_the_same_over_a_stream_and_again_after_it_was_gone() {
 async fn a_sink_that_takes_nothing_costs_a_bounded_queue() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let config = MetricsConfig { statsite_addr: Some(address), ..MetricsConfig::default() };
+    let config = MetricsConfig {
+        statsite_addr: Some(address),
+        ..MetricsConfig::default()
+    };
     let (metrics, _tasks) = start(config).await;
     for _ in 0..QUEUE_MAX + 500 {
         metrics.ipc_command();
     }
     assert_eq!(metrics.shared.sinks[0].dropped.load(Ordering::Relaxed), 500);
-    assert!(metrics.prometheus().contains("thane_metrics_lost_total{sink=\"statsite\"} 500\n"));
+    assert!(
+        metrics
+            .prometheus()
+            .contains("thane_metrics_lost_total{sink=\"statsite\"} 500\n")
+    );
 }
 
 /// Event names become metric names, but their number is capped.
@@ -251,8 +313,14 @@ async fn names_that_others_choose_are_capped() {
         metrics.named("serf.queries", &"q".repeat(number % 500 + 1));
     }
     let text = metrics.prometheus();
-    let events = text.lines().filter(|line| line.starts_with("thane_user_events_total{")).count();
-    let queries = text.lines().filter(|line| line.starts_with("thane_queries_total{")).count();
+    let events = text
+        .lines()
+        .filter(|line| line.starts_with("thane_user_events_total{"))
+        .count();
+    let queries = text
+        .lines()
+        .filter(|line| line.starts_with("thane_queries_total{"))
+        .count();
     check_format(&text);
     assert!(events + queries <= 66, "{events} and {queries}");
     assert!(text.contains("thane_user_events_total{name=\"other\"}"));
@@ -266,9 +334,16 @@ async fn the_dump_has_serfs_lines_and_gauges_name_the_host_only_with_a_sink() {
     let mut ours: BTreeSet<String> = BTreeSet::new();
     for (statsd_addr, gauge) in [
         (None, "'serf-agent.memberlist.health.score': 1.000"),
-        (Some("127.0.0.1:9".to_owned()), "'serf-agent.serfhost.memberlist.health.score': 1.000"),
+        (
+            Some("127.0.0.1:9".to_owned()),
+            "'serf-agent.serfhost.memberlist.health.score': 1.000",
+        ),
     ] {
-        let config = MetricsConfig { host: "serfhost".to_owned(), statsd_addr, ..MetricsConfig::default() };
+        let config = MetricsConfig {
+            host: "serfhost".to_owned(),
+            statsd_addr,
+            ..MetricsConfig::default()
+        };
         let (text, _tasks) = loop {
             let interval = || Timestamp::now().as_second().div_euclid(10);
             let begun = interval();
@@ -289,22 +364,33 @@ async fn the_dump_has_serfs_lines_and_gauges_name_the_host_only_with_a_sink() {
         };
         assert!(text.contains(gauge), "{text}");
         for line in text.lines() {
-            assert!(forms.contains(&form(line)), "Serf has no line that looks like {line}");
+            assert!(
+                forms.contains(&form(line)),
+                "Serf has no line that looks like {line}"
+            );
         }
         ours.extend(text.lines().map(kind_and_name));
         assert!(
-            text.contains("[C] 'serf-agent.memberlist.udp.sent': Count: 3 Sum: 555.000 LastUpdated: "),
+            text.contains(
+                "[C] 'serf-agent.memberlist.udp.sent': Count: 3 Sum: 555.000 LastUpdated: "
+            ),
             "{text}"
         );
-        assert!(
-            text.contains("[S] 'serf-agent.agent.invoke.echo_hi_there': Count: 1 Sum: 1.698 LastUpdated: ")
-        );
-        assert!(text.contains("[C] 'serf-agent.serf.events.deploy:x_y': Count: 1 Sum: 1.000 LastUpdated: "));
+        assert!(text.contains(
+            "[S] 'serf-agent.agent.invoke.echo_hi_there': Count: 1 Sum: 1.698 LastUpdated: "
+        ));
+        assert!(text.contains(
+            "[C] 'serf-agent.serf.events.deploy:x_y': Count: 1 Sum: 1.000 LastUpdated: "
+        ));
     }
     // The dump that was recorded without a sink used a different event name.
-    let same = |line: &&str| ours.contains(&kind_and_name(line)) || line.contains("serf.events.deploy'");
+    let same =
+        |line: &&str| ours.contains(&kind_and_name(line)) || line.contains("serf.events.deploy'");
     let (same, missing): (Vec<&str>, Vec<&str>) = recorded().partition(same);
-    assert!(missing.iter().all(|line| line.contains(".runtime.")), "lines that only Serf has: {missing:#?}");
+    assert!(
+        missing.iter().all(|line| line.contains(".runtime.")),
+        "lines that only Serf has: {missing:#?}"
+    );
     let cases = same.len() + missing.len();
     eprintln!(
         "compat: agent telemetry, lines of dumps | cases={cases} same={} listed={}",
@@ -316,7 +402,11 @@ async fn the_dump_has_serfs_lines_and_gauges_name_the_host_only_with_a_sink() {
 /// Extracts a line's kind and name, such as `[C] 'serf-agent.agent.ipc.accept'`.
 fn kind_and_name(line: &str) -> String {
     let (_time, rest) = line.split_once(" UTC]").unwrap_or(("", line));
-    let kind = rest.find("[G]").or_else(|| rest.find("[C]")).or_else(|| rest.find("[S]")).unwrap();
+    let kind = rest
+        .find("[G]")
+        .or_else(|| rest.find("[C]"))
+        .or_else(|| rest.find("[S]"))
+        .unwrap();
     rest[kind..].split_once("':").unwrap().0.to_owned()
 }
 
@@ -339,7 +429,10 @@ fn form(line: &str) -> String {
 async fn sigusr1_does_not_end_the_process() {
     let (metrics, _tasks) = start(MetricsConfig::default()).await;
     let mut also = signal(SignalKind::user_defined1()).unwrap();
-    let sent = std::process::Command::new("kill").arg("-USR1").arg(std::process::id().to_string()).status();
+    let sent = std::process::Command::new("kill")
+        .arg("-USR1")
+        .arg(std::process::id().to_string())
+        .status();
     assert!(sent.unwrap().success());
     assert!(timeout(DEADLINE, also.recv()).await.unwrap().is_some());
     drop(metrics);
@@ -349,15 +442,25 @@ async fn ask(address: &str, request: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
-    timeout(DEADLINE, stream.read_to_string(&mut response)).await.unwrap().unwrap();
+    timeout(DEADLINE, stream.read_to_string(&mut response))
+        .await
+        .unwrap()
+        .unwrap();
     response
 }
 
 #[tokio::test]
 async fn prometheus_text_is_served_at_metrics() {
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = std::net::TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
     let address = format!("127.0.0.1:{port}");
-    let config = MetricsConfig { metrics_addr: Some(address.clone()), ..MetricsConfig::default() };
+    let config = MetricsConfig {
+        metrics_addr: Some(address.clone()),
+        ..MetricsConfig::default()
+    };
     let (metrics, _tasks) = start(config).await;
     record_all(&metrics);
     metrics.handler_ran("odd \"\\\n", Duration::from_secs(2));
@@ -380,12 +483,27 @@ async fn prometheus_text_is_served_at_metrics() {
         "thane_handler_seconds_sum{script=\"odd \\\"\\\\\\n\"} 2",
         "thane_handler_seconds_count{script=\"odd \\\"\\\\\\n\"} 1",
     ] {
-        assert!(body.lines().any(|have| have == line), "no {line} in\n{body}");
+        assert!(
+            body.lines().any(|have| have == line),
+            "no {line} in\n{body}"
+        );
     }
     check_format(body);
-    assert!(ask(&address, "GET / HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 404 "));
-    assert!(ask(&address, "POST /metrics HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 405 "));
-    assert!(ask(&address, "nonsense\r\n\r\n").await.starts_with("HTTP/1.1 400 "));
+    assert!(
+        ask(&address, "GET / HTTP/1.1\r\n\r\n")
+            .await
+            .starts_with("HTTP/1.1 404 ")
+    );
+    assert!(
+        ask(&address, "POST /metrics HTTP/1.1\r\n\r\n")
+            .await
+            .starts_with("HTTP/1.1 405 ")
+    );
+    assert!(
+        ask(&address, "nonsense\r\n\r\n")
+            .await
+            .starts_with("HTTP/1.1 400 ")
+    );
     let head = ask(&address, "HEAD /metrics HTTP/1.1\r\n\r\n").await;
     assert!(head.starts_with("HTTP/1.1 200 ") && head.ends_with("\r\n\r\n"));
 }
@@ -393,8 +511,15 @@ async fn prometheus_text_is_served_at_metrics() {
 /// Even with more idle connections than the limit, a client that sends a request is served immediately.
 #[tokio::test]
 async fn silent_connections_keep_no_scraper_out() {
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let config = MetricsConfig { metrics_addr: Some(format!(":{port}")), ..MetricsConfig::default() };
+    let port = std::net::TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
+    let config = MetricsConfig {
+        metrics_addr: Some(format!(":{port}")),
+        ..MetricsConfig::default()
+    };
     let (_metrics, _tasks) = start(config).await;
     let address = format!("127.0.0.1:{port}");
     let mut silent = Vec::new();
@@ -402,33 +527,58 @@ async fn silent_connections_keep_no_scraper_out() {
         silent.push(TcpStream::connect(&address).await.unwrap());
     }
     let begun = Instant::now();
-    assert!(ask(&address, "GET /metrics HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 200 "));
-    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+    assert!(
+        ask(&address, "GET /metrics HTTP/1.1\r\n\r\n")
+            .await
+            .starts_with("HTTP/1.1 200 ")
+    );
+    assert!(
+        begun.elapsed() < Duration::from_secs(5),
+        "{:?}",
+        begun.elapsed()
+    );
     // The oldest connection was evicted.
-    assert_eq!(timeout(Duration::from_secs(5), silent[0].read(&mut [0])).await.unwrap().unwrap(), 0);
+    assert_eq!(
+        timeout(Duration::from_secs(5), silent[0].read(&mut [0]))
+            .await
+            .unwrap()
+            .unwrap(),
+        0
+    );
 }
 
 /// statsd restarts while DNS is not responding. The cached address is used, and the pending lookup blocks nothing else.
 #[cfg(target_os = "linux")]
 #[test]
 fn metrics_use_the_cached_address_while_dns_is_down() {
-    if !own_network::entered(module_path!(), "metrics_use_the_cached_address_while_dns_is_down") {
+    if !own_network::entered(
+        module_path!(),
+        "metrics_use_the_cached_address_while_dns_is_down",
+    ) {
         return;
     }
     let dns = DnsServer::start_at("127.0.0.53:53");
     own_network::set_resolv_conf("nameserver 127.0.0.53\noptions timeout:30 attempts:5\n");
     dns.set("statsd.test", [Record::address("127.0.0.1")]);
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .max_blocking_threads(1)
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let socket = tokio::net::UdpSocket::bind("127.0.0.1:8125").await.unwrap();
-        let config =
-            MetricsConfig { statsd_addr: Some("statsd.test:8125".to_owned()), ..MetricsConfig::default() };
+        let config = MetricsConfig {
+            statsd_addr: Some("statsd.test:8125".to_owned()),
+            ..MetricsConfig::default()
+        };
         let (metrics, _tasks) = start(config).await;
         let arrives = async |socket: &tokio::net::UdpSocket| {
             let mut buffer = [0; 2000];
             let arrived = async {
-                while timeout(Duration::from_millis(100), socket.recv(&mut buffer)).await.is_err() {
+                while timeout(Duration::from_millis(100), socket.recv(&mut buffer))
+                    .await
+                    .is_err()
+                {
                     metrics.incr("serf.member.join");
                 }
             };
@@ -444,7 +594,13 @@ fn metrics_use_the_cached_address_while_dns_is_down() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         let written = tokio::task::spawn_blocking(|| "written");
-        assert_eq!(timeout(Duration::from_secs(5), written).await.unwrap().unwrap(), "written");
+        assert_eq!(
+            timeout(Duration::from_secs(5), written)
+                .await
+                .unwrap()
+                .unwrap(),
+            "written"
+        );
         arrives(&tokio::net::UdpSocket::bind("127.0.0.1:8125").await.unwrap()).await;
     });
     runtime.shutdown_background();
@@ -475,7 +631,11 @@ fn read_sample(line: &str) -> Sampled {
         rest = rest.strip_prefix('}').unwrap_or_else(|| panic!("{line}"));
     }
     let value = rest.strip_prefix(' ').unwrap_or_else(|| panic!("{line}"));
-    (name.to_owned(), labels, value.parse().unwrap_or_else(|_| panic!("{line}")))
+    (
+        name.to_owned(),
+        labels,
+        value.parse().unwrap_or_else(|_| panic!("{line}")),
+    )
 }
 
 fn is_name(name: &str, colons: bool) -> bool {
@@ -517,7 +677,10 @@ fn check_format(body: &str) {
             let (name, help) = rest.split_once(' ').unwrap();
             family = name.to_owned();
             assert!(families.insert(family.clone()), "{family} comes twice");
-            assert!(family.starts_with("thane_") && help.ends_with('.'), "{line}");
+            assert!(
+                family.starts_with("thane_") && help.ends_with('.'),
+                "{line}"
+            );
             kind.clear();
         } else if let Some(rest) = line.strip_prefix("# TYPE ") {
             let (name, type_) = rest.split_once(' ').unwrap();
@@ -527,7 +690,10 @@ fn check_format(body: &str) {
             assert_eq!(name.ends_with("_total"), type_ == "counter", "{line}");
         } else {
             let sample = read_sample(line);
-            assert!(seen.insert(line.rsplit_once(' ').unwrap().0.to_owned()), "{line} comes twice");
+            assert!(
+                seen.insert(line.rsplit_once(' ').unwrap().0.to_owned()),
+                "{line} comes twice"
+            );
             if kind == "histogram" {
                 histogram.push(sample);
             } else {
@@ -547,13 +713,19 @@ fn check_histogram(family: &str, samples: &[Sampled]) {
             Some("_bucket") => {
                 let (le, to) = labels.last().unwrap();
                 let to: f64 = to.parse().unwrap();
-                assert!(le == "le" && to > bound && *value >= last, "{name} {labels:?}");
+                assert!(
+                    le == "le" && to > bound && *value >= last,
+                    "{name} {labels:?}"
+                );
                 last = *value;
                 bound = to;
             }
             Some("_sum") => assert!(bound.is_infinite() && *value >= 0.0, "{name} {labels:?}"),
             Some("_count") => {
-                assert!((value - last).abs() < f64::EPSILON, "{name} {labels:?}: {value}, not {last}");
+                assert!(
+                    (value - last).abs() < f64::EPSILON,
+                    "{name} {labels:?}: {value}, not {last}"
+                );
                 last = 0.0;
                 bound = f64::NEG_INFINITY;
             }
@@ -581,7 +753,10 @@ async fn histograms_count_each_value_in_all_buckets_that_hold_it() {
         "thane_remote_state_bytes_bucket{le=\"512\"} 1",
         "thane_remote_state_bytes_sum 245",
     ] {
-        assert!(body.lines().any(|have| have == line), "no {line} in\n{body}");
+        assert!(
+            body.lines().any(|have| have == line),
+            "no {line} in\n{body}"
+        );
     }
     check_format(&body);
 }
@@ -590,18 +765,35 @@ async fn histograms_count_each_value_in_all_buckets_that_hold_it() {
 async fn an_address_in_use_is_named() {
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    let config = MetricsConfig { metrics_addr: Some(address.clone()), ..MetricsConfig::default() };
-    let refusal = Metrics::start(&config, &mut JoinSet::new()).await.unwrap_err().to_string();
-    assert!(refusal.starts_with(&format!("Error starting metrics listener on {address}: ")), "{refusal}");
+    let config = MetricsConfig {
+        metrics_addr: Some(address.clone()),
+        ..MetricsConfig::default()
+    };
+    let refusal = Metrics::start(&config, &mut JoinSet::new())
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(
+        refusal.starts_with(&format!("Error starting metrics listener on {address}: ")),
+        "{refusal}"
+    );
 }
 
 #[tokio::test]
 async fn a_node_is_read_every_second() {
     let (metrics, mut tasks) = start(MetricsConfig::default()).await;
-    let node = Node::builder().name("read").bind("127.0.0.1:0").start().await.unwrap();
+    let node = Node::builder()
+        .name("read")
+        .bind("127.0.0.1:0")
+        .start()
+        .await
+        .unwrap();
     metrics.watch(&node, &mut tasks);
     let read = async {
-        while !metrics.prometheus().contains("thane_members{status=\"alive\"} 1\n") {
+        while !metrics
+            .prometheus()
+            .contains("thane_members{status=\"alive\"} 1\n")
+        {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

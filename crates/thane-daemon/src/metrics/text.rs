@@ -46,8 +46,21 @@ impl Text {
     }
 
     /// Writes a gauge with one label.
-    pub(super) fn labelled(&mut self, name: &str, help: &str, label: &str, values: &[(&str, impl Display)]) {
-        self.family(name, "gauge", help, values.iter().map(|(which, value)| ([(label, *which)], value)));
+    pub(super) fn labelled(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &str,
+        values: &[(&str, impl Display)],
+    ) {
+        self.family(
+            name,
+            "gauge",
+            help,
+            values
+                .iter()
+                .map(|(which, value)| ([(label, *which)], value)),
+        );
     }
 
     /// Writes a metric family, or nothing if it has no samples.
@@ -75,7 +88,10 @@ impl Text {
         histogram: &Histogram,
     ) {
         let bucket_name = format!("{name}_bucket");
-        let bounds = bounds.iter().map(ToString::to_string).chain(["+Inf".to_owned()]);
+        let bounds = bounds
+            .iter()
+            .map(ToString::to_string)
+            .chain(["+Inf".to_owned()]);
         let counts = histogram.buckets.iter().copied().chain([histogram.count]);
         for (bound, count) in bounds.zip(counts) {
             self.sample(&bucket_name, &[labels, &[("le", &bound)]].concat(), count);
@@ -92,12 +108,23 @@ impl Text {
     fn sample(&mut self, name: &str, labels: &Labels<'_>, value: impl Display) {
         self.0.push_str(name);
         for (number, (label, text)) in labels.iter().enumerate() {
-            _ = write!(self.0, "{}{label}=\"{}\"", if number == 0 { '{' } else { ',' }, escaped(text));
+            _ = write!(
+                self.0,
+                "{}{label}=\"{}\"",
+                if number == 0 { '{' } else { ',' },
+                escaped(text)
+            );
         }
-        _ = writeln!(self.0, "{} {value}", if labels.is_empty() { "" } else { "}" });
+        _ = writeln!(
+            self.0,
+            "{} {value}",
+            if labels.is_empty() { "" } else { "}" }
+        );
     }
 }
 
 fn escaped(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+    text.replace('\\', "\\\\")
+        .replace('"', "\\\"")
+        .replace('\n', "\\n")
 }

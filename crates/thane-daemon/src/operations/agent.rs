@@ -165,7 +165,11 @@ impl Agent {
             return surface.exposures();
         }
         let listing = spawn_blocking(move || surface.exposures());
-        tokio::time::timeout(DISK_TIMEOUT, listing).await.ok().and_then(Result::ok).unwrap_or_default()
+        tokio::time::timeout(DISK_TIMEOUT, listing)
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .unwrap_or_default()
     }
 
     /// Replaces the handlers listed in the stats.
@@ -196,12 +200,20 @@ impl Agent {
     }
 
     /// Like [`Self::join`], but also accepts a seed in another cell, through which the node finds its own cell.
-    pub(crate) async fn join_seeds(&self, addresses: &[String], replay: bool) -> Result<usize, Error> {
+    pub(crate) async fn join_seeds(
+        &self,
+        addresses: &[String],
+        replay: bool,
+    ) -> Result<usize, Error> {
         let cells = self.node.cells();
         if cells.own().is_none() {
             return self.join(addresses, replay).await;
         }
-        match self.node.join_with(addresses, if replay { Replay::Old } else { Replay::Ignore }).await {
+        match self
+            .node
+            .join_with(addresses, if replay { Replay::Old } else { Replay::Ignore })
+            .await
+        {
             Ok(report) => Ok(report.contacted),
             Err(_refused) if cells.has_met_other_cell().await => Ok(1),
             Err(failure) => Err(failure.into()),
@@ -213,7 +225,11 @@ impl Agent {
     /// # Errors
     /// If a leave is already in progress, or the node has stopped.
     async fn leave(&self) -> Result<(), Error> {
-        if self.begins_to_leave() { self.leave_now().await } else { Err(LeaveError::InProgress.into()) }
+        if self.begins_to_leave() {
+            self.leave_now().await
+        } else {
+            Err(LeaveError::InProgress.into())
+        }
     }
 
     /// Marks the start of a leave. Returns false if one is already in progress or complete.
@@ -230,7 +246,11 @@ impl Agent {
     async fn leave_now(&self) -> Result<(), Error> {
         info!(target: "agent", "requesting graceful leave from Serf");
         let left = self.node.leave().await;
-        let state = if left.is_ok() { Leaving::Done } else { Leaving::NotYet };
+        let state = if left.is_ok() {
+            Leaving::Done
+        } else {
+            Leaving::NotYet
+        };
         self.leaving.send_replace(state);
         Ok(left?)
     }
@@ -242,7 +262,11 @@ impl Agent {
     pub(crate) async fn leave_or_wait(&self) -> Result<(), Error> {
         while !self.begins_to_leave() {
             let mut leaving = self.leaving.subscribe();
-            match leaving.wait_for(|leaving| *leaving != Leaving::UnderWay).await.map(|state| *state) {
+            match leaving
+                .wait_for(|leaving| *leaving != Leaving::UnderWay)
+                .await
+                .map(|state| *state)
+            {
                 Ok(Leaving::Done) => return Ok(()),
                 Ok(_failed) => {}
                 Err(_closed) => return Err(stopping()),
@@ -264,7 +288,11 @@ impl Agent {
     /// Waits until a shutdown is requested.
     pub(crate) async fn shutdown_requested(&self) {
         // `self` owns the sender, so the channel cannot close.
-        _ = self.shutdown.subscribe().wait_for(|requested| *requested).await;
+        _ = self
+            .shutdown
+            .subscribe()
+            .wait_for(|requested| *requested)
+            .await;
     }
 
     /// Requests a configuration reload, and waits for the result.
@@ -273,8 +301,14 @@ impl Agent {
     /// If the configuration is invalid, in which case nothing changes.
     async fn reload(&self) -> Result<rpc::Reloaded, Error> {
         let (reply, reloaded) = oneshot::channel();
-        self.reloads.send(reply).await.map_err(|_closed| stopping())?;
-        reloaded.await.map_err(|_dropped| stopping())?.map_err(|reason| Error::invalid(reason.to_string()))
+        self.reloads
+            .send(reply)
+            .await
+            .map_err(|_closed| stopping())?;
+        reloaded
+            .await
+            .map_err(|_dropped| stopping())?
+            .map_err(|reason| Error::invalid(reason.to_string()))
     }
 
     /// Waits for the next reload request. Only one task may call this.
@@ -371,14 +405,20 @@ impl Agent {
             ("intent_queue", node.intent_queue.to_string()),
             ("event_queue", node.event_queue.to_string()),
             ("query_queue", node.query_queue.to_string()),
-            ("encrypted", (node.encrypted || self.node.requires_identities()).to_string()),
+            (
+                "encrypted",
+                (node.encrypted || self.node.requires_identities()).to_string(),
+            ),
         ]);
         if let Some(resets) = node.coordinate_resets {
             serf.insert("coordinate_resets".to_owned(), resets.to_string());
         }
         let mut agent = section([("name", self.node.name().to_owned())]);
         if let Some(cell) = self.node.cells().own() {
-            agent.extend(section([("cell", cell.name.clone()), ("fleet", cell.fleet.clone())]));
+            agent.extend(section([
+                ("cell", cell.name.clone()),
+                ("fleet", cell.fleet.clone()),
+            ]));
         }
         BTreeMap::from([
             ("agent".to_owned(), agent),
@@ -413,7 +453,10 @@ pub(crate) fn check_tags(protocol: u8, tags: &Tags, networks: &[Network]) -> Res
 }
 
 fn section<const N: usize>(entries: [(&str, String); N]) -> BTreeMap<String, String> {
-    entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+    entries
+        .into_iter()
+        .map(|(key, value)| (key.to_owned(), value))
+        .collect()
 }
 
 /// Builds the section in which Serf describes the Go runtime. We report tasks as goroutines, and count the two threads
@@ -430,11 +473,16 @@ fn runtime_section() -> BTreeMap<String, String> {
         other => other,
     };
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+    let tasks = tokio::runtime::Handle::current()
+        .metrics()
+        .num_alive_tasks();
     section([
         ("os", os.to_owned()),
         ("arch", arch.to_owned()),
-        ("version", concat!("thane-", env!("CARGO_PKG_VERSION")).to_owned()),
+        (
+            "version",
+            concat!("thane-", env!("CARGO_PKG_VERSION")).to_owned(),
+        ),
         ("max_procs", "2".to_owned()),
         ("goroutines", tasks.to_string()),
         ("cpu_count", cpus.to_string()),

@@ -43,9 +43,14 @@ pub(super) struct Slots {
 
 impl Default for Slots {
     fn default() -> Self {
-        let [transfers, exports, restores] =
-            [TRANSFERS_MAX, EXPORTS_MAX, 1].map(Semaphore::new).map(Arc::new);
-        Self { transfers, exports, restores }
+        let [transfers, exports, restores] = [TRANSFERS_MAX, EXPORTS_MAX, 1]
+            .map(Semaphore::new)
+            .map(Arc::new);
+        Self {
+            transfers,
+            exports,
+            restores,
+        }
     }
 }
 
@@ -62,14 +67,20 @@ impl Operation for Reserve {
     const VIEW: View = View::Cluster;
 
     async fn run(self, cx: Context<'_>) -> Result<OwnedSemaphorePermit, Error> {
-        let Slots { transfers, exports, restores } = &cx.backend.backups;
+        let Slots {
+            transfers,
+            exports,
+            restores,
+        } = &cx.backend.backups;
         let (slots, work) = match self {
             Self::Transfer => (transfers, format!("transferring {TRANSFERS_MAX} backups")),
             Self::Export => (exports, format!("running {EXPORTS_MAX} exports")),
             Self::Restore => (restores, "restoring a backup".to_owned()),
         };
         let slot = Arc::clone(slots).try_acquire_owned();
-        slot.map_err(|_taken| Error::overloaded(format!("this agent is already {work}; try again later")))
+        slot.map_err(|_taken| {
+            Error::overloaded(format!("this agent is already {work}; try again later"))
+        })
     }
 }
 
@@ -139,7 +150,10 @@ impl Operation for OpenCatalog {
 
 impl Caller {
     /// Like [`Caller::call`], but returns `None` if the view is turned off.
-    async fn call_if_enabled<O: Operation>(&mut self, operation: O) -> Result<Option<O::Output>, Error> {
+    async fn call_if_enabled<O: Operation>(
+        &mut self,
+        operation: O,
+    ) -> Result<Option<O::Output>, Error> {
         match self.call(operation).await {
             Err(error) if error.kind() == ErrorKind::Disabled => Ok(None),
             result => result.map(Some),
@@ -153,6 +167,10 @@ async fn has_voters(node: &Node) -> Result<bool, Error> {
 }
 
 /// Runs CPU-heavy work without delaying the agent's other clients.
-async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-    spawn_blocking(work).await.map_err(|error| Error::internal(error.to_string()))
+async fn in_background<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Error> {
+    spawn_blocking(work)
+        .await
+        .map_err(|error| Error::internal(error.to_string()))
 }

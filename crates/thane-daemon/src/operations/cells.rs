@@ -25,10 +25,16 @@ impl Operation for ListCells {
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let cells = cx.node().cells();
         let names = cells.all().await?;
-        let mut entries: BTreeMap<_, _> =
-            cells.list().iter().map(|cell| (cell.name.clone(), entry(cell))).collect();
+        let mut entries: BTreeMap<_, _> = cells
+            .list()
+            .iter()
+            .map(|cell| (cell.name.clone(), entry(cell)))
+            .collect();
         let own = cells.own().map(|own| own.name.clone()).unwrap_or_default();
-        let mut pongs = cells.ping(names.into_iter().filter(|name| self.pings && *name != own), PING_MAX);
+        let mut pongs = cells.ping(
+            names.into_iter().filter(|name| self.pings && *name != own),
+            PING_MAX,
+        );
         while let Some((name, pong)) = pongs.next().await {
             match (entries.get_mut(&name), pong) {
                 (Some(cell), Ok((round_trip, pong))) => {
@@ -38,7 +44,9 @@ impl Operation for ListCells {
                     cell.age_ms = 0;
                     cell.round_trip_ns = round_trip.as_nanos() as u64;
                 }
-                (Some(cell), Err(_)) if cell.status == "alive" => "unreachable".clone_into(&mut cell.status),
+                (Some(cell), Err(_)) if cell.status == "alive" => {
+                    "unreachable".clone_into(&mut cell.status)
+                }
                 _ => {}
             }
         }
@@ -66,12 +74,22 @@ impl Operation for RemoveCell {
 fn entry(listing: &Listing) -> CellEntry {
     CellEntry {
         name: listing.name.clone(),
-        status: if listing.is_silent() { "silent" } else { "alive" }.to_owned(),
+        status: if listing.is_silent() {
+            "silent"
+        } else {
+            "alive"
+        }
+        .to_owned(),
         live: listing.summary.live,
         failed: listing.summary.failed,
         age_ms: listing.age.as_millis() as u64,
         round_trip_ns: 0,
-        contacts: listing.summary.contacts.iter().map(|contact| contact.name.to_string()).collect(),
+        contacts: listing
+            .summary
+            .contacts
+            .iter()
+            .map(|contact| contact.name.to_string())
+            .collect(),
     }
 }
 
@@ -94,7 +112,10 @@ impl Operation for InCells<SendEvent<'_>> {
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let mode = self.request.mode();
         let SendEvent { name, payload, .. } = self.request;
-        Ok(cx.node().cells().user_event(resolve(cx.node(), self.cells).await?, name, payload, mode))
+        Ok(cx
+            .node()
+            .cells()
+            .user_event(resolve(cx.node(), self.cells).await?, name, payload, mode))
     }
 }
 
@@ -127,8 +148,14 @@ impl Operation for InCells<MemberFilter> {
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         // One error here is clearer than the same error from every cell.
         drop(members::compile(&self.request)?);
-        let answers = cx.node().cells().members(resolve(cx.node(), self.cells).await?, &self.request);
-        Ok(MemberLists { answers, principal: cx.principal.clone() })
+        let answers = cx
+            .node()
+            .cells()
+            .members(resolve(cx.node(), self.cells).await?, &self.request);
+        Ok(MemberLists {
+            answers,
+            principal: cx.principal.clone(),
+        })
     }
 }
 
@@ -154,10 +181,21 @@ impl Operation for InCells<ForwardedRequest> {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        let ForwardedRequest { request, timeout, is_for_locks } = self.request;
+        let ForwardedRequest {
+            request,
+            timeout,
+            is_for_locks,
+        } = self.request;
         let encode = move |attempt| {
             let mut bytes = Vec::new();
-            request.encode(if attempt == Attempt::Fallback { FALLBACK_SEQ } else { 0 }, &mut bytes);
+            request.encode(
+                if attempt == Attempt::Fallback {
+                    FALLBACK_SEQ
+                } else {
+                    0
+                },
+                &mut bytes,
+            );
             bytes.into()
         };
         let cells = resolve(cx.node(), self.cells).await?;
@@ -182,10 +220,13 @@ impl Backend {
             self.authorizer(),
             ClientService::RPC,
             move |principal, request| {
-                let executed = principal.map(|principal| execute(Caller::new(&backend, principal), request));
+                let executed =
+                    principal.map(|principal| execute(Caller::new(&backend, principal), request));
                 async {
                     let response = executed.map_err(|error| error.to_string())?.await;
-                    response.map(|body| vec![body]).map_err(|error| error.to_string())
+                    response
+                        .map(|body| vec![body])
+                        .map_err(|error| error.to_string())
                 }
             },
         )
@@ -195,12 +236,16 @@ impl Backend {
 /// Checks that the named cells exist, and expands an empty list to all cells.
 async fn resolve(node: &Node, names: Vec<String>) -> Result<Vec<String>, Error> {
     let cells = node.cells();
-    if (1..=CELLS_MAX).contains(&names.len()) && names.iter().all(|name| cells.get(name).is_some()) {
+    if (1..=CELLS_MAX).contains(&names.len()) && names.iter().all(|name| cells.get(name).is_some())
+    {
         return Ok(names);
     }
     let mut all = cells.all().await?;
     if let Some(unknown) = names.iter().find(|name| all.binary_search(name).is_err()) {
-        return Err(Error::coded(ErrorCode::UnknownCell, format!("no cell is named {unknown:?}")));
+        return Err(Error::coded(
+            ErrorCode::UnknownCell,
+            format!("no cell is named {unknown:?}"),
+        ));
     }
     all.retain(|name| names.is_empty() || names.contains(name));
     Ok(all)

@@ -9,12 +9,16 @@ use thane::consistent::limits::STEPS_MAX;
 use thane::consistent::{Pair, SessionId, Step};
 use thane::{Error, Node};
 use thane_api::key_space::check_size;
-use thane_wire::rpc::{ConsistentEdit, ConsistentKey, DELETE_TREE, ReadConsistentKeys, WriteConsistentKeys};
+use thane_wire::rpc::{
+    ConsistentEdit, ConsistentKey, DELETE_TREE, ReadConsistentKeys, WriteConsistentKeys,
+};
 
 pub(crate) use self::overview::{InspectConsistentKeys, Inspected};
 pub(crate) use self::watch::OpenWatch;
 use super::store::{need_to_read, need_to_write};
-use super::{Agent, Consistency, Context, Operation, Pipelined, Started, View, doubtful_if_stopped};
+use super::{
+    Agent, Consistency, Context, Operation, Pipelined, Started, View, doubtful_if_stopped,
+};
 
 /// Maximum number of keys in one page.
 const PAGE_KEYS_MAX: usize = 1024;
@@ -52,9 +56,14 @@ impl Operation for ReadConsistentKeys {
                 room = room.saturating_sub(pair.key.len() + pair.value.len() + 1);
                 has_room
             };
-            let visible =
-                store.list(&self.prefix, after).filter(|pair| cx.principal.sees(Kind::Key, &pair.key));
-            visible.take(PAGE_KEYS_MAX).take_while(fits).map(key).collect()
+            let visible = store
+                .list(&self.prefix, after)
+                .filter(|pair| cx.principal.sees(Kind::Key, &pair.key));
+            visible
+                .take(PAGE_KEYS_MAX)
+                .take_while(fits)
+                .map(key)
+                .collect()
         }))
     }
 }
@@ -91,7 +100,10 @@ impl Operation for WriteConsistentKeys {
     const VIEW: View = View::ConsistentKeys;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
-        self.edits.iter().map(|edit| need_to_write(Kind::Key, &edit.key, &edit.action)).collect()
+        self.edits
+            .iter()
+            .map(|edit| need_to_write(Kind::Key, &edit.key, &edit.action))
+            .collect()
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
@@ -105,7 +117,10 @@ impl Pipelined for WriteConsistentKeys {
     }
 
     fn bytes(&self) -> usize {
-        self.edits.iter().map(|edit| size_of::<Step>() + edit.key.len() + edit.value.len()).sum()
+        self.edits
+            .iter()
+            .map(|edit| size_of::<Step>() + edit.key.len() + edit.value.len())
+            .sum()
     }
 
     async fn start(self, cx: Context<'_>) -> Result<Started<Self::Output>, Error> {
@@ -122,11 +137,18 @@ impl Pipelined for WriteConsistentKeys {
         let kv = cx.node().consistent_kv().await?;
         for step in &steps {
             if let Step::Acquire { session, .. } = step {
-                cx.principal.require_session(&kv, *session, cx.node().name()).await??;
+                cx.principal
+                    .require_session(&kv, *session, cx.node().name())
+                    .await??;
             }
         }
-        let keys =
-            |pairs: Result<Vec<Pair>, _>| Ok(pairs.map_err(doubtful_if_stopped)?.iter().map(key).collect());
+        let keys = |pairs: Result<Vec<Pair>, _>| {
+            Ok(pairs
+                .map_err(doubtful_if_stopped)?
+                .iter()
+                .map(key)
+                .collect())
+        };
         Ok(match kv.enqueue(&steps) {
             Some(queued) => Started::queued(queued.map(keys)),
             None => Started::deferred(async move { keys(kv.transact(steps).await) }),
@@ -135,22 +157,49 @@ impl Pipelined for WriteConsistentKeys {
 }
 
 pub(super) async fn transact(node: &Node, steps: Vec<Step>) -> Result<Vec<Pair>, Error> {
-    node.consistent_kv().await?.transact(steps).await.map_err(doubtful_if_stopped)
+    node.consistent_kv()
+        .await?
+        .transact(steps)
+        .await
+        .map_err(doubtful_if_stopped)
 }
 
-fn step(ConsistentEdit { key, action, value, session, expects }: ConsistentEdit) -> Result<Step, Error> {
+fn step(
+    ConsistentEdit {
+        key,
+        action,
+        value,
+        session,
+        expects,
+    }: ConsistentEdit,
+) -> Result<Step, Error> {
     if action != "delete" && action != DELETE_TREE {
         check_size(&key, &value)?;
     }
     let key = key.into();
     let value = value.into();
     match action.as_str() {
-        "put" => Ok(Step::Put { key, value, flags: 0, expects }),
+        "put" => Ok(Step::Put {
+            key,
+            value,
+            flags: 0,
+            expects,
+        }),
         "delete" => Ok(Step::Delete { key, expects }),
         DELETE_TREE if expects.is_some() => Err(Error::invalid("delete-tree takes no version")),
         DELETE_TREE => Ok(Step::DeleteTree(key)),
-        "acquire" => Ok(Step::Acquire { key, value, flags: 0, session: session_id(&session)? }),
-        "release" => Ok(Step::Release { key, value, flags: 0, session: session_id(&session)? }),
+        "acquire" => Ok(Step::Acquire {
+            key,
+            value,
+            flags: 0,
+            session: session_id(&session)?,
+        }),
+        "release" => Ok(Step::Release {
+            key,
+            value,
+            flags: 0,
+            session: session_id(&session)?,
+        }),
         other => Err(Error::invalid(format!(
             "unknown action {other:?} for consistent keys: expected put, delete, delete-tree, acquire or release"
         ))),
@@ -158,7 +207,8 @@ fn step(ConsistentEdit { key, action, value, session, expects }: ConsistentEdit)
 }
 
 pub(crate) fn session_id(text: &str) -> Result<SessionId, Error> {
-    text.parse().map_err(|error| Error::invalid(format!("{text:?}: {error}")))
+    text.parse()
+        .map_err(|error| Error::invalid(format!("{text:?}: {error}")))
 }
 
 pub(crate) fn key(pair: &Pair) -> ConsistentKey {
@@ -166,7 +216,10 @@ pub(crate) fn key(pair: &Pair) -> ConsistentKey {
         key: pair.key.to_string(),
         value: pair.value.to_vec(),
         version: pair.modified,
-        session: pair.holder.map(|holder| holder.session.to_string()).unwrap_or_default(),
+        session: pair
+            .holder
+            .map(|holder| holder.session.to_string())
+            .unwrap_or_default(),
         fence: pair.holder.map_or(0, |holder| holder.fence),
     }
 }

@@ -84,7 +84,14 @@ impl Backend {
 
     async fn evaluate(&self, diagnosis: Diagnosis) -> Examination {
         let node = &self.agent.node;
-        let members = self.members.now(node).await.members.iter().map(rpc_member).collect();
+        let members = self
+            .members
+            .now(node)
+            .await
+            .members
+            .iter()
+            .map(rpc_member)
+            .collect();
         let consistent_keys = diagnosis.replica_consistent.keys;
         let mut own = doctor::View::new("", diagnosis, members);
         if let Ok(explanation) = explain(node, node.name()).await {
@@ -97,6 +104,11 @@ impl Backend {
         }
         // Most clusters have no voters.
         let voters = order::voters(node).await.unwrap_or_default();
-        Examination { own, troubled, voters, consistent_keys }
+        Examination {
+            own,
+            troubled,
+            voters,
+            consistent_keys,
+        }
     }
 }

@@ -21,7 +21,11 @@ pub(crate) struct SendEvent<'a> {
 
 impl SendEvent<'_> {
     pub(super) fn mode(&self) -> Coalesce {
-        if self.coalesce { Coalesce::Yes } else { Coalesce::No }
+        if self.coalesce {
+            Coalesce::Yes
+        } else {
+            Coalesce::No
+        }
     }
 }
 
@@ -35,7 +39,11 @@ impl Operation for SendEvent<'_> {
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let mode = self.mode();
-        let Self { name, payload, coalesce } = self;
+        let Self {
+            name,
+            payload,
+            coalesce,
+        } = self;
         let shown = go_quote(&String::from_utf8_lossy(&payload));
         debug!(target: "agent", "Requesting user event send: {name}. Coalesced: {coalesce}. Payload: {shown}");
         let sent = cx.node().user_event(name, payload, mode).await;

@@ -8,7 +8,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use thane::access::{Kind, Level};
-use thane::{AnswerWay, Cause, Error, ErrorCode, Evidence, LastAnswer, Member, Path, State, TcpProbe, Time};
+use thane::{
+    AnswerWay, Cause, Error, ErrorCode, Evidence, LastAnswer, Member, Path, State, TcpProbe, Time,
+};
 use thane_term::format::go_quote;
 use thane_term::goflags::nearest;
 use thane_wire::rpc::{Answered, EvidenceRecord, Explain, Explanation};
@@ -68,15 +70,27 @@ impl Known {
     /// # Errors
     /// If there is no such member. The error suggests a similar name.
     pub(crate) fn explain(&self, name: &str) -> Result<Explanation, Error> {
-        let Self { agent, clock, members, evidence, health, answered, suspicion_ends, joined_from } = self;
+        let Self {
+            agent,
+            clock,
+            members,
+            evidence,
+            health,
+            answered,
+            suspicion_ends,
+            joined_from,
+        } = self;
         let Some(member) = members.iter().find(|member| &*member.name == name) else {
             return Err(unknown(name, members));
         };
         let member_names = MemberNames::new(agent, members);
-        let own_tags =
-            members.iter().find(|member| member.name.as_ref() == agent.as_str()).map(|own| &own.meta[..]);
-        let network =
-            own_tags.filter(|_| name != agent).and_then(|own| thane::shared_network(own, &member.meta));
+        let own_tags = members
+            .iter()
+            .find(|member| member.name.as_ref() == agent.as_str())
+            .map(|own| &own.meta[..]);
+        let network = own_tags
+            .filter(|_| name != agent)
+            .and_then(|own| thane::shared_network(own, &member.meta));
         let answered = answered.as_ref().map(|answer| Answered {
             at_ns: clock.unix_ns(answer.at),
             rtt_ns: answer.rtt.map(span_ns),
@@ -90,7 +104,10 @@ impl Known {
             addr: member.addr.to_string(),
             reached_at: member.reached_at().to_string(),
             // Report the network only if it is in use, since its tag may have been set by hand.
-            network: network.filter(|(_, at)| *at == member.reached_at()).map(|it| it.0).unwrap_or_default(),
+            network: network
+                .filter(|(_, at)| *at == member.reached_at())
+                .map(|it| it.0)
+                .unwrap_or_default(),
             status: member.status.to_string(),
             state: member.state.to_string(),
             since_ns: clock.unix_ns(member.state_since),
@@ -102,7 +119,9 @@ impl Known {
         };
         let mut before = None;
         for piece in evidence {
-            explanation.evidence.push(record(piece, before, &member_names, clock));
+            explanation
+                .evidence
+                .push(record(piece, before, &member_names, clock));
             before = Some(piece.state);
         }
         let is_marked = explanation.unreachable_since_ns().is_some();
@@ -117,8 +136,13 @@ impl Known {
 
 fn unknown(name: &str, members: &[Member]) -> Error {
     let meant = nearest(name, members.iter().map(|member| &*member.name));
-    let meant = meant.map(|near| format!("; did you mean {}?", go_quote(near))).unwrap_or_default();
-    Error::coded(ErrorCode::UnknownMember, format!("no member is named {}{meant}", go_quote(name)))
+    let meant = meant
+        .map(|near| format!("; did you mean {}?", go_quote(near)))
+        .unwrap_or_default();
+    Error::coded(
+        ErrorCode::UnknownMember,
+        format!("no member is named {}{meant}", go_quote(name)),
+    )
 }
 
 /// Builds the record of a transition out of the state `before`.
@@ -158,8 +182,12 @@ pub fn record(
             }
             tcp_name(failure.tcp).clone_into(&mut record.tcp);
         }
-        Cause::Accused { by, .. } | Cause::DeclaredDead { by, .. } => record.by = vec![by.to_string()],
-        Cause::SuspicionExpired { accusers, timeout, .. } => {
+        Cause::Accused { by, .. } | Cause::DeclaredDead { by, .. } => {
+            record.by = vec![by.to_string()]
+        }
+        Cause::SuspicionExpired {
+            accusers, timeout, ..
+        } => {
             record.by = accusers.iter().map(ToString::to_string).collect();
             record.timeout_ns = Some(span_ns(*timeout));
         }
@@ -265,13 +293,21 @@ pub struct Clock {
 impl Clock {
     /// Pairs `node_now`, the current time on the node's clock, with the wall clock.
     pub fn now(node_now: Time) -> Self {
-        let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { node_now, unix_now_ns: span_ns(unix) }
+        let unix = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        Self {
+            node_now,
+            unix_now_ns: span_ns(unix),
+        }
     }
 
     /// Pairs `node_now` with the given Unix time.
     pub fn at(node_now: Time, unix_now_ns: i64) -> Self {
-        Self { node_now, unix_now_ns }
+        Self {
+            node_now,
+            unix_now_ns,
+        }
     }
 
     /// Converts a past or future time on the node's clock to Unix nanoseconds. The result uses the current wall clock,
@@ -303,8 +339,15 @@ impl MemberNames {
                 .and_modify(|name| *name = None)
                 .or_insert_with(|| Some(member.name.to_string()));
         }
-        let by_addr = members.iter().map(|member| (member.addr, member.name.to_string())).collect();
-        Self { own: own.to_owned(), by_addr, by_ip }
+        let by_addr = members
+            .iter()
+            .map(|member| (member.addr, member.name.to_string()))
+            .collect();
+        Self {
+            own: own.to_owned(),
+            by_addr,
+            by_ip,
+        }
     }
 
     /// Formats an address as `web-2 (10.0.0.2:7946)`, or without the name if the member is unknown.

@@ -49,8 +49,18 @@ impl StoreOperation for ReadAtOneMoment {
 
 impl ReadAtOneMoment {
     pub(super) async fn read(self, kv: &Kv) -> Result<BTreeMap<Arc<str>, Entry>, Error> {
-        let follow = |prefix: String| Ok(Follower { watch: kv.watch(&prefix)?, prefix, is_complete: false });
-        let mut followers = self.0.into_iter().map(follow).collect::<Result<Vec<_>, Error>>()?;
+        let follow = |prefix: String| {
+            Ok(Follower {
+                watch: kv.watch(&prefix)?,
+                prefix,
+                is_complete: false,
+            })
+        };
+        let mut followers = self
+            .0
+            .into_iter()
+            .map(follow)
+            .collect::<Result<Vec<_>, Error>>()?;
         let mut entries = BTreeMap::new();
         let catch_up = async {
             let mut since_turn = 0;
@@ -68,9 +78,13 @@ impl ReadAtOneMoment {
                 }
             }
         };
-        timeout(CATCH_UP_TIMEOUT, catch_up).await.map_err(|_elapsed| {
-            Error::overloaded("the store changes faster than it can be read; try again when it is less busy")
-        })??;
+        timeout(CATCH_UP_TIMEOUT, catch_up)
+            .await
+            .map_err(|_elapsed| {
+                Error::overloaded(
+                    "the store changes faster than it can be read; try again when it is less busy",
+                )
+            })??;
         Ok(entries)
     }
 }
@@ -86,7 +100,11 @@ impl Follower {
     /// Applies the next update. Returns false if the entries with this prefix are current.
     async fn advance(&mut self, entries: &mut BTreeMap<Arc<str>, Entry>) -> Result<bool, Error> {
         let next = self.watch.next_event();
-        let Some(update) = (if self.is_complete { next.now_or_never() } else { Some(next.await) }) else {
+        let Some(update) = (if self.is_complete {
+            next.now_or_never()
+        } else {
+            Some(next.await)
+        }) else {
             return Ok(false);
         };
         match update.ok_or(CommandError::Stopped)? {
@@ -122,8 +140,17 @@ enum Key {
 impl Key {
     fn exported(self) -> ExportedKey {
         match self {
-            Self::Store { entry: stored, flags } => ExportedKey { entry: entry(&stored), flags },
-            Self::Consistent(pair) => ExportedKey { entry: pair_entry(&pair), flags: pair.flags },
+            Self::Store {
+                entry: stored,
+                flags,
+            } => ExportedKey {
+                entry: entry(&stored),
+                flags,
+            },
+            Self::Consistent(pair) => ExportedKey {
+                entry: pair_entry(&pair),
+                flags: pair.flags,
+            },
         }
     }
 }
@@ -136,7 +163,8 @@ impl Caller {
         request: ExportKeys,
     ) -> Result<ExportPage, Error> {
         // Require access to the whole prefix, because an export with keys filtered out would look complete.
-        let mut steps = self.authorize_steps(&[Need::prefix(Kind::Key, &request.prefix, Level::Read)])?;
+        let mut steps =
+            self.authorize_steps(&[Need::prefix(Kind::Key, &request.prefix, Level::Read)])?;
         let consul_space = steps.call(ReadKeySpaces).await?.consul;
         let mut export = match current.take().filter(|export| export.next == request) {
             Some(export) => export,
@@ -156,7 +184,13 @@ impl Caller {
         let revision = export.revision;
         let is_stale = export.is_stale;
         *current = (!is_last).then_some(export);
-        Ok(ExportPage { keys, is_last, revision, consul_space, is_stale })
+        Ok(ExportPage {
+            keys,
+            is_last,
+            revision,
+            consul_space,
+            is_stale,
+        })
     }
 
     async fn begin_export(&mut self, request: ExportKeys) -> Result<Export, Error> {
@@ -173,17 +207,35 @@ impl Caller {
         };
         let (revision, keys, freshness) = if let Some(store) = store {
             let keys = self.store_keys(store, &request).await?;
-            (0, keys, Some(self.call_on(store, InspectStore(Kv::freshness)).await?))
+            (
+                0,
+                keys,
+                Some(self.call_on(store, InspectStore(Kv::freshness)).await?),
+            )
         } else {
-            let kv = self.call(OpenConsistentKeys(Consistency::unless_stale(request.is_stale))).await?;
+            let kv = self
+                .call(OpenConsistentKeys(Consistency::unless_stale(
+                    request.is_stale,
+                )))
+                .await?;
             let freshness = self.call(OpenNode).await?.consistent_freshness();
             kv.read(|store| {
                 let pairs = store.list(&request.prefix, Some(&request.after));
-                (store.revision(), pairs.cloned().map(Key::Consistent).collect(), freshness)
+                (
+                    store.revision(),
+                    pairs.cloned().map(Key::Consistent).collect(),
+                    freshness,
+                )
             })
         };
         let is_stale = matches!(freshness, Some(Freshness::Stale { .. }));
-        Ok(Export { next: request, revision, is_stale, keys: keys.into_iter(), _slot: slot })
+        Ok(Export {
+            next: request,
+            revision,
+            is_stale,
+            keys: keys.into_iter(),
+            _slot: slot,
+        })
     }
 
     /// The store keeps flags in companion keys. An export attaches the flags to the keys that they describe, so that
@@ -197,7 +249,8 @@ impl Caller {
 
         let hides_companions = store == Store::Own && !prefix.starts_with(FLAGS_PREFIX);
         let is_hidden = |key: &str| hides_companions && key.starts_with(FLAGS_PREFIX);
-        let is_wanted = |key: &str| key.starts_with(prefix) && key > after.as_str() && !is_hidden(key);
+        let is_wanted =
+            |key: &str| key.starts_with(prefix) && key > after.as_str() && !is_hidden(key);
         let with_flags = |entry: &Entry| {
             let flags = match (&entry.value, entries.get(companion(&entry.key).as_str())) {
                 (Value::Register(value), Some(companion)) if hides_companions => {
@@ -205,9 +258,16 @@ impl Caller {
                 }
                 _ => 0,
             };
-            Key::Store { entry: entry.clone(), flags }
+            Key::Store {
+                entry: entry.clone(),
+                flags,
+            }
         };
-        Ok(entries.values().filter(|entry| is_wanted(&entry.key)).map(with_flags).collect())
+        Ok(entries
+            .values()
+            .filter(|entry| is_wanted(&entry.key))
+            .map(with_flags)
+            .collect())
     }
 }
 
@@ -216,15 +276,27 @@ impl Operation for ImportConsistentKeys {
     const VIEW: View = View::ConsistentKeys;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
-        self.keys.iter().map(|imported| Need::write(Kind::Key, &imported.key)).collect()
+        self.keys
+            .iter()
+            .map(|imported| Need::write(Kind::Key, &imported.key))
+            .collect()
     }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let step = |ImportedKey { key, value, flags }| {
             check_size(&key, &value)?;
-            Ok(Step::Put { key: key.into(), value: value.into(), flags, expects: None })
+            Ok(Step::Put {
+                key: key.into(),
+                value: value.into(),
+                flags,
+                expects: None,
+            })
         };
-        let steps = self.keys.into_iter().map(step).collect::<Result<_, Error>>()?;
+        let steps = self
+            .keys
+            .into_iter()
+            .map(step)
+            .collect::<Result<_, Error>>()?;
         consistent::transact(cx.node(), steps).await.map(drop)
     }
 }
@@ -250,24 +322,46 @@ mod tests {
 
     #[tokio::test]
     async fn an_export_of_the_store_never_contains_half_of_a_write() {
-        let mut caller = Caller::new(&backend(Node::builder().kv(true)).await, Principal::internal());
+        let mut caller = Caller::new(
+            &backend(Node::builder().kv(true)).await,
+            Principal::internal(),
+        );
         let kv = caller.call(InspectStore(Kv::clone)).await.unwrap();
-        kv.write((0..2 * UPDATES_PER_TURN).map(|number| put(&format!("m/{number}"), 0)).collect())
-            .await
-            .unwrap();
+        kv.write(
+            (0..2 * UPDATES_PER_TURN)
+                .map(|number| put(&format!("m/{number}"), 0))
+                .collect(),
+        )
+        .await
+        .unwrap();
         kv.write(vec![put("a", 0), put("z", 0)]).await.unwrap();
         let writer = tokio::spawn(async move {
             for round in 1.. {
-                kv.write(vec![put("a", round), put("z", round)]).await.unwrap();
+                kv.write(vec![put("a", round), put("z", round)])
+                    .await
+                    .unwrap();
             }
         });
 
         let mut current = None;
         let mut keys = Vec::<ExportedKey>::new();
         while keys.is_empty() || current.is_some() {
-            let after = keys.last().map(|key| key.entry.key.clone()).unwrap_or_default();
-            let request = ExportKeys { space: "store".to_owned(), after, ..ExportKeys::default() };
-            keys.extend(caller.export_page(&mut current, request).await.unwrap().keys);
+            let after = keys
+                .last()
+                .map(|key| key.entry.key.clone())
+                .unwrap_or_default();
+            let request = ExportKeys {
+                space: "store".to_owned(),
+                after,
+                ..ExportKeys::default()
+            };
+            keys.extend(
+                caller
+                    .export_page(&mut current, request)
+                    .await
+                    .unwrap()
+                    .keys,
+            );
             yield_now().await;
         }
         writer.abort();

@@ -35,7 +35,9 @@ pub(crate) trait Operation: Send + Sized {
     /// The permissions that the operation needs. An operation that declares none is for root only. Permissions that
     /// depend on the data are checked in [`Operation::run`], which also filters lists.
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
-        Self::PERMISSION.map_or_else(root_only::<Self>, |(kind, level)| vec![Need::new(kind, "", level)])
+        Self::PERMISSION.map_or_else(root_only::<Self>, |(kind, level)| {
+            vec![Need::new(kind, "", level)]
+        })
     }
 
     /// How current the operation's data has to be.
@@ -89,7 +91,11 @@ pub(crate) enum Consistency {
 impl Consistency {
     /// The consistency of a read that has an option to accept stale data.
     pub(crate) fn unless_stale(is_stale: bool) -> Self {
-        if is_stale { Self::Local } else { Self::Linearizable }
+        if is_stale {
+            Self::Local
+        } else {
+            Self::Linearizable
+        }
     }
 }
 
@@ -154,13 +160,21 @@ impl Caller {
         if O::VIEW == View::ConsistentKeys {
             principal.require_locks_role()?;
         }
-        self.backend.require(O::VIEW, operation.consistency()).await?;
+        self.backend
+            .require(O::VIEW, operation.consistency())
+            .await?;
         self.last_view = O::VIEW;
-        let cx = Context { backend: &self.backend, principal: &principal, watches: &mut self.watches };
+        let cx = Context {
+            backend: &self.backend,
+            principal: &principal,
+            watches: &mut self.watches,
+        };
         match lasting_needs {
             None => operation.run(cx).await,
             // Boxed, so that the futures of all other calls stay small.
-            Some(needs) => Box::pin(while_allowed(principal.clone(), needs, operation.run(cx))).await,
+            Some(needs) => {
+                Box::pin(while_allowed(principal.clone(), needs, operation.run(cx))).await
+            }
         }
     }
 
@@ -194,7 +208,12 @@ impl Caller {
         let mut challenge = self.is_under_acl().then_some([0; 32])?;
         getrandom::fill(&mut challenge).ok()?;
         self.challenge = Some(Box::new(challenge));
-        let host_token_file = self.backend.agent.host_token.get().map(|token| token.file.clone());
+        let host_token_file = self
+            .backend
+            .agent
+            .host_token
+            .get()
+            .map(|token| token.file.clone());
         Some(LoginOffer {
             challenge: challenge.to_vec(),
             host_token_file: host_token_file.unwrap_or_default(),
@@ -204,7 +223,12 @@ impl Caller {
     /// Presents a token. A caller that has already authenticated keeps its access if it then presents a wrong token.
     pub(crate) fn authenticate(&mut self, token: &str, origin: &Origin) -> Result<(), Error> {
         let authorizer = self.backend.authorizer();
-        let host_token = self.backend.agent.host_token.get().map(|token| &*token.secret);
+        let host_token = self
+            .backend
+            .agent
+            .host_token
+            .get()
+            .map(|token| &*token.secret);
         let principal = match &self.challenge {
             Some(challenge) => authorizer.log_in(token, challenge, host_token, origin),
             None => authorizer.authenticate(token, origin),
@@ -231,7 +255,11 @@ impl Caller {
             View::ConsistentKeys => node.consistent_freshness()?,
             _ => return None,
         };
-        if let Freshness::Stale { age } = freshness { Some(age) } else { None }
+        if let Freshness::Stale { age } = freshness {
+            Some(age)
+        } else {
+            None
+        }
     }
 
     /// Whether the agent's views are current and, on a voter, whether it has caught up. Probes have no token, so any caller
@@ -240,7 +268,10 @@ impl Caller {
         let agent = &self.backend.agent;
         agent.leaving() == Leaving::NotYet
             && agent.node.ensure_admitted().is_ok()
-            && Replicas::read(&agent.node).await.freshness().all(|(_, view)| view == Freshness::Current)
+            && Replicas::read(&agent.node)
+                .await
+                .freshness()
+                .all(|(_, view)| view == Freshness::Current)
             && agent.node.missing_authority().await.is_none()
             && agent.node.has_caught_up_as_voter().await
     }
@@ -313,7 +344,9 @@ impl Backend {
             View::ConsistentKeys if !self.layers().await?.has_topics => {
                 "this agent has no consistent keys: it runs with disable_topics"
             }
-            View::Store(Store::Own) | View::StoreStatus(Store::Own) if !self.layers().await?.has_store => {
+            View::Store(Store::Own) | View::StoreStatus(Store::Own)
+                if !self.layers().await?.has_store =>
+            {
                 "this agent has no store: it runs with disable_kv"
             }
             View::Store(Store::Shared) | View::StoreStatus(Store::Shared) if !has_cell => {
@@ -335,7 +368,11 @@ impl Backend {
                 // Boxed, so that the futures of all other operations stay small.
                 return Box::pin(consistent::catch_up(node)).await;
             }
-            View::Cluster | View::Topics | View::StoreStatus(_) | View::ConsistentKeys | View::Cells => {
+            View::Cluster
+            | View::Topics
+            | View::StoreStatus(_)
+            | View::ConsistentKeys
+            | View::Cells => {
                 return Ok(());
             }
         };
@@ -346,8 +383,16 @@ impl Backend {
         if let Some(layers) = self.layers.get() {
             return Ok(*layers);
         }
-        let config = self.agent.node.config().await.ok_or(CommandError::Stopped)?;
-        Ok(*self.layers.get_or_init(|| Layers { has_topics: config.topics, has_store: config.kv }))
+        let config = self
+            .agent
+            .node
+            .config()
+            .await
+            .ok_or(CommandError::Stopped)?;
+        Ok(*self.layers.get_or_init(|| Layers {
+            has_topics: config.topics,
+            has_store: config.kv,
+        }))
     }
 }
 
@@ -364,18 +409,34 @@ mod tests {
     #[tokio::test]
     async fn an_anonymous_caller_may_do_nothing_until_it_presents_the_token() {
         let backend = backend(Node::builder()).await;
-        backend.authorizer().reconfigure(AuthorizerSettings::with_root_token(Some("sesame")));
-        let origin = Origin { interface: Interface::Rpc, client: Client::Unknown };
+        backend
+            .authorizer()
+            .reconfigure(AuthorizerSettings::with_root_token(Some("sesame")));
+        let origin = Origin {
+            interface: Interface::Rpc,
+            client: Client::Unknown,
+        };
         let mut caller = Caller::connected(&backend, origin.clone());
-        assert_eq!(caller.call(ReadStats).await.unwrap_err().code(), Some(ErrorCode::AuthRequired));
-        assert_eq!(caller.authenticate("sesam", &origin).unwrap_err().kind(), ErrorKind::Denied);
+        assert_eq!(
+            caller.call(ReadStats).await.unwrap_err().code(),
+            Some(ErrorCode::AuthRequired)
+        );
+        assert_eq!(
+            caller.authenticate("sesam", &origin).unwrap_err().kind(),
+            ErrorKind::Denied
+        );
         assert!(caller.call(ReadStats).await.is_err());
         caller.authenticate("sesame", &origin).unwrap();
         assert!(caller.authenticate("sesamf", &origin).is_err());
         assert!(caller.call(ReadStats).await.is_ok());
 
-        backend.authorizer().reconfigure(AuthorizerSettings::with_root_token(Some("another")));
-        assert_eq!(caller.call(ReadStats).await.unwrap_err().kind(), ErrorKind::Denied);
+        backend
+            .authorizer()
+            .reconfigure(AuthorizerSettings::with_root_token(Some("another")));
+        assert_eq!(
+            caller.call(ReadStats).await.unwrap_err().kind(),
+            ErrorKind::Denied
+        );
     }
 
     #[tokio::test]
@@ -383,17 +444,34 @@ mod tests {
         let mut caller = Caller::new(&backend(Node::builder()).await, Principal::internal());
         for (error, remedy) in [
             (caller.call(ListTopics).await.unwrap_err(), "disable_topics"),
-            (caller.call(ListSessions).await.unwrap_err(), "disable_topics"),
-            (caller.call(ReadKeys::default()).await.unwrap_err(), "disable_kv"),
-            (caller.call(Shared(ReadKeys::default())).await.unwrap_err(), "no cell"),
-            (caller.call(ListCells::default()).await.unwrap_err(), "-cell"),
-            (caller.call(ListServices::default()).await.unwrap_err(), "-services"),
+            (
+                caller.call(ListSessions).await.unwrap_err(),
+                "disable_topics",
+            ),
+            (
+                caller.call(ReadKeys::default()).await.unwrap_err(),
+                "disable_kv",
+            ),
+            (
+                caller.call(Shared(ReadKeys::default())).await.unwrap_err(),
+                "no cell",
+            ),
+            (
+                caller.call(ListCells::default()).await.unwrap_err(),
+                "-cell",
+            ),
+            (
+                caller.call(ListServices::default()).await.unwrap_err(),
+                "-services",
+            ),
         ] {
             assert_eq!(error.kind(), ErrorKind::Disabled, "{error}");
             assert!(error.message().contains(remedy), "{error}");
         }
-        let mut caller =
-            Caller::new(&backend(Node::builder().topics(true).kv(true)).await, Principal::internal());
+        let mut caller = Caller::new(
+            &backend(Node::builder().topics(true).kv(true)).await,
+            Principal::internal(),
+        );
         assert_eq!(caller.call(ListTopics).await, Ok(Vec::new()));
         assert_eq!(caller.call(ReadKeys::default()).await, Ok(Vec::new()));
     }

@@ -6,13 +6,14 @@ use std::collections::BTreeSet;
 
 use thane::access::{Kind, Level};
 use thane::identity::{
-    self, Admitted, Bans, Identities, IdentityReport, Standing, format_key, is_identity_record, parse_key,
+    self, Admitted, Bans, Identities, IdentityReport, Standing, format_key, is_identity_record,
+    parse_key,
 };
 use thane::{Error, Freshness, Node, Status};
 use thane_api::documents::identity::{PUBLISHER, UNSIGNED, VALID};
 use thane_wire::rpc::{
-    IdentityList, JoinTokenEntry, ListIdentities, ListIdentityRecords, MemberIdentity, OperatorRecordPage,
-    RevokedMember,
+    IdentityList, JoinTokenEntry, ListIdentities, ListIdentityRecords, MemberIdentity,
+    OperatorRecordPage, RevokedMember,
 };
 
 pub(crate) use self::roster::Roster;
@@ -46,13 +47,27 @@ impl Operation for ListIdentities {
                     || entry.identity == UNSIGNED)
         };
         let mut members: Vec<_> = report.members.iter().map(entry).collect();
-        add_unlisted(&mut members, cx.agent(), &report, is_filtered.then_some(&self.token)).await?;
+        add_unlisted(
+            &mut members,
+            cx.agent(),
+            &report,
+            is_filtered.then_some(&self.token),
+        )
+        .await?;
         members.retain(is_wanted);
         members.sort_by(|one, other| one.name.cmp(&other.name));
         let token = |token: &identity::TokenInfo| JoinTokenEntry {
             id: format_key(&token.id),
-            names: token.grant.as_ref().map(|grant| grant.names().to_owned()).unwrap_or_default(),
-            role: token.grant.as_ref().map(|grant| grant.role().to_string()).unwrap_or_default(),
+            names: token
+                .grant
+                .as_ref()
+                .map(|grant| grant.names().to_owned())
+                .unwrap_or_default(),
+            role: token
+                .grant
+                .as_ref()
+                .map(|grant| grant.role().to_string())
+                .unwrap_or_default(),
             is_closed: token.is_closed,
         };
         let revoked = |revoked: &identity::Revocation| RevokedMember {
@@ -62,7 +77,11 @@ impl Operation for ListIdentities {
         Ok(IdentityList {
             agent: node.name().to_owned(),
             mode: report.mode.to_string(),
-            cell: node.cells().own().map(|cell| cell.name.clone()).unwrap_or_default(),
+            cell: node
+                .cells()
+                .own()
+                .map(|cell| cell.name.clone())
+                .unwrap_or_default(),
             members,
             tokens: report.tokens.iter().map(token).collect(),
             revoked: report.revoked.iter().map(revoked).collect(),
@@ -81,11 +100,27 @@ async fn add_unlisted(
     token: Option<&str>,
 ) -> Result<(), Error> {
     let node = &agent.node;
-    let tokens: BTreeSet<_> = report.tokens.iter().filter(|it| it.grant.is_some()).map(|it| it.id).collect();
-    let remembered = agent.roster.unlisted().into_iter().filter(|it| tokens.contains(&it.token));
+    let tokens: BTreeSet<_> = report
+        .tokens
+        .iter()
+        .filter(|it| it.grant.is_some())
+        .map(|it| it.id)
+        .collect();
+    let remembered = agent
+        .roster
+        .unlisted()
+        .into_iter()
+        .filter(|it| tokens.contains(&it.token));
     let mut unlisted: Vec<_> = remembered.map(|it| (it, Status::Left, VALID)).collect();
-    let known = token.and_then(parse_key).and_then(|id| report.tokens.iter().find(|known| known.id == id));
-    if let Some(identity::TokenInfo { id, grant: Some(grant), .. }) = known {
+    let known = token
+        .and_then(parse_key)
+        .and_then(|id| report.tokens.iter().find(|known| known.id == id));
+    if let Some(identity::TokenInfo {
+        id,
+        grant: Some(grant),
+        ..
+    }) = known
+    {
         let absent = absent_elsewhere(node, *id).await;
         for (found, status, identity) in [
             (absent.failed_members, Status::Failed, VALID),
@@ -93,7 +128,9 @@ async fn add_unlisted(
             (absent.publishers, Status::Left, PUBLISHER),
         ] {
             let covered = found.into_iter().filter(|(name, _)| grant.covers(name));
-            unlisted.extend(covered.map(|(name, key)| (Admitted::new(name, key, *id), status, identity)));
+            unlisted.extend(
+                covered.map(|(name, key)| (Admitted::new(name, key, *id), status, identity)),
+            );
         }
     }
     let bans = Bans::of(access(node)?.snapshot().records());
@@ -105,17 +142,36 @@ async fn add_unlisted(
 
     let identified = members.iter().filter(|member| !member.key.is_empty());
     let mut keys: BTreeSet<_> = report.revoked.iter().map(|revoked| revoked.key).collect();
-    keys.extend(identified.clone().filter(|it| it.identity == VALID).filter_map(|it| parse_key(&it.key)));
+    keys.extend(
+        identified
+            .clone()
+            .filter(|it| it.identity == VALID)
+            .filter_map(|it| parse_key(&it.key)),
+    );
     let names: BTreeSet<_> = identified.map(|member| member.name.clone()).collect();
-    for (Admitted { name, key, token, .. }, status, identity) in unlisted {
+    for (
+        Admitted {
+            name, key, token, ..
+        },
+        status,
+        identity,
+    ) in unlisted
+    {
         // Another agent may still list a key that its member has since replaced.
         if (identity == PUBLISHER || !names.contains(&name)) && keys.insert(key) {
-            let grant = report.tokens.iter().find(|it| it.id == token).and_then(|it| it.grant.as_ref());
+            let grant = report
+                .tokens
+                .iter()
+                .find(|it| it.id == token)
+                .and_then(|it| it.grant.as_ref());
             members.push(MemberIdentity {
                 name,
                 status: status.to_string(),
                 identity: identity.to_owned(),
-                role: grant.filter(|_| identity == VALID).map(|it| it.role().to_string()).unwrap_or_default(),
+                role: grant
+                    .filter(|_| identity == VALID)
+                    .map(|it| it.role().to_string())
+                    .unwrap_or_default(),
                 key: format_key(&key),
                 token: format_key(&token),
             });
@@ -131,7 +187,9 @@ fn entry(member: &identity::MemberIdentity) -> MemberIdentity {
         Standing::Missing => ("missing", None, ""),
         _ => (UNSIGNED, None, ""),
     };
-    let (key, token) = keys.map(|(key, token)| (format_key(key), format_key(token))).unwrap_or_default();
+    let (key, token) = keys
+        .map(|(key, token)| (format_key(key), format_key(token)))
+        .unwrap_or_default();
     MemberIdentity {
         name: member.name.to_string(),
         status: member.status.to_string(),

@@ -19,9 +19,13 @@ const VOTERS_WAIT: Duration = Duration::from_secs(2);
 impl Agent {
     /// The key space behind `/v1/kv`, if the agent serves that route.
     pub(crate) fn consul_space(&self) -> Option<KeySpace> {
-        self.http_kv
-            .get()
-            .map(|keys| if *keys == KeysFrom::Order { KeySpace::Consistent } else { KeySpace::Store })
+        self.http_kv.get().map(|keys| {
+            if *keys == KeysFrom::Order {
+                KeySpace::Consistent
+            } else {
+                KeySpace::Store
+            }
+        })
     }
 
     /// The key space that the settings select, unless the agent has neither the `kv` setting nor HTTP.
@@ -41,8 +45,18 @@ impl Operation for ReadKeySpaces {
 
     async fn run(self, cx: Context<'_>) -> Result<KeySpaces, Error> {
         Ok(KeySpaces {
-            default: cx.agent().key_space.unwrap_or(KeySpace::Store).name().to_owned(),
-            consul: cx.agent().consul_space().map(KeySpace::name).unwrap_or_default().to_owned(),
+            default: cx
+                .agent()
+                .key_space
+                .unwrap_or(KeySpace::Store)
+                .name()
+                .to_owned(),
+            consul: cx
+                .agent()
+                .consul_space()
+                .map(KeySpace::name)
+                .unwrap_or_default()
+                .to_owned(),
         })
     }
 }
@@ -58,11 +72,17 @@ impl Operation for FindKeys {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<bool, Error> {
-        let Self { space, prefix, is_whole } = self;
+        let Self {
+            space,
+            prefix,
+            is_whole,
+        } = self;
         let node = cx.node();
         let counts = |key: &str| cx.principal.sees(Kind::Key, key) && !is_internal(key);
         if KeySpace::parse(&space)? == KeySpace::Store {
-            cx.backend.require(View::Store(Store::Own), Consistency::Local).await?;
+            cx.backend
+                .require(View::Store(Store::Own), Consistency::Local)
+                .await?;
             let kv = node.kv();
             return Ok(if is_whole {
                 kv.get(&prefix).is_some()
@@ -71,9 +91,14 @@ impl Operation for FindKeys {
             });
         }
         cx.principal.require_locks_role()?;
-        cx.backend.require(View::ConsistentKeys, Consistency::Local).await?;
+        cx.backend
+            .require(View::ConsistentKeys, Consistency::Local)
+            .await?;
         if node.authority().await?.is_none() {
-            return node.missing_authority().await.map_or(Ok(false), |why| Err(Error::unavailable(why)));
+            return node
+                .missing_authority()
+                .await
+                .map_or(Ok(false), |why| Err(Error::unavailable(why)));
         }
         let unreachable = || Error::unavailable("this agent has no contact with the leader");
         let caught_up = match node.consistent_freshness() {
@@ -93,6 +118,10 @@ impl Operation for FindKeys {
             })
         });
         // A replica that is behind can show that a key exists, but not that it is missing.
-        if is_found { Ok(true) } else { caught_up.map(|()| false) }
+        if is_found {
+            Ok(true)
+        } else {
+            caught_up.map(|()| false)
+        }
     }
 }

@@ -68,12 +68,20 @@ impl KeyRequest<'_> {
         let error = match report.result() {
             Ok(()) => None,
             Err(message) if !node.stats().await.encrypted => Some(Error::disabled(message)),
-            Err(message) if !has_valid_length => Some(Error::coded(ErrorCode::InvalidGossipKey, message)),
-            Err(message) if report.errors == 0 => Some(Error::coded(ErrorCode::KeyringIncomplete, message)),
+            Err(message) if !has_valid_length => {
+                Some(Error::coded(ErrorCode::InvalidGossipKey, message))
+            }
+            Err(message) if report.errors == 0 => {
+                Some(Error::coded(ErrorCode::KeyringIncomplete, message))
+            }
             Err(message) => Some(Error::conflict(message)),
         };
         let mut reply = to_reply(report, self);
-        for message in reply.messages.values_mut().filter(|_| node.requires_identities()) {
+        for message in reply
+            .messages
+            .values_mut()
+            .filter(|_| node.requires_identities())
+        {
             if message == NOTHING_TO_CHANGE || is_empty_keyring(message) {
                 USES_IDENTITIES.clone_into(message);
             }
@@ -93,8 +101,14 @@ pub(crate) struct KeyOutcome {
 impl KeyOutcome {
     /// Returns the reply, or an error that includes the members' messages.
     pub(crate) fn into_result(self) -> Result<KeyReply, Error> {
-        let Some(error) = self.error else { return Ok(self.reply) };
-        let details = self.reply.messages.iter().map(|(member, message)| format!("; {member}: {message}"));
+        let Some(error) = self.error else {
+            return Ok(self.reply);
+        };
+        let details = self
+            .reply
+            .messages
+            .iter()
+            .map(|(member, message)| format!("; {member}: {message}"));
         let message = format!("{error}{}", details.collect::<String>());
         Err(error.with_message(message))
     }
@@ -106,8 +120,11 @@ impl Operation for ForceKeyChange {
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Keyring, Level::Write));
 
     async fn run(self, cx: Context<'_>) -> Result<u64, Error> {
-        let request =
-            if self.is_removal { KeyRequest::Remove(&self.key) } else { KeyRequest::Use(&self.key) };
+        let request = if self.is_removal {
+            KeyRequest::Remove(&self.key)
+        } else {
+            KeyRequest::Use(&self.key)
+        };
         Ok(request.run(cx).await?.into_result()?.nodes)
     }
 }
@@ -136,7 +153,15 @@ impl Operation for KeyRequest<'_> {
     const VIEW: View = View::Cluster;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
-        vec![Need::new(Kind::Keyring, "", if *self == Self::List { Level::Read } else { Level::Write })]
+        vec![Need::new(
+            Kind::Keyring,
+            "",
+            if *self == Self::List {
+                Level::Read
+            } else {
+                Level::Write
+            },
+        )]
     }
 
     async fn run(self, cx: Context<'_>) -> Result<KeyOutcome, Error> {
@@ -150,8 +175,9 @@ impl Operation for KeyRequest<'_> {
             if !absent.is_empty() {
                 warn!(target: "agent", "these members have missed the key change, and could be locked out when they return: {}", describe(&absent));
             }
-            let warnings =
-                absent.into_iter().map(|(name, status)| (name, format!("missed the change ({status})")));
+            let warnings = absent
+                .into_iter()
+                .map(|(name, status)| (name, format!("missed the change ({status})")));
             outcome.reply.messages.extend(warnings);
         }
         Ok(outcome)
@@ -186,29 +212,53 @@ async fn absent(cx: &Context<'_>) -> Vec<(String, String)> {
     let cells = cx.node().cells();
     let mut absent = Vec::new();
     let mut add = |prefix: &str, member: &thane::Member| {
-        let name =
-            if cx.principal.may(Kind::Node, &member.name, Level::Read) { &*member.name } else { "a member" };
+        let name = if cx.principal.may(Kind::Node, &member.name, Level::Read) {
+            &*member.name
+        } else {
+            "a member"
+        };
         absent.push((format!("{prefix}{name}"), member.status.to_string()));
     };
-    let own = cells.own().map(|cell| format!("{}/", cell.name)).unwrap_or_default();
-    members::absent(cx.node()).await.iter().for_each(|member| add(&own, member));
-    let others = cells.list().into_iter().filter(|cell| cells.own().is_some_and(|own| own.name != cell.name));
+    let own = cells
+        .own()
+        .map(|cell| format!("{}/", cell.name))
+        .unwrap_or_default();
+    members::absent(cx.node())
+        .await
+        .iter()
+        .for_each(|member| add(&own, member));
+    let others = cells
+        .list()
+        .into_iter()
+        .filter(|cell| cells.own().is_some_and(|own| own.name != cell.name));
     let (silent, others): (Vec<_>, Vec<_>) = others.partition(thane::cells::Listing::is_silent);
     let mut silent: Vec<_> = silent.into_iter().map(|cell| cell.name).collect();
-    let filter = MemberFilter { status: "failed|leaving|left".to_owned(), ..MemberFilter::default() };
+    let filter = MemberFilter {
+        status: "failed|leaving|left".to_owned(),
+        ..MemberFilter::default()
+    };
     let mut lists = cells.members(others.into_iter().map(|cell| cell.name), &filter);
     while let Some((cell, members)) = lists.next().await {
         match members {
-            Ok(members) => members.iter().for_each(|member| add(&format!("{cell}/"), member)),
+            Ok(members) => members
+                .iter()
+                .for_each(|member| add(&format!("{cell}/"), member)),
             Err(_unreachable) => silent.push(cell),
         }
     }
-    absent.extend(silent.into_iter().map(|cell| (format!("cell {cell}"), "silent".to_owned())));
+    absent.extend(
+        silent
+            .into_iter()
+            .map(|cell| (format!("cell {cell}"), "silent".to_owned())),
+    );
     absent
 }
 
 fn describe(absent: &[(String, String)]) -> String {
-    let described: Vec<_> = absent.iter().map(|(name, status)| format!("{name} ({status})")).collect();
+    let described: Vec<_> = absent
+        .iter()
+        .map(|(name, status)| format!("{name} ({status})"))
+        .collect();
     some_of(&described, ABSENT_NAMED_MAX)
 }
 
@@ -235,18 +285,32 @@ async fn refuse_for_all(node: &Node, request: KeyRequest<'_>) -> KeyReport {
         .iter()
         .flat_map(|text| live.iter().map(|name| (name.clone(), (*text).to_owned())))
         .collect();
-    KeyReport { nodes, responses: nodes, errors: messages.len(), messages, ..KeyReport::default() }
+    KeyReport {
+        nodes,
+        responses: nodes,
+        errors: messages.len(),
+        messages,
+        ..KeyReport::default()
+    }
 }
 
 fn to_reply(mut report: KeyReport, request: KeyRequest<'_>) -> KeyReply {
     if request != KeyRequest::List {
         // A change starts by listing keys, so members without encryption have responded to the listing instead.
-        for message in report.messages.values_mut().filter(|message| is_empty_keyring(message)) {
+        for message in report
+            .messages
+            .values_mut()
+            .filter(|message| is_empty_keyring(message))
+        {
             NOTHING_TO_CHANGE.clone_into(message);
         }
     }
     let count = |count: usize| count as u64;
-    let keys = report.keys.iter().map(|(key, holders)| (key.clone(), count(*holders))).collect();
+    let keys = report
+        .keys
+        .iter()
+        .map(|(key, holders)| (key.clone(), count(*holders)))
+        .collect();
     KeyReply {
         keys: (request == KeyRequest::List).then_some(keys),
         messages: report.messages,

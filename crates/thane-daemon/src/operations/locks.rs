@@ -8,8 +8,8 @@ use std::time::Duration;
 use thane::access::{Kind, Level, Need, Principal};
 use thane::consistent::limits::{LEASE_MS_MAX, NAME_BYTES_MAX};
 use thane::consistent::{
-    Check, ConsistentError, ConsistentStore, Lock, LockOptions, OnEnd, Pair, Session, SessionId, Step, Why,
-    is_queue_entry, lock_key, waiters,
+    Check, ConsistentError, ConsistentStore, Lock, LockOptions, OnEnd, Pair, Session, SessionId,
+    Step, Why, is_queue_entry, lock_key, waiters,
 };
 use thane::{Error, ErrorCode, ErrorKind};
 use thane_api::documents::locks::{LockDocument, WAIT_MAX};
@@ -40,7 +40,13 @@ impl Operation for OpenSession {
     async fn run(self, cx: Context<'_>) -> Result<SessionId, Error> {
         let Self { name, lease_ms } = self;
         let member = cx.node().name().to_owned();
-        let session = Session { name, member, lease_ms, on_end: OnEnd::Delete, ..Session::default() };
+        let session = Session {
+            name,
+            member,
+            lease_ms,
+            on_end: OnEnd::Delete,
+            ..Session::default()
+        };
         cx.node().consistent_kv().await?.open_session(session).await.map_err(|error| match error.refusal() {
             Some(Why::Invalid) => Error::invalid(format!(
                 "invalid session: the name must be at most {NAME_BYTES_MAX} bytes with no control characters, and \
@@ -67,7 +73,8 @@ impl Operation for RenewSession {
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let kv = cx.node().consistent_kv().await?;
         if cx.principal.is_checked() {
-            cx.principal.require(Need::renew_session(&kv, self.0, cx.node().name()).await?)?;
+            cx.principal
+                .require(Need::renew_session(&kv, self.0, cx.node().name()).await?)?;
         }
         Ok(kv.renew_session(self.0).await?)
     }
@@ -89,7 +96,8 @@ impl Operation for EndSession {
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let kv = cx.node().consistent_kv().await?;
         if cx.principal.is_checked() {
-            cx.principal.require_all(&Need::end_session(&kv, self.0, cx.node().name()).await?)?;
+            cx.principal
+                .require_all(&Need::end_session(&kv, self.0, cx.node().name()).await?)?;
         }
         kv.end_session(self.0).await.map_err(doubtful_if_stopped)
     }
@@ -109,16 +117,22 @@ impl Operation for ChangeSession {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<String, Error> {
-        let Self { change, id, name, lease_ms } = self;
+        let Self {
+            change,
+            id,
+            name,
+            lease_ms,
+        } = self;
         match SessionChange::from_name(&change) {
-            Some(SessionChange::Open) => {
-                OpenSession { name, lease_ms }.run(cx).await.map(|id| id.to_string())
-            }
+            Some(SessionChange::Open) => OpenSession { name, lease_ms }
+                .run(cx)
+                .await
+                .map(|id| id.to_string()),
             Some(SessionChange::Renew) => RenewSession(session_id(&id)?).run(cx).await.map(|()| id),
             Some(SessionChange::End) => EndSession(session_id(&id)?).run(cx).await.map(|()| id),
-            None => {
-                Err(Error::invalid(format!("unknown session change {change:?}: expected open, renew or end")))
-            }
+            None => Err(Error::invalid(format!(
+                "unknown session change {change:?}: expected open, renew or end"
+            ))),
         }
     }
 }
@@ -140,7 +154,11 @@ impl Operation for ReadSessions {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        Ok(cx.node().consistent_kv().await?.read(|store| sessions(store, cx.principal)))
+        Ok(cx
+            .node()
+            .consistent_kv()
+            .await?
+            .read(|store| sessions(store, cx.principal)))
     }
 }
 
@@ -159,11 +177,21 @@ impl Operation for ListSessions {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        let loading = || Error::unavailable("this agent has not loaded the consistent keys since it started");
+        let loading =
+            || Error::unavailable("this agent has not loaded the consistent keys since it started");
         let unfiltered = Principal::internal();
-        let principal =
-            if cx.principal.may(Kind::Operator, "", Level::Read) { &unfiltered } else { cx.principal };
-        let read = async { Ok(cx.node().consistent_kv().await?.read(|store| sessions(store, principal))) };
+        let principal = if cx.principal.may(Kind::Operator, "", Level::Read) {
+            &unfiltered
+        } else {
+            cx.principal
+        };
+        let read = async {
+            Ok(cx
+                .node()
+                .consistent_kv()
+                .await?
+                .read(|store| sessions(store, principal)))
+        };
         let read = tokio::time::timeout(STATUS_WAIT, read);
         read.await.unwrap_or_else(|_late| Err(loading()))
     }
@@ -171,9 +199,15 @@ impl Operation for ListSessions {
 
 fn sessions(store: &ConsistentStore, principal: &Principal) -> Vec<SessionEntry> {
     let lock = |key: &Arc<str>| {
-        let holder =
-            store.get(key).filter(|pair| !is_queue_entry(pair) && principal.sees(Kind::Key, key))?.holder?;
-        Some(LockEntry { key: key.to_string(), fence: holder.fence, time: holder.since })
+        let holder = store
+            .get(key)
+            .filter(|pair| !is_queue_entry(pair) && principal.sees(Kind::Key, key))?
+            .holder?;
+        Some(LockEntry {
+            key: key.to_string(),
+            fence: holder.fence,
+            time: holder.since,
+        })
     };
     let entry = |(id, session): (SessionId, &Session)| SessionEntry {
         id: id.to_string(),
@@ -201,18 +235,31 @@ impl Operation for TakeLock {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<LockTaken, Error> {
-        let Self { name, session, value, wait_ns } = self;
+        let Self {
+            name,
+            session,
+            value,
+            wait_ns,
+        } = self;
         let session = session_id(&session)?;
         let key = lock_key(&name);
         check_size(&key, &value)?;
         let kv = cx.node().consistent_kv().await?;
-        cx.principal.require_session(&kv, session, cx.node().name()).await??;
+        cx.principal
+            .require_session(&kv, session, cx.node().name())
+            .await??;
         let wait = Duration::from_nanos(wait_ns).min(WAIT_MAX);
         // Boxed, so that the futures of all other operations stay small.
         match Box::pin(kv.acquire(Arc::clone(&key), session, value.into(), Some(wait))).await {
-            Ok(holder) => Ok(LockTaken { fence: holder.fence, holder: Vec::new() }),
+            Ok(holder) => Ok(LockTaken {
+                fence: holder.fence,
+                holder: Vec::new(),
+            }),
             Err(ConsistentError::TimedOut(_)) => {
-                let holder = kv.get(&key).map(|pair| pair.value.to_vec()).unwrap_or_default();
+                let holder = kv
+                    .get(&key)
+                    .map(|pair| pair.value.to_vec())
+                    .unwrap_or_default();
                 Ok(LockTaken { fence: 0, holder })
             }
             Err(error) => Err(doubtful_if_stopped(error)),
@@ -260,7 +307,10 @@ impl Operation for HoldLock<'_> {
             Err(ConsistentError::TimedOut(_)) => return Err(lock_held(self.name)),
             result => result?,
         };
-        let holder = kv.get(&key).and_then(|pair| pair.holder).filter(|holder| holder.fence == lock.fence());
+        let holder = kv
+            .get(&key)
+            .and_then(|pair| pair.holder)
+            .filter(|holder| holder.fence == lock.fence());
         Ok((lock, holder.ok_or_else(|| lock_held(self.name))?.session))
     }
 }
@@ -285,7 +335,10 @@ impl Operation for ReleaseLock<'_> {
         let session = self.session;
         // Delete the key, as when a session ends, so that free locks take no space.
         let steps = vec![
-            Step::Check { key: key.clone(), is: Check::HeldBy(session) },
+            Step::Check {
+                key: key.clone(),
+                is: Check::HeldBy(session),
+            },
             Step::Delete { key, expects: None },
         ];
         match transact(cx.node(), steps).await {
@@ -315,7 +368,11 @@ impl Operation for ReadLocks<'_> {
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         let key = lock_key(self.name.unwrap_or_default()).to_string();
-        vec![if self.name.is_some() { Need::read(Kind::Key, key) } else { Need::list(Kind::Key, key) }]
+        vec![if self.name.is_some() {
+            Need::read(Kind::Key, key)
+        } else {
+            Need::list(Kind::Key, key)
+        }]
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
@@ -325,7 +382,12 @@ impl Operation for ReadLocks<'_> {
             let lock = |pair: &Pair| {
                 let name = pair.key.strip_prefix(&*prefix)?;
                 let holder = pair.holder?;
-                Some(LockDocument::of(name, holder, &pair.value, &waiters(store, &pair.key)))
+                Some(LockDocument::of(
+                    name,
+                    holder,
+                    &pair.value,
+                    &waiters(store, &pair.key),
+                ))
             };
             match self.name {
                 Some(name) => Vec::from_iter(store.get(&lock_key(name)).and_then(lock)),

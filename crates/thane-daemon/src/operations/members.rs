@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::access::{Kind, Level, Need};
-use thane::{Coordinate, Error, ErrorCode, ForceLeaveError, Member, MemberFilter, Node, Prune, Status};
+use thane::{
+    Coordinate, Error, ErrorCode, ForceLeaveError, Member, MemberFilter, Node, Prune, Status,
+};
 use thane_wire::rpc;
 use tracing::{info, warn};
 
@@ -44,7 +46,12 @@ impl Operation for ListMembers {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        Ok(cx.backend.members.now(cx.node()).await.visible_to(cx.principal))
+        Ok(cx
+            .backend
+            .members
+            .now(cx.node())
+            .await
+            .visible_to(cx.principal))
     }
 }
 
@@ -83,7 +90,9 @@ impl Operation for FindMembers {
 }
 
 pub(super) fn compile(filter: &MemberFilter) -> Result<impl Fn(&Member) -> bool + use<>, Error> {
-    filter.compile().map_err(|reason| Error::coded(ErrorCode::InvalidPattern, reason))
+    filter
+        .compile()
+        .map_err(|reason| Error::coded(ErrorCode::InvalidPattern, reason))
 }
 
 /// Declares that a failed member has left. With `prune`, the cluster also forgets it.
@@ -100,15 +109,23 @@ impl Operation for ForceLeave<'_> {
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let Self { name, prune } = self;
-        let (mode, note) = if prune { (Prune::Erase, " (prune)") } else { (Prune::Keep, "") };
+        let (mode, note) = if prune {
+            (Prune::Erase, " (prune)")
+        } else {
+            (Prune::Keep, "")
+        };
         info!(target: "agent", "Force leaving node{note}: {name}");
-        let result = cx.node().force_leave(name, mode).await.map_err(|error| match error {
-            // The message matches Serf's.
-            ForceLeaveError::NotSpread(_) => {
-                Error::from(error).with_message("timed out broadcasting node removal")
-            }
-            error => error.into(),
-        });
+        let result = cx
+            .node()
+            .force_leave(name, mode)
+            .await
+            .map_err(|error| match error {
+                // The message matches Serf's.
+                ForceLeaveError::NotSpread(_) => {
+                    Error::from(error).with_message("timed out broadcasting node removal")
+                }
+                error => error.into(),
+            });
         result.inspect_err(|error| warn!(target: "agent", "failed to remove node: {error}"))
     }
 }

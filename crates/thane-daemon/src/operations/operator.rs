@@ -9,8 +9,8 @@ use thane::identity::is_identity_record;
 use thane::{Error, Freshness, Node};
 use thane_term::format::span;
 use thane_wire::rpc::{
-    ListOperatorRecords, OperatorCoverage, OperatorRecordPage, OperatorSubmission, ReadOperatorCoverage,
-    SubmitOperatorRecords,
+    ListOperatorRecords, OperatorCoverage, OperatorRecordPage, OperatorSubmission,
+    ReadOperatorCoverage, SubmitOperatorRecords,
 };
 use tracing::info;
 
@@ -53,17 +53,28 @@ impl Operation for ListOperatorRecords {
 
 /// Returns the page of the wanted records that starts at this position. If records have been removed since the
 /// previous page, it starts over, because a checkpoint would drop any record that its signer had skipped.
-pub(super) fn page(access: &Access, from: u64, is_wanted: fn(&Record) -> bool) -> OperatorRecordPage {
+pub(super) fn page(
+    access: &Access,
+    from: u64,
+    is_wanted: fn(&Record) -> bool,
+) -> OperatorRecordPage {
     let snapshot = access.snapshot();
     let start = snapshot.removals() * LISTING_STRIDE;
-    let from = if from / LISTING_STRIDE == snapshot.removals() { from } else { start };
+    let from = if from / LISTING_STRIDE == snapshot.removals() {
+        from
+    } else {
+        start
+    };
     let wanted = snapshot.records().iter().filter(|record| is_wanted(record));
     let rest = wanted.skip(usize::try_from(from - start).unwrap_or(usize::MAX));
     let rest: Vec<_> = rest.take(PAGE_RECORDS_MAX + 1).cloned().collect();
     let page = Record::pages(&rest).next().unwrap_or_default();
     OperatorRecordPage {
         keys: snapshot.keys().iter().map(ToString::to_string).collect(),
-        records: page.iter().map(|record| record.as_bytes().to_vec()).collect(),
+        records: page
+            .iter()
+            .map(|record| record.as_bytes().to_vec())
+            .collect(),
         next: (page.len() < rest.len()).then(|| from + page.len() as u64),
         is_stale: matches!(access.freshness(), Freshness::Stale { .. }),
     }
@@ -82,7 +93,13 @@ impl Operation for ReadOperatorCoverage {
         let mut gaps = match access(node)?.freshness() {
             Freshness::Current => Vec::new(),
             Freshness::Stale { age } if age < uptime => {
-                vec![(age, format!("the agent has been cut off from other members for {}", span(age)))]
+                vec![(
+                    age,
+                    format!(
+                        "the agent has been cut off from other members for {}",
+                        span(age)
+                    ),
+                )]
             }
             _ => vec![(
                 Duration::MAX,
@@ -90,14 +107,35 @@ impl Operation for ReadOperatorCoverage {
             )],
         };
         if cells.own().is_some() && cells.all().await.is_err() {
-            gaps.push((Duration::MAX, "the agent has not loaded the list of cells".to_owned()));
+            gaps.push((
+                Duration::MAX,
+                "the agent has not loaded the list of cells".to_owned(),
+            ));
         }
-        for cell in cells.list().into_iter().filter(thane::cells::Listing::is_silent) {
-            gaps.push((cell.age, format!("the cell '{}' has been silent for {}", cell.name, span(cell.age))));
+        for cell in cells
+            .list()
+            .into_iter()
+            .filter(thane::cells::Listing::is_silent)
+        {
+            gaps.push((
+                cell.age,
+                format!(
+                    "the cell '{}' has been silent for {}",
+                    cell.name,
+                    span(cell.age)
+                ),
+            ));
         }
-        let longest = gaps.iter().map(|(age, _)| age.as_millis()).max().unwrap_or(0);
+        let longest = gaps
+            .iter()
+            .map(|(age, _)| age.as_millis())
+            .max()
+            .unwrap_or(0);
         let until_ms = now_ms.saturating_sub(u64::try_from(longest).unwrap_or(u64::MAX));
-        Ok(OperatorCoverage { until_ms, gaps: gaps.into_iter().map(|(_, reason)| reason).collect() })
+        Ok(OperatorCoverage {
+            until_ms,
+            gaps: gaps.into_iter().map(|(_, reason)| reason).collect(),
+        })
     }
 }
 
@@ -106,8 +144,9 @@ impl Operation for SubmitOperatorRecords {
     const VIEW: View = View::OperatorRecords;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
-        let is_identity =
-            |encoded: &&Vec<u8>| Record::decode(encoded).is_ok_and(|record| is_identity_record(&record));
+        let is_identity = |encoded: &&Vec<u8>| {
+            Record::decode(encoded).is_ok_and(|record| is_identity_record(&record))
+        };
         let acl = Need::write(Kind::Acl, "");
         let operator = Need::write(Kind::Operator, "");
         match self.records.iter().filter(is_identity).count() {
@@ -118,11 +157,18 @@ impl Operation for SubmitOperatorRecords {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<OperatorSubmission, Error> {
-        let records: Result<Vec<_>, _> = self.records.iter().map(|record| Record::decode(record)).collect();
-        let records = records.map_err(|error| Error::invalid(format!("invalid operator record: {error}")))?;
+        let records: Result<Vec<_>, _> = self
+            .records
+            .iter()
+            .map(|record| Record::decode(record))
+            .collect();
+        let records =
+            records.map_err(|error| Error::invalid(format!("invalid operator record: {error}")))?;
         // Boxed, so that the futures of all other commands stay small.
         Box::pin(ensure_signed_by_now(cx.node(), &records)).await?;
-        let submitted = Box::pin(access(cx.node())?.submit(&records)).await?.ensure_accepted()?;
+        let submitted = Box::pin(access(cx.node())?.submit(&records))
+            .await?
+            .ensure_accepted()?;
         match (&records[..], submitted.tally.new) {
             (_, 0) => {}
             ([only], _) => {
@@ -145,9 +191,17 @@ impl Operation for SubmitOperatorRecords {
 async fn ensure_signed_by_now(node: &Node, records: &[Record]) -> Result<(), Error> {
     let known = access(node)?.snapshot();
     let submitted = Snapshot::new(known.keys().to_vec(), records.to_vec());
-    let is_new = |token: &Token| !known.tokens().any(|it| it.id == token.id && it.expires == token.expires);
-    let expiring = submitted.tokens().filter(|token| token.expires.is_some() && is_new(token));
-    let Some(token) = expiring.max_by_key(|token| token.signed) else { return Ok(()) };
+    let is_new = |token: &Token| {
+        !known
+            .tokens()
+            .any(|it| it.id == token.id && it.expires == token.expires)
+    };
+    let expiring = submitted
+        .tokens()
+        .filter(|token| token.expires.is_some() && is_new(token));
+    let Some(token) = expiring.max_by_key(|token| token.signed) else {
+        return Ok(());
+    };
     excessive_lead(node, token.signed).await.map_or(Ok(()), |lead| {
         Err(Error::invalid(format!(
             "the signer's clock is {} ahead of the cluster's, so the token {:?} would outlast its TTL; correct the wrong clock",

@@ -27,9 +27,9 @@ pub(super) async fn card(node: &Node) -> Result<Card, Error> {
     }
     Err(match node.missing_authority().await {
         Some(why) => Error::unavailable(format!("total order is unavailable: {why}")),
-        None if !node.topics_freshness().is_loaded() => {
-            Error::unavailable("the voters are not known yet, because this agent is still joining; try again")
-        }
+        None if !node.topics_freshness().is_loaded() => Error::unavailable(
+            "the voters are not known yet, because this agent is still joining; try again",
+        ),
         None => Error::disabled(
             "this cluster has no voters; to use this command, start three agents with -voters and -data-dir",
         ),
@@ -102,7 +102,8 @@ impl Operation for ChangeOrder {
             "remove" => Change::Remove(self.member),
             "lead" => Change::Lead(self.member),
             "resize" => {
-                let invalid = |_| Error::invalid(format!("{:?} is not a number of bytes", self.member));
+                let invalid =
+                    |_| Error::invalid(format!("{:?} is not a number of bytes", self.member));
                 Change::Resize(self.member.parse().map_err(invalid)?)
             }
             other => {
@@ -118,7 +119,11 @@ impl Operation for ChangeOrder {
 /// The leader cannot distinguish an unresponsive member from a name that does not exist.
 async fn explain_failed_add(node: &Node, name: &str, error: Error) -> Error {
     if error.kind() == ErrorKind::Unreachable
-        && node.members().await.iter().all(|member| *member.name != *name)
+        && node
+            .members()
+            .await
+            .iter()
+            .all(|member| *member.name != *name)
     {
         Error::coded(ErrorCode::UnknownMember, error.message())
     } else {
@@ -130,16 +135,27 @@ async fn explain_failed_add(node: &Node, name: &str, error: Error) -> Error {
 async fn change_voters(node: &Node, card: &Card, group: u32, change: &Change) -> Result<(), Error> {
     match ask(node, group, change).await {
         Err(error) if error.kind() == ErrorKind::InDoubt => {
-            if has_taken_effect(change, &status_of(node, card, group).await) { Ok(()) } else { Err(error) }
+            if has_taken_effect(change, &status_of(node, card, group).await) {
+                Ok(())
+            } else {
+                Err(error)
+            }
         }
         result => result,
     }
 }
 
 fn has_taken_effect(change: &Change, voters: &[OrderVoter]) -> bool {
-    let state = |name: &str| voters.iter().find(|voter| voter.member == name).map(|voter| &voter.state);
+    let state = |name: &str| {
+        voters
+            .iter()
+            .find(|voter| voter.member == name)
+            .map(|voter| &voter.state)
+    };
     // A follower's list may include a change that is not committed.
-    voters.iter().any(|voter| voter.state == VoterState::Leads && !is_unreached_leader(voter))
+    voters
+        .iter()
+        .any(|voter| voter.state == VoterState::Leads && !is_unreached_leader(voter))
         && match change {
             Change::Add(name) => {
                 state(name).is_some_and(|it| *it == VoterState::Follows || *it == VoterState::Leads)
@@ -150,10 +166,14 @@ fn has_taken_effect(change: &Change, voters: &[OrderVoter]) -> bool {
 }
 
 async fn ask(node: &Node, group: u32, change: &Change) -> Result<(), Error> {
-    let answer = node.ask_authority(group, &Question::Change(change.clone())).await;
+    let answer = node
+        .ask_authority(group, &Question::Change(change.clone()))
+        .await;
     match answer? {
         Answer::Done => Ok(()),
-        Answer::Busy => Err(Error::overloaded("the voters are too busy to apply the change; try again")),
+        Answer::Busy => Err(Error::overloaded(
+            "the voters are too busy to apply the change; try again",
+        )),
         other => Err(Error::internal(format!(
             "unexpected response from the voters: {other:?}; this is a bug in Thane, please report it"
         ))),
@@ -162,7 +182,9 @@ async fn ask(node: &Node, group: u32, change: &Change) -> Result<(), Error> {
 
 /// A leader of an earlier release cannot decode the request, so it cannot say why it refuses.
 async fn resize(node: &Node, group: u32, change: &Change) -> Result<(), Error> {
-    let Err(error) = ask(node, group, change).await else { return Ok(()) };
+    let Err(error) = ask(node, group, change).await else {
+        return Ok(());
+    };
     match node.members_with_fixed_capacity().await.first() {
         Some(member) if error.kind() != ErrorKind::Conflict => Err(Error::conflict(format!(
             "the capacity cannot change while members such as {member} run an earlier release; upgrade them first ({error})"
@@ -179,13 +201,16 @@ async fn lead(node: &Node, card: &Card, group: u32, member: &str) -> Result<(), 
         let asked = ask(node, group, &Change::Lead(member.to_owned())).await;
         let voters = loop {
             let voters = status_of(node, card, group).await;
-            if voters.iter().any(|voter| voter.state == VoterState::Leads) || Instant::now() > until {
+            if voters.iter().any(|voter| voter.state == VoterState::Leads) || Instant::now() > until
+            {
                 break voters;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
-        let Some(leader) =
-            voters.iter().find(|voter| voter.state == VoterState::Leads).map(|it| it.member.as_str())
+        let Some(leader) = voters
+            .iter()
+            .find(|voter| voter.state == VoterState::Leads)
+            .map(|it| it.member.as_str())
         else {
             return Err(Error::in_doubt(format!(
                 "{member} did not become the leader, and there is currently no leader; see 'thane voters status'"
@@ -194,10 +219,13 @@ async fn lead(node: &Node, card: &Card, group: u32, member: &str) -> Result<(), 
         if leader == member {
             return Ok(());
         }
-        let can_lead =
-            voters.iter().any(|voter| voter.member == member && voter.state == VoterState::Follows);
+        let can_lead = voters
+            .iter()
+            .any(|voter| voter.member == member && voter.state == VoterState::Follows);
         if !can_lead || Instant::now() > until {
-            let why = asked.err().unwrap_or_else(|| Error::unavailable(format!("{member} was not elected")));
+            let why = asked
+                .err()
+                .unwrap_or_else(|| Error::unavailable(format!("{member} was not elected")));
             let message = format!("the leader is {leader}, not {member}: {why}");
             return Err(why.with_message(message));
         }
@@ -227,7 +255,11 @@ mod tests {
         ] {
             let outcome = |change| has_taken_effect(&change, &voters(states));
             assert_eq!(outcome(Change::Add("b".into())), is_added, "{states:?}");
-            assert_eq!(outcome(Change::Remove("b".into())), is_removed, "{states:?}");
+            assert_eq!(
+                outcome(Change::Remove("b".into())),
+                is_removed,
+                "{states:?}"
+            );
         }
     }
 }

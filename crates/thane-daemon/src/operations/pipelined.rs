@@ -17,7 +17,10 @@ pub(crate) trait Pipelined: Operation {
     /// The approximate size of the request.
     fn bytes(&self) -> usize;
 
-    fn start(self, cx: Context<'_>) -> impl Future<Output = Result<Started<Self::Output>, Error>> + Send;
+    fn start(
+        self,
+        cx: Context<'_>,
+    ) -> impl Future<Output = Result<Started<Self::Output>, Error>> + Send;
 }
 
 /// A write that has passed all checks.
@@ -29,11 +32,19 @@ pub(crate) struct Started<T> {
 
 impl<T> Started<T> {
     pub(super) fn queued(outcome: impl Future<Output = Result<T, Error>> + Send + 'static) -> Self {
-        Self { outcome: Box::pin(outcome), is_queued: true }
+        Self {
+            outcome: Box::pin(outcome),
+            is_queued: true,
+        }
     }
 
-    pub(crate) fn deferred(outcome: impl Future<Output = Result<T, Error>> + Send + 'static) -> Self {
-        Self { outcome: Box::pin(outcome), is_queued: false }
+    pub(crate) fn deferred(
+        outcome: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Self {
+        Self {
+            outcome: Box::pin(outcome),
+            is_queued: false,
+        }
     }
 }
 

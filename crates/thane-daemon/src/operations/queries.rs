@@ -33,12 +33,16 @@ impl Operation for rpc::Query {
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let name = self.name.clone();
-        let shown = go_quote(&String::from_utf8_lossy(self.payload.as_deref().unwrap_or_default()));
-        let Some(query) = to_query(self)? else { return Ok(None) };
+        let shown = go_quote(&String::from_utf8_lossy(
+            self.payload.as_deref().unwrap_or_default(),
+        ));
+        let Some(query) = to_query(self)? else {
+            return Ok(None);
+        };
         debug!(target: "agent", "Requesting query send: {name}. Payload: {shown}");
         let replies = cx.node().query(query).await;
-        let replies =
-            replies.inspect_err(|error| warn!(target: "agent", "failed to start user query: {error}"))?;
+        let replies = replies
+            .inspect_err(|error| warn!(target: "agent", "failed to start user query: {error}"))?;
         Ok(Some(VisibleReplies::new(replies, cx.principal.clone())))
     }
 }
@@ -55,7 +59,9 @@ fn to_query(request: rpc::Query) -> Result<Option<Query>, Error> {
             format!("Queries cannot contain the '{INTERNAL_PREFIX}' prefix"),
         ));
     }
-    let Ok(timeout) = u64::try_from(request.timeout_ns) else { return Ok(None) };
+    let Ok(timeout) = u64::try_from(request.timeout_ns) else {
+        return Ok(None);
+    };
     let mut query = Query::new(request.name)
         .payload(payload)
         .to_nodes(request.filter_nodes.unwrap_or_default())
@@ -87,11 +93,20 @@ impl Operation for Respond<'_> {
 
     fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
         let query = self.pending.find(self.id, agent.node.now());
-        vec![Need::write(Kind::MemberQuery, query.map(|query| query.name.to_string()).unwrap_or_default())]
+        vec![Need::write(
+            Kind::MemberQuery,
+            query
+                .map(|query| query.name.to_string())
+                .unwrap_or_default(),
+        )]
     }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let query = self.pending.find(self.id, cx.node().now());
-        respond(&query.ok_or_else(|| Error::not_found(error_text::INVALID_QUERY_ID))?, self.payload).await
+        respond(
+            &query.ok_or_else(|| Error::not_found(error_text::INVALID_QUERY_ID))?,
+            self.payload,
+        )
+        .await
     }
 }

@@ -18,21 +18,33 @@ impl Operation for ReplaceKeys {
     const VIEW: View = View::Cluster;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
-        self.keys.iter().map(|replaced| Need::write(Kind::Key, &replaced.key)).collect()
+        self.keys
+            .iter()
+            .map(|replaced| Need::write(Kind::Key, &replaced.key))
+            .collect()
     }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let space = KeySpace::parse(&self.space)?;
-        for ReplacedKey { key, value, flags, .. } in &self.keys {
-            value.as_ref().map_or(Ok(()), |value| space.admit(key, value, *flags))?;
+        for ReplacedKey {
+            key, value, flags, ..
+        } in &self.keys
+        {
+            value
+                .as_ref()
+                .map_or(Ok(()), |value| space.admit(key, value, *flags))?;
         }
         match space {
             KeySpace::Store => {
-                cx.backend.require(View::Store(Store::Own), Consistency::Local).await?;
+                cx.backend
+                    .require(View::Store(Store::Own), Consistency::Local)
+                    .await?;
                 replace_in_store(&cx.node().kv(), self.keys).await
             }
             KeySpace::Consistent => {
-                cx.backend.require(View::ConsistentKeys, Consistency::Local).await?;
+                cx.backend
+                    .require(View::ConsistentKeys, Consistency::Local)
+                    .await?;
                 replace_consistent(cx.node(), self.keys).await
             }
         }
@@ -41,7 +53,13 @@ impl Operation for ReplaceKeys {
 
 async fn replace_in_store(kv: &Kv, keys: Vec<ReplacedKey>) -> Result<(), Error> {
     let mut edits = Vec::new();
-    for ReplacedKey { key, value, flags, expects } in keys {
+    for ReplacedKey {
+        key,
+        value,
+        flags,
+        expects,
+    } in keys
+    {
         let (companion, entry) = flags_entry(&key, value.as_deref().unwrap_or_default(), flags);
         let for_flags = if value.is_some() && flags > 0 {
             Some(Action::Put(entry.into()))
@@ -49,8 +67,18 @@ async fn replace_in_store(kv: &Kv, keys: Vec<ReplacedKey>) -> Result<(), Error> 
             kv.get(&companion).map(|_| Action::Delete)
         };
         let action = value.map_or(Action::Delete, |value| Action::Put(value.into()));
-        edits.push(Edit { key, action, expects: Some(expects), lasts: None });
-        edits.extend(for_flags.map(|action| Edit { key: companion, action, expects: None, lasts: None }));
+        edits.push(Edit {
+            key,
+            action,
+            expects: Some(expects),
+            lasts: None,
+        });
+        edits.extend(for_flags.map(|action| Edit {
+            key: companion,
+            action,
+            expects: None,
+            lasts: None,
+        }));
     }
     kv.write(edits).await.map(drop).map_err(doubtful_if_stopped)
 }
@@ -58,11 +86,28 @@ async fn replace_in_store(kv: &Kv, keys: Vec<ReplacedKey>) -> Result<(), Error> 
 async fn replace_consistent(node: &Node, keys: Vec<ReplacedKey>) -> Result<(), Error> {
     if keys.len() > STEPS_MAX {
         let count = keys.len();
-        return Err(Error::invalid(format!("the request has {count} keys, and the maximum is {STEPS_MAX}")));
+        return Err(Error::invalid(format!(
+            "the request has {count} keys, and the maximum is {STEPS_MAX}"
+        )));
     }
-    let step = |ReplacedKey { key, value, flags, expects }| match value {
-        Some(value) => Step::Put { key: key.into(), value: value.into(), flags, expects: Some(expects) },
-        None => Step::Delete { key: key.into(), expects: Some(expects) },
+    let step = |ReplacedKey {
+                    key,
+                    value,
+                    flags,
+                    expects,
+                }| match value {
+        Some(value) => Step::Put {
+            key: key.into(),
+            value: value.into(),
+            flags,
+            expects: Some(expects),
+        },
+        None => Step::Delete {
+            key: key.into(),
+            expects: Some(expects),
+        },
     };
-    consistent::transact(node, keys.into_iter().map(step).collect()).await.map(drop)
+    consistent::transact(node, keys.into_iter().map(step).collect())
+        .await
+        .map(drop)
 }

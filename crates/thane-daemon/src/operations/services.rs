@@ -9,8 +9,8 @@ use thane::services::{Check, Instance, Subject};
 use thane_services::definition::{self, Problem};
 use thane_services::{RegistryError, Source};
 use thane_wire::rpc::{
-    CheckEntry, DeregisterService, ListChecks, ListServices, ListTagged, MaintainService, RegisterServices,
-    ServiceEntry, ServicesChanged, WaitForServices,
+    CheckEntry, DeregisterService, ListChecks, ListServices, ListTagged, MaintainService,
+    RegisterServices, ServiceEntry, ServicesChanged, WaitForServices,
 };
 
 use super::{Agent, Context, Operation, View};
@@ -47,10 +47,16 @@ impl Operation for ListServices {
         let is_visible = |instance: &Instance| cx.principal.sees_instance(instance);
         if name.is_empty() {
             catalog.ensure_complete()?;
-            let listed = catalog.instances().filter(|it| !it.service.is_agent_api() && is_visible(it));
+            let listed = catalog
+                .instances()
+                .filter(|it| !it.service.is_agent_api() && is_visible(it));
             return Ok(listed.map(entry).collect());
         }
-        Ok(catalog.list(catalog.service(&name), is_visible)?.iter().map(|it| entry(it)).collect())
+        Ok(catalog
+            .list(catalog.service(&name), is_visible)?
+            .iter()
+            .map(|it| entry(it))
+            .collect())
     }
 }
 
@@ -65,8 +71,13 @@ impl Operation for ListTagged {
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let services = cx.node().services();
         let catalog = services.catalog().read_loaded()?;
-        let is_wanted = |it: &Instance| it.service.tags.contains(&self.tag) && cx.principal.sees_instance(it);
-        Ok(catalog.list(catalog.service(&self.name), is_wanted)?.iter().map(|it| entry(it)).collect())
+        let is_wanted =
+            |it: &Instance| it.service.tags.contains(&self.tag) && cx.principal.sees_instance(it);
+        Ok(catalog
+            .list(catalog.service(&self.name), is_wanted)?
+            .iter()
+            .map(|it| entry(it))
+            .collect())
     }
 }
 
@@ -82,7 +93,10 @@ impl Operation for ListChecks {
         let Self { service, node } = self;
         // Only this agent has the latest outputs of its checks. Other members receive them when a status changes.
         let own = cx.agent().registry()?.checks();
-        let own: BTreeMap<_, _> = own.iter().map(|own| (&own.check.id, &own.check.output)).collect();
+        let own: BTreeMap<_, _> = own
+            .iter()
+            .map(|own| (&own.check.id, &own.check.output))
+            .collect();
         let own_name = cx.node().name();
         let entry = |node: &str, of: Option<&Instance>, check: &Check| CheckEntry {
             id: check.id.clone(),
@@ -102,17 +116,27 @@ impl Operation for ListChecks {
         let services = cx.node().services();
         let catalog = services.catalog().read_loaded()?;
         let mut checks = Vec::new();
-        let named = catalog.nodes().filter(|it| node.is_empty() || *it.name == *node);
+        let named = catalog
+            .nodes()
+            .filter(|it| node.is_empty() || *it.name == *node);
         for it in named.filter(|named| cx.principal.sees(Kind::Node, &named.name)) {
-            let on_node: Vec<_> =
-                catalog.on_node(it).filter(|instance| cx.principal.sees_instance(instance)).collect();
-            let is_wanted =
-                |of: &Instance| service.is_empty() || of.service.name.eq_ignore_ascii_case(&service);
+            let on_node: Vec<_> = catalog
+                .on_node(it)
+                .filter(|instance| cx.principal.sees_instance(instance))
+                .collect();
+            let is_wanted = |of: &Instance| {
+                service.is_empty() || of.service.name.eq_ignore_ascii_case(&service)
+            };
             if on_node.iter().any(|of| is_wanted(of)) || service.is_empty() {
                 checks.extend(it.checks.iter().map(|check| entry(&it.name, None, check)));
             }
             for of in on_node.into_iter().filter(|of| is_wanted(of)) {
-                checks.extend(of.service.checks.iter().map(|check| entry(&it.name, Some(of), check)));
+                checks.extend(
+                    of.service
+                        .checks
+                        .iter()
+                        .map(|check| entry(&it.name, Some(of), check)),
+                );
             }
         }
         Ok(checks)
@@ -151,18 +175,37 @@ impl Operation for RegisterServices {
         let Self { file, text } = self;
         let registry = cx.agent().registry()?.clone();
         let read = definition::files::read_spec_contents(&file, &text).map_err(|problems| {
-            Error::invalid(problems.iter().map(Problem::to_string).collect::<Vec<_>>().join("\n"))
+            Error::invalid(
+                problems
+                    .iter()
+                    .map(Problem::to_string)
+                    .collect::<Vec<_>>()
+                    .join("\n"),
+            )
         })?;
         let Some(definitions) = read else {
-            return Err(Error::invalid(format!("{file}: no services or checks are defined here")));
+            return Err(Error::invalid(format!(
+                "{file}: no services or checks are defined here"
+            )));
         };
-        let services: Vec<_> = definitions.services.into_iter().map(|it| it.definition).collect();
-        let checks: Vec<_> = definitions.checks.into_iter().map(|it| it.definition).collect();
+        let services: Vec<_> = definitions
+            .services
+            .into_iter()
+            .map(|it| it.definition)
+            .collect();
+        let checks: Vec<_> = definitions
+            .checks
+            .into_iter()
+            .map(|it| it.definition)
+            .collect();
         if cx.principal.is_checked() {
-            cx.principal.require_all(&registry.needs_to_register(&services, &checks))?;
+            cx.principal
+                .require_all(&registry.needs_to_register(&services, &checks))?;
         }
         let ids = services.iter().map(|it| it.service.id.clone()).collect();
-        registry.register_specs(services, checks, Source::Program).await?;
+        registry
+            .register_specs(services, checks, Source::Program)
+            .await?;
         Ok(ids)
     }
 }
@@ -205,12 +248,18 @@ impl Operation for MaintainService {
 
 /// Without a registry, the gate refuses the request.
 fn needs_to_change(agent: &Agent, id: &str) -> Vec<Need<'static>> {
-    agent.registry().iter().map(|registry| registry.need_to_change_service(id)).collect()
+    agent
+        .registry()
+        .iter()
+        .map(|registry| registry.need_to_change_service(id))
+        .collect()
 }
 
 /// Only the agent that owns a service can change it, so the error names that agent if the catalog knows it.
 fn explained(cx: &Context<'_>, refused: RegistryError) -> Error {
-    let RegistryError::UnknownService(id) = &refused else { return refused.into() };
+    let RegistryError::UnknownService(id) = &refused else {
+        return refused.into();
+    };
     let services = cx.node().services();
     let catalog = services.catalog().read();
     match catalog

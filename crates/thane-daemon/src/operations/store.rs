@@ -10,8 +10,8 @@ use thane::kv::{Action, Edit, Entry, Kv, Status, limits};
 use thane_api::doctor::WireForm;
 use thane_api::doctor::diagnosis::StoreNumbers;
 use thane_wire::rpc::{
-    DELETE_TREE, EditAction, KeyEdit, KeyEntry, KeyUpdates, KeysStatus, ReadKeys, Shared, WatchKeys,
-    WriteKeys, Written,
+    DELETE_TREE, EditAction, KeyEdit, KeyEntry, KeyUpdates, KeysStatus, ReadKeys, Shared,
+    WatchKeys, WriteKeys, Written,
 };
 use tokio::task::yield_now;
 
@@ -47,11 +47,19 @@ pub(crate) trait StoreOperation: Send + Sized {
         Ok(())
     }
 
-    fn apply(self, kv: Kv, cx: Context<'_>) -> impl Future<Output = Result<Self::Output, Error>> + Send;
+    fn apply(
+        self,
+        kv: Kv,
+        cx: Context<'_>,
+    ) -> impl Future<Output = Result<Self::Output, Error>> + Send;
 }
 
 const fn view<O: StoreOperation>(store: Store) -> View {
-    if O::NEEDS_KEYS { View::Store(store) } else { View::StoreStatus(store) }
+    if O::NEEDS_KEYS {
+        View::Store(store)
+    } else {
+        View::StoreStatus(store)
+    }
 }
 
 impl<O: StoreOperation> Operation for O {
@@ -99,12 +107,20 @@ impl Caller {
 
 /// The permission to read one whole key, or to list those with a prefix.
 pub(super) fn need_to_read(key: &str, is_whole: bool) -> Need<'_> {
-    if is_whole { Need::read(Kind::Key, key) } else { Need::list(Kind::Key, key) }
+    if is_whole {
+        Need::read(Kind::Key, key)
+    } else {
+        Need::list(Kind::Key, key)
+    }
 }
 
 /// The permission for an edit with this action.
 pub(super) fn need_to_write<'a>(kind: Kind, key: &'a str, action: &str) -> Need<'a> {
-    if action == DELETE_TREE { Need::prefix(kind, key, Level::Write) } else { Need::write(kind, key) }
+    if action == DELETE_TREE {
+        Need::prefix(kind, key, Level::Write)
+    } else {
+        Need::write(kind, key)
+    }
 }
 
 /// Reads one key, or one page of the keys with a prefix.
@@ -117,7 +133,12 @@ impl StoreOperation for ReadKeys {
 
     async fn apply(self, kv: Kv, cx: Context<'_>) -> Result<Vec<KeyEntry>, Error> {
         if self.is_whole {
-            return Ok(kv.get(&self.prefix).as_ref().map(entry).into_iter().collect());
+            return Ok(kv
+                .get(&self.prefix)
+                .as_ref()
+                .map(entry)
+                .into_iter()
+                .collect());
         }
         let count = match usize::try_from(self.count) {
             Ok(count @ 1..ENTRIES_MAX) => count,
@@ -127,10 +148,20 @@ impl StoreOperation for ReadKeys {
         let mut visible = Vec::new();
         // An empty page ends a listing, so keys that the caller may not read must not count toward the page size.
         loop {
-            let page = kv.list_after(&self.prefix, Some(&*after).filter(|after| !after.is_empty()), count);
-            visible.extend(page.iter().filter(|stored| cx.principal.sees(Kind::Key, &stored.key)).map(entry));
+            let page = kv.list_after(
+                &self.prefix,
+                Some(&*after).filter(|after| !after.is_empty()),
+                count,
+            );
+            visible.extend(
+                page.iter()
+                    .filter(|stored| cx.principal.sees(Kind::Key, &stored.key))
+                    .map(entry),
+            );
             match page.last() {
-                Some(last) if page.len() == count && visible.len() < count => after = last.key.to_string(),
+                Some(last) if page.len() == count && visible.len() < count => {
+                    after = last.key.to_string()
+                }
                 _ => break,
             }
             yield_now().await;
@@ -154,13 +185,26 @@ impl StoreOperation for WriteKeys {
     type Output = Written;
 
     fn needs(&self, store: Store, _agent: &Agent) -> Vec<Need<'_>> {
-        let is_in_directory = |key: &str| store == Store::Shared && key.starts_with(DIRECTORY_PREFIX);
-        let kind = |key: &str| if is_in_directory(key) { Kind::Operator } else { Kind::Key };
-        self.edits.iter().map(|edit| need_to_write(kind(&edit.key), &edit.key, &edit.action)).collect()
+        let is_in_directory =
+            |key: &str| store == Store::Shared && key.starts_with(DIRECTORY_PREFIX);
+        let kind = |key: &str| {
+            if is_in_directory(key) {
+                Kind::Operator
+            } else {
+                Kind::Key
+            }
+        };
+        self.edits
+            .iter()
+            .map(|edit| need_to_write(kind(&edit.key), &edit.key, &edit.action))
+            .collect()
     }
 
     fn check_shared(&self) -> Result<(), Error> {
-        if self.edits.iter().any(|edit| edit.action == DELETE_TREE && DIRECTORY_PREFIX.starts_with(&edit.key))
+        if self
+            .edits
+            .iter()
+            .any(|edit| edit.action == DELETE_TREE && DIRECTORY_PREFIX.starts_with(&edit.key))
         {
             return Err(Error::invalid(format!(
                 "the prefix covers the directory of cells, {DIRECTORY_PREFIX}; use a longer prefix"
@@ -176,10 +220,18 @@ impl StoreOperation for WriteKeys {
                     "in the store, delete-tree takes no version and must be the only edit",
                 ));
             }
-            return delete_tree(&kv, &tree.key).await.map(|()| Written::default());
+            return delete_tree(&kv, &tree.key)
+                .await
+                .map(|()| Written::default());
         }
-        let edits = self.edits.into_iter().map(edit).collect::<Result<Vec<_>, _>>()?;
-        Ok(Written { sums: kv.write(edits).await.map_err(doubtful_if_stopped)? })
+        let edits = self
+            .edits
+            .into_iter()
+            .map(edit)
+            .collect::<Result<Vec<_>, _>>()?;
+        Ok(Written {
+            sums: kv.write(edits).await.map_err(doubtful_if_stopped)?,
+        })
     }
 }
 
@@ -191,7 +243,9 @@ async fn delete_tree(kv: &Kv, prefix: &str) -> Result<(), Error> {
         expects: None,
         lasts: None,
     };
-    let keys = kv.list(prefix).chain(kv.list(&format!("{FLAGS_PREFIX}{prefix}")));
+    let keys = kv
+        .list(prefix)
+        .chain(kv.list(&format!("{FLAGS_PREFIX}{prefix}")));
     let mut deletions = keys.map(delete).peekable();
     while deletions.peek().is_some() {
         let edits = deletions.by_ref().take(limits::EDITS_MAX).collect();
@@ -204,7 +258,15 @@ fn edit(edit: KeyEdit) -> Result<Edit, Error> {
     let action = edit
         .action()
         .ok_or_else(|| Error::invalid(format!("unknown action {:?} for the store", edit.action)))?;
-    let KeyEdit { key, name, value, by, expects, lasts_ms, .. } = edit;
+    let KeyEdit {
+        key,
+        name,
+        value,
+        by,
+        expects,
+        lasts_ms,
+        ..
+    } = edit;
     let action = match action {
         EditAction::Put => Action::Put(value.into()),
         EditAction::Delete => Action::Delete,
@@ -214,7 +276,12 @@ fn edit(edit: KeyEdit) -> Result<Edit, Error> {
         EditAction::PutField => Action::PutField(name, value.into()),
         EditAction::RemoveField => Action::RemoveField(name),
     };
-    Ok(Edit { key, action, expects, lasts: (lasts_ms > 0).then(|| Duration::from_millis(lasts_ms)) })
+    Ok(Edit {
+        key,
+        action,
+        expects,
+        lasts: (lasts_ms > 0).then(|| Duration::from_millis(lasts_ms)),
+    })
 }
 
 /// A watch belongs to the caller that started it.
@@ -227,7 +294,11 @@ impl StoreOperation for WatchKeys {
     }
 
     async fn apply(self, kv: Kv, cx: Context<'_>) -> Result<KeyUpdates, Error> {
-        cx.watches.next(cx.principal, self, |prefix| Ok(Updates::Store(kv.watch(prefix)?))).await
+        cx.watches
+            .next(cx.principal, self, |prefix| {
+                Ok(Updates::Store(kv.watch(prefix)?))
+            })
+            .await
     }
 }
 
@@ -266,10 +337,31 @@ impl<T: Send, F: FnOnce(&Kv) -> T + Send> StoreOperation for InspectStore<F> {
 
 /// Returns the store's statistics by name, for clients and for `doctor`.
 pub(super) fn numbers(status: &Status) -> StoreNumbers {
-    let Status { keys, bytes, conflicts, writers, watches, spreading, to_come, differs, .. } = *status;
+    let Status {
+        keys,
+        bytes,
+        conflicts,
+        writers,
+        watches,
+        spreading,
+        to_come,
+        differs,
+        ..
+    } = *status;
     let complete = status.is_complete.into();
     let kept = status.is_kept.into();
-    StoreNumbers { keys, bytes, conflicts, writers, watches, spreading, to_come, differs, complete, kept }
+    StoreNumbers {
+        keys,
+        bytes,
+        conflicts,
+        writers,
+        watches,
+        spreading,
+        to_come,
+        differs,
+        complete,
+        kept,
+    }
 }
 
 #[cfg(test)]
@@ -281,7 +373,13 @@ mod tests {
     #[test]
     fn an_answer_is_bounded_but_never_empty() {
         let entries = |bytes: usize, count: usize| {
-            vec![KeyEntry { value: KeyValue::Value(vec![0; bytes]), ..KeyEntry::default() }; count]
+            vec![
+                KeyEntry {
+                    value: KeyValue::Value(vec![0; bytes]),
+                    ..KeyEntry::default()
+                };
+                count
+            ]
         };
         assert_eq!(first_that_fit(entries(ANSWER_BYTES * 2, 3)).len(), 1);
         assert_eq!(first_that_fit(entries(ANSWER_BYTES / 4 + 1, 9)).len(), 3);

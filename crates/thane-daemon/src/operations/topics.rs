@@ -7,7 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
 use thane::access::{Kind, Need};
-use thane::topics::{Delivery, GapReason, Moved, PortableCursor, SequencedBy, StartAt, Summary, authority};
+use thane::topics::{
+    Delivery, GapReason, Moved, PortableCursor, SequencedBy, StartAt, Summary, authority,
+};
 use thane::{Error, ErrorCode};
 use thane_wire::rpc::{
     CreateTopic, DeleteTopic, ListTopics, Message, Publish, Published, ReadTopic, Topic, TopicPart,
@@ -61,7 +63,15 @@ impl Operation for ListTopics {
 
     async fn run(self, cx: Context<'_>) -> Result<Vec<Topic>, Error> {
         let topics = cx.node().topics().await?;
-        let topic = |Summary { name, by, settings, messages, bytes, waiting, differs }| Topic {
+        let topic = |Summary {
+                         name,
+                         by,
+                         settings,
+                         messages,
+                         bytes,
+                         waiting,
+                         differs,
+                     }| Topic {
             name,
             by,
             settings,
@@ -97,7 +107,12 @@ impl Pipelined for Publish {
     }
 
     fn bytes(&self) -> usize {
-        self.key.len() + self.messages.iter().map(|message| size_of::<Bytes>() + message.len()).sum::<usize>()
+        self.key.len()
+            + self
+                .messages
+                .iter()
+                .map(|message| size_of::<Bytes>() + message.len())
+                .sum::<usize>()
     }
 
     async fn start(self, cx: Context<'_>) -> Result<Started<Published>, Error> {
@@ -105,20 +120,36 @@ impl Pipelined for Publish {
         let key = (!self.key.is_empty()).then(|| Bytes::from(self.key));
         let messages: Vec<_> = self.messages.into_iter().map(Bytes::from).collect();
         if let Some(queued) = topic.enqueue(key.clone(), &messages) {
-            return Ok(Started::queued(queued.map_ok(receipt).map_err(doubtful_if_stopped)));
+            return Ok(Started::queued(
+                queued.map_ok(receipt).map_err(doubtful_if_stopped),
+            ));
         }
         Ok(Started::deferred(async move {
-            let (sent, distrust) = tokio::join!(topic.publish_with_key(key, messages), topic.distrusted_by());
+            let (sent, distrust) =
+                tokio::join!(topic.publish_with_key(key, messages), topic.distrusted_by());
             let published = sent.map_err(doubtful_if_stopped)?;
             // Ordered messages are signed by the authority that orders them, so trust in the sender's key is irrelevant.
-            let (doubted_by, is_doubted_by_all) =
-                distrust.ok().filter(|_| published.group.is_none()).unwrap_or_default();
-            Ok(Published { doubted_by, is_doubted_by_all, ..receipt(published) })
+            let (doubted_by, is_doubted_by_all) = distrust
+                .ok()
+                .filter(|_| published.group.is_none())
+                .unwrap_or_default();
+            Ok(Published {
+                doubted_by,
+                is_doubted_by_all,
+                ..receipt(published)
+            })
         }))
     }
 }
 
-fn receipt(thane::topics::Published { sender, first, group, .. }: thane::topics::Published) -> Published {
+fn receipt(
+    thane::topics::Published {
+        sender,
+        first,
+        group,
+        ..
+    }: thane::topics::Published,
+) -> Published {
     Published {
         member: sender.member.to_string(),
         life: sender.life.into(),
@@ -184,7 +215,11 @@ impl Operation for ReadTopic {
             cursor.advance(&item, behind);
             answer.push(message(item, cursor.to_string()));
         }
-        Ok(TopicPart { messages: answer, cursor: cursor.to_string(), note: note.to_owned() })
+        Ok(TopicPart {
+            messages: answer,
+            cursor: cursor.to_string(),
+            note: note.to_owned(),
+        })
     }
 }
 
@@ -208,13 +243,23 @@ fn why_moved(moved: Moved) -> &'static str {
 
 fn message(item: Delivery, cursor: String) -> Message {
     match item {
-        Delivery::Message { sender, number, time, payload, placed } => Message {
+        Delivery::Message {
+            sender,
+            number,
+            time,
+            payload,
+            placed,
+        } => Message {
             member: sender.member.to_string(),
             life: sender.life.into(),
             number,
             time,
             payload: Some(payload.to_vec()),
-            why: if placed == SequencedBy::Nowhere { UNORDERED.to_owned() } else { String::new() },
+            why: if placed == SequencedBy::Nowhere {
+                UNORDERED.to_owned()
+            } else {
+                String::new()
+            },
             ordered_by: match placed {
                 SequencedBy::ByAuthority { group } => authority::name(group),
                 SequencedBy::BySender | SequencedBy::Nowhere => String::new(),
@@ -223,7 +268,10 @@ fn message(item: Delivery, cursor: String) -> Message {
             ..Message::default()
         },
         Delivery::Gap { sender, count, why } => Message {
-            member: sender.as_ref().map(|sender| sender.member.to_string()).unwrap_or_default(),
+            member: sender
+                .as_ref()
+                .map(|sender| sender.member.to_string())
+                .unwrap_or_default(),
             life: sender.map_or(0, |sender| sender.life.into()),
             missing: count,
             why: match why {

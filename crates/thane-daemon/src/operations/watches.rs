@@ -65,7 +65,11 @@ impl Watches {
     pub(super) async fn next(
         &mut self,
         principal: &Principal,
-        WatchKeys { prefix, watch: mut number, wait_ns }: WatchKeys,
+        WatchKeys {
+            prefix,
+            watch: mut number,
+            wait_ns,
+        }: WatchKeys,
         open: impl Fn(&str) -> Result<Updates, Error>,
     ) -> Result<KeyUpdates, Error> {
         if number == 0 {
@@ -78,7 +82,11 @@ impl Watches {
             number = self.last;
             self.all.insert(
                 number,
-                FilteredWatch { updates: open(&prefix)?, prefix, principal: principal.clone() },
+                FilteredWatch {
+                    updates: open(&prefix)?,
+                    prefix,
+                    principal: principal.clone(),
+                },
             );
         }
         let watch = self.all.get_mut(&number).ok_or_else(|| {
@@ -88,14 +96,21 @@ impl Watches {
             // The caller's rules have changed which keys it can see, so the client has to start over.
             watch.updates = open(&watch.prefix)?;
             watch.principal = principal.clone();
-            return Ok(KeyUpdates { watch: number, updates: vec![KeyUpdate::Again] });
+            return Ok(KeyUpdates {
+                watch: number,
+                updates: vec![KeyUpdate::Again],
+            });
         }
         let mut updates = Vec::new();
         let mut bytes = 0;
         let deadline = Instant::now() + Duration::from_nanos(wait_ns).min(WAIT_MAX);
         while updates.len() < UPDATES_MAX && bytes < RESPONSE_BYTES {
             // Updates that are already queued are returned immediately.
-            let until = if updates.is_empty() { deadline } else { Instant::now() };
+            let until = if updates.is_empty() {
+                deadline
+            } else {
+                Instant::now()
+            };
             let update = tokio::select! {
                 biased;
                 () = principal.changed(), if principal.is_restricted() && updates.is_empty() => break,
@@ -109,7 +124,11 @@ impl Watches {
                     consume_budget().await;
                 }
                 Ok(Ok(update)) => {
-                    bytes += if let KeyUpdate::Is(entry) = &update { size(entry) } else { 0 };
+                    bytes += if let KeyUpdate::Is(entry) = &update {
+                        size(entry)
+                    } else {
+                        0
+                    };
                     updates.push(update);
                 }
                 Ok(Err(error)) if updates.is_empty() => return Err(error),
@@ -117,6 +136,9 @@ impl Watches {
                 Ok(Err(_)) | Err(_) => break,
             }
         }
-        Ok(KeyUpdates { watch: number, updates })
+        Ok(KeyUpdates {
+            watch: number,
+            updates,
+        })
     }
 }

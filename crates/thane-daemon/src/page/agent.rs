@@ -11,7 +11,9 @@ use thane::sync::lock;
 use thane::{Error, Event, Events, Node};
 use thane_api::places::Measured;
 use thane_http::BoxFuture;
-use thane_wire::rpc::{Explain, Explanation, ListIdentities, ListTopics, MemberIdentity, ReadKeySpaces};
+use thane_wire::rpc::{
+    Explain, Explanation, ListIdentities, ListTopics, MemberIdentity, ReadKeySpaces,
+};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::sleep;
@@ -49,7 +51,10 @@ pub(crate) struct AgentSource {
 
 impl AgentSource {
     /// Creates the source, and a future that records the agent's changes until it stops.
-    pub(crate) fn new(backend: &Arc<Backend>, node: &Node) -> (Self, impl Future<Output = ()> + use<>) {
+    pub(crate) fn new(
+        backend: &Arc<Backend>,
+        node: &Node,
+    ) -> (Self, impl Future<Output = ()> + use<>) {
         let clock = Clock::now(node.now());
         let log = Arc::new(ChangeLog::new(millis(clock.unix_now_ns)));
         let recorder = Recorder {
@@ -64,10 +69,21 @@ impl AgentSource {
         let follows = async {
             tokio::join!(recorder.run(), keys);
         };
-        (Self { backend: Arc::clone(backend), node: node.clone(), log }, follows)
+        (
+            Self {
+                backend: Arc::clone(backend),
+                node: node.clone(),
+                log,
+            },
+            follows,
+        )
     }
 
-    async fn call<O: Operation>(&self, viewer: Principal, operation: O) -> Result<O::Output, Error> {
+    async fn call<O: Operation>(
+        &self,
+        viewer: Principal,
+        operation: O,
+    ) -> Result<O::Output, Error> {
         Caller::new(&self.backend, viewer).call(operation).await
     }
 }
@@ -81,10 +97,15 @@ impl Source for AgentSource {
         let node = &self.node;
         Box::pin(async move {
             let members = node.members().await;
-            let measured =
-                Measured { coordinates: node.coordinates().await, answers: node.last_answers().await };
+            let measured = Measured {
+                coordinates: node.coordinates().await,
+                answers: node.last_answers().await,
+            };
             let clock = Clock::now(node.now());
-            let spaces = self.call(Principal::internal(), ReadKeySpaces).await.unwrap_or_default();
+            let spaces = self
+                .call(Principal::internal(), ReadKeySpaces)
+                .await
+                .unwrap_or_default();
             let about = About {
                 name: node.name().to_owned(),
                 cell: node.cells().own().map(|own| own.name.clone()),
@@ -95,7 +116,13 @@ impl Source for AgentSource {
                 played: None,
                 until: None,
             };
-            Snapshot { about, clock, members, unreachable: node.unreachable_members().await, measured }
+            Snapshot {
+                about,
+                clock,
+                members,
+                unreachable: node.unreachable_members().await,
+                measured,
+            }
         })
     }
 
@@ -110,15 +137,26 @@ impl Source for AgentSource {
             let clock = Clock::now(node.now());
             let members = node.members().await;
             let compared = node.last_comparison().await.and_then(|last| {
-                let with = members.iter().find(|member| member.reached_at() == last.with)?;
+                let with = members
+                    .iter()
+                    .find(|member| member.reached_at() == last.with)?;
                 let with = with.name.to_string();
                 let at = millis(clock.unix_ns(last.at));
-                Some(Compared { with, at, same: last.differing == 0 })
+                Some(Compared {
+                    with,
+                    at,
+                    same: last.differing == 0,
+                })
             });
             Summary {
                 findings: examination.report().entries(),
                 topics: self.call(Principal::internal(), ListTopics).await.ok(),
-                store: node.kv().status().await.ok().map(|status| (status, node.kv().freshness())),
+                store: node
+                    .kv()
+                    .status()
+                    .await
+                    .ok()
+                    .map(|status| (status, node.kv().freshness())),
                 catalog: catalog_freshness(node).await,
                 consistent_keys: examination.consistent_keys,
                 voters: examination.voters,
@@ -133,25 +171,43 @@ impl Source for AgentSource {
     }
 
     fn identity(&self, name: String) -> BoxFuture<'_, Option<MemberIdentity>> {
-        let list =
-            self.call(Principal::internal(), ListIdentities { member: name, ..ListIdentities::default() });
+        let list = self.call(
+            Principal::internal(),
+            ListIdentities {
+                member: name,
+                ..ListIdentities::default()
+            },
+        );
         Box::pin(async { list.await.ok()?.members.pop() })
     }
 
     fn keys(&self, viewer: Principal, prefix: String) -> BoxFuture<'_, Result<KeyList, Error>> {
-        Box::pin(
-            self.call(viewer.clone(), InspectStore(move |store: &Kv| KeyList::of(store, &viewer, &prefix))),
-        )
+        Box::pin(self.call(
+            viewer.clone(),
+            InspectStore(move |store: &Kv| KeyList::of(store, &viewer, &prefix)),
+        ))
     }
 
-    fn key(&self, viewer: Principal, key: String) -> BoxFuture<'_, Result<Option<StoredKey>, Error>> {
+    fn key(
+        &self,
+        viewer: Principal,
+        key: String,
+    ) -> BoxFuture<'_, Result<Option<StoredKey>, Error>> {
         Box::pin(async move {
             viewer.require(Need::read(access::Kind::Key, &key))?;
-            self.call(viewer.clone(), InspectStore(|store: &Kv| StoredKey::find(store, &viewer, &key))).await
+            self.call(
+                viewer.clone(),
+                InspectStore(|store: &Kv| StoredKey::find(store, &viewer, &key)),
+            )
+            .await
         })
     }
 
-    fn consistent(&self, viewer: Principal, prefix: String) -> BoxFuture<'_, Result<ConsistentView, Error>> {
+    fn consistent(
+        &self,
+        viewer: Principal,
+        prefix: String,
+    ) -> BoxFuture<'_, Result<ConsistentView, Error>> {
         let inspect = InspectConsistentKeys(move |store: &ConsistentStore, viewer: &Principal| {
             Contents::of(store, viewer, &prefix)
         });
@@ -166,15 +222,24 @@ impl Source for AgentSource {
         Box::pin(async move {
             viewer.require(Need::read(access::Kind::Key, &key))?;
             let inspect = InspectConsistentKeys(|store: &ConsistentStore, viewer: &Principal| {
-                store.get(&key).map(|pair| ConsistentValue::of(pair, viewer))
+                store
+                    .get(&key)
+                    .map(|pair| ConsistentValue::of(pair, viewer))
             });
             let found = self.call(viewer, inspect).await?.contents;
-            found.ok_or_else(|| Error::unavailable("This agent has not caught up with the voters yet."))
+            found.ok_or_else(|| {
+                Error::unavailable("This agent has not caught up with the voters yet.")
+            })
         })
     }
 
     fn own_instances(&self, viewer: &Principal, service: &str) -> OwnInstances {
-        OwnInstances::of(&self.node.services().catalog().read(), self.node.name(), viewer, service)
+        OwnInstances::of(
+            &self.node.services().catalog().read(),
+            self.node.name(),
+            viewer,
+            service,
+        )
     }
 }
 
@@ -191,7 +256,8 @@ struct Recorder {
 impl Recorder {
     async fn run(mut self) {
         let members = self.node.members().await;
-        self.follower.catch_up(&members, &self.node.unreachable_members().await);
+        self.follower
+            .catch_up(&members, &self.node.unreachable_members().await);
         loop {
             tokio::select! {
                 event = self.events.next() => match event {
@@ -217,20 +283,35 @@ impl Recorder {
         let node = &self.node;
         match event {
             Event::User(event) => {
-                let Some(event) = thane_http::event_for(node.name(), node.services().catalog(), event) else {
+                let Some(event) =
+                    thane_http::event_for(node.name(), node.services().catalog(), event)
+                else {
                     return;
                 };
-                let payload = String::from_utf8_lossy(&event.payload).chars().take(PAYLOAD_MAX).collect();
-                self.log.add(self.now(), Kind::Event, What::Event { name: event.name.to_string(), payload });
+                let payload = String::from_utf8_lossy(&event.payload)
+                    .chars()
+                    .take(PAYLOAD_MAX)
+                    .collect();
+                self.log.add(
+                    self.now(),
+                    Kind::Event,
+                    What::Event {
+                        name: event.name.to_string(),
+                        payload,
+                    },
+                );
             }
             Event::Missed(missed) => {
                 self.follower.catch_up(&missed.members, &missed.unreachable);
                 self.log.begin_anew(self.now());
             }
             event => {
-                let Some((what, change)) = member_change(&event) else { return };
+                let Some((what, change)) = member_change(&event) else {
+                    return;
+                };
                 let spot = |name: &str| lock(&self.backend.places).spot(name);
-                self.follower.take(what, change, &self.log, &Clock::now(node.now()), spot);
+                self.follower
+                    .take(what, change, &self.log, &Clock::now(node.now()), spot);
             }
         }
     }
@@ -240,7 +321,9 @@ impl Recorder {
 async fn record_keys(node: Node, log: Arc<ChangeLog>) {
     loop {
         // Use a new watch each time, so that changes do not queue up while we sleep.
-        let Ok(mut watch) = node.kv().watch_changes("") else { return };
+        let Ok(mut watch) = node.kv().watch_changes("") else {
+            return;
+        };
         let (key, action) = match watch.next_event().await {
             None => return,
             Some(KvEvent::Put(entry)) => (entry.key, "put"),
@@ -248,7 +331,11 @@ async fn record_keys(node: Node, log: Arc<ChangeLog>) {
             Some(KvEvent::Synced | KvEvent::Reset) => continue,
         };
         drop(watch);
-        log.add(millis(Clock::now(node.now()).unix_now_ns), Kind::Key, What::Key { key, action });
+        log.add(
+            millis(Clock::now(node.now()).unix_now_ns),
+            Kind::Key,
+            What::Key { key, action },
+        );
         sleep(KEY_INTERVAL).await;
     }
 }

@@ -163,7 +163,10 @@ pub(super) struct Cursor {
 impl Cursor {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (life, number) = text.split_once('.')?;
-        Some(Self { life: u64::from_str_radix(life, 16).ok()?, number: number.parse().ok()? })
+        Some(Self {
+            life: u64::from_str_radix(life, 16).ok()?,
+            number: number.parse().ok()?,
+        })
     }
 }
 
@@ -193,8 +196,16 @@ struct Log {
 impl ChangeLog {
     /// Creates a log that starts at `now`, a Unix time in milliseconds.
     pub(crate) fn new(now: u64) -> Self {
-        let log = Log { life: draw(), last: 0, changes: VecDeque::new(), known_since: now };
-        Self { log: Mutex::new(log), news: watch::Sender::new(0) }
+        let log = Log {
+            life: draw(),
+            last: 0,
+            changes: VecDeque::new(),
+            known_since: now,
+        };
+        Self {
+            log: Mutex::new(log),
+            news: watch::Sender::new(0),
+        }
     }
 
     pub(crate) fn add(&self, at: u64, kind: Kind, what: What) {
@@ -206,7 +217,12 @@ impl ChangeLog {
         {
             log.known_since = oldest.at;
         }
-        log.changes.push_back(Change { number, at, kind, what });
+        log.changes.push_back(Change {
+            number,
+            at,
+            kind,
+            what,
+        });
         drop(log);
         self.news.send_replace(number);
     }
@@ -229,15 +245,25 @@ impl ChangeLog {
     /// Returns the cursor at the current end of the log.
     pub(super) fn end(&self) -> Cursor {
         let log = lock(&self.log);
-        Cursor { life: log.life, number: log.last }
+        Cursor {
+            life: log.life,
+            number: log.last,
+        }
     }
 
     /// Returns the changes after `cursor`, and the new end. Returns `None` if some of them have been dropped.
     pub(super) fn after(&self, cursor: Cursor) -> Option<(Vec<Change>, Cursor)> {
         let log = lock(&self.log);
         let missing = usize::try_from(log.last.checked_sub(cursor.number)?).ok()?;
-        let first = log.changes.len().checked_sub(missing).filter(|_| cursor.life == log.life)?;
-        let end = Cursor { life: log.life, number: log.last };
+        let first = log
+            .changes
+            .len()
+            .checked_sub(missing)
+            .filter(|_| cursor.life == log.life)?;
+        let end = Cursor {
+            life: log.life,
+            number: log.last,
+        };
         Some((merged(log.changes.range(first..)), end))
     }
 
@@ -247,7 +273,10 @@ impl ChangeLog {
         let is_story = |change: &&Change| change.kind != Kind::Located;
         let mut changes = merged(log.changes.iter().filter(is_story));
         let forgotten = changes.len().saturating_sub(most);
-        let known_since = changes.drain(..forgotten).next_back().map_or(log.known_since, |last| last.at);
+        let known_since = changes
+            .drain(..forgotten)
+            .next_back()
+            .map_or(log.known_since, |last| last.at);
         (changes, known_since)
     }
 }
@@ -273,9 +302,17 @@ fn merged<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<Change> {
 
 /// Merges a change into an earlier one of the same kind, and returns whether it could.
 fn join(merged: &mut [Change], change: &Change) -> bool {
-    let What::Members(new) = &change.what else { return false };
-    for earlier in merged.iter_mut().rev().take_while(|earlier| earlier.at + TOGETHER >= change.at) {
-        let What::Members(known) = &mut earlier.what else { continue };
+    let What::Members(new) = &change.what else {
+        return false;
+    };
+    for earlier in merged
+        .iter_mut()
+        .rev()
+        .take_while(|earlier| earlier.at + TOGETHER >= change.at)
+    {
+        let What::Members(known) = &mut earlier.what else {
+            continue;
+        };
         if earlier.kind == change.kind && known.why == new.why {
             known.members.extend(new.members.iter().cloned());
             known.present.extend(new.present.iter().cloned());
@@ -297,7 +334,16 @@ mod tests {
     fn add(log: &ChangeLog, at: u64, kind: Kind, name: &str) {
         let members = vec![name.into()];
         let by = BTreeSet::from(["a".into()]);
-        log.add(at, kind, What::Members(Batch { members, why: "silent", by, present: Vec::new() }));
+        log.add(
+            at,
+            kind,
+            What::Members(Batch {
+                members,
+                why: "silent",
+                by,
+                present: Vec::new(),
+            }),
+        );
     }
 
     fn summarize(changes: &[Change]) -> Vec<(u64, Kind, String)> {
@@ -318,8 +364,19 @@ mod tests {
         assert!(log.after(cursor).unwrap().0.is_empty());
         assert_eq!(Cursor::parse(&cursor.to_string()), Some(cursor));
         assert_eq!(Cursor::parse(""), None);
-        let other = Cursor { life: cursor.life ^ 1, ..cursor };
-        assert!(log.after(other).is_none() && log.after(Cursor { number: 2, ..cursor }).is_none());
+        let other = Cursor {
+            life: cursor.life ^ 1,
+            ..cursor
+        };
+        assert!(
+            log.after(other).is_none()
+                && log
+                    .after(Cursor {
+                        number: 2,
+                        ..cursor
+                    })
+                    .is_none()
+        );
         (0..CHANGES_MAX as u64).for_each(|number| add(&log, 20 + number, Kind::Back, "b"));
         assert!(log.after(start).is_none(), "the first change was evicted");
         assert!(log.after(cursor).is_some());

@@ -73,8 +73,17 @@ pub(crate) struct ConsistentValue {
 }
 
 impl From<Inspected<Contents>> for ConsistentView {
-    fn from(Inspected { freshness, contents }: Inspected<Contents>) -> Self {
-        Self { freshness: freshness.name(), age_ms: freshness.age().as_millis(), contents }
+    fn from(
+        Inspected {
+            freshness,
+            contents,
+        }: Inspected<Contents>,
+    ) -> Self {
+        Self {
+            freshness: freshness.name(),
+            age_ms: freshness.age().as_millis(),
+            contents,
+        }
     }
 }
 
@@ -113,7 +122,11 @@ impl SessionEntry {
             .session(id)
             .map(|session| (session.name.clone(), session.member.clone()))
             .unwrap_or_default();
-        Self { session: id.to_string(), name, member }
+        Self {
+            session: id.to_string(),
+            name,
+            member,
+        }
     }
 }
 
@@ -123,8 +136,17 @@ impl ConsistentValue {
         Self {
             key: pair.key.to_string(),
             value: text(&pair.value),
-            editing: Editing::new(viewer, &pair.key, (pair.modified, pair.flags), &pair.value, obstacle),
-            session: pair.holder.map(|holder| holder.session.to_string()).unwrap_or_default(),
+            editing: Editing::new(
+                viewer,
+                &pair.key,
+                (pair.modified, pair.flags),
+                &pair.value,
+                obstacle,
+            ),
+            session: pair
+                .holder
+                .map(|holder| holder.session.to_string())
+                .unwrap_or_default(),
         }
     }
 }
@@ -139,24 +161,44 @@ mod tests {
 
     #[test]
     fn a_replica_that_is_loading_has_no_lists() {
-        let view = ConsistentView::from(Inspected { freshness: Freshness::Loading, contents: None });
-        assert_eq!(serde_json::to_value(view).unwrap(), json!({"freshness": "loading", "age_ms": 0}));
+        let view = ConsistentView::from(Inspected {
+            freshness: Freshness::Loading,
+            contents: None,
+        });
+        assert_eq!(
+            serde_json::to_value(view).unwrap(),
+            json!({"freshness": "loading", "age_ms": 0})
+        );
     }
 
     #[test]
     fn a_key_that_a_consul_client_holds_is_listed_as_a_lock_without_its_value() {
         let mut store = ConsistentStore::default();
         let id = SessionId::from_bytes([7; 16]);
-        let session = Session { name: "patroni".into(), member: "pg1".into(), ..Session::default() };
+        let session = Session {
+            name: "patroni".into(),
+            member: "pg1".into(),
+            ..Session::default()
+        };
         store.apply(1, 10, &Command::Open { id, session });
         let steps = vec![
-            Step::Acquire { key: "db/leader".into(), value: "secret".into(), flags: 0, session: id },
-            Step::Put { key: "db/members/pg1".into(), value: "secret".into(), flags: 0, expects: None },
+            Step::Acquire {
+                key: "db/leader".into(),
+                value: "secret".into(),
+                flags: 0,
+                session: id,
+            },
+            Step::Put {
+                key: "db/members/pg1".into(),
+                value: "secret".into(),
+                flags: 0,
+                expects: None,
+            },
         ];
         store.apply(2, 20, &Command::Transact(steps));
-        let contents = serde_json::to_value(Contents::of(&store, &Principal::internal(), "db/")).unwrap();
-        let holder =
-            json!({"session": id.to_string(), "name": "patroni", "member": "pg1", "since": 20, "fence": "2"});
+        let contents =
+            serde_json::to_value(Contents::of(&store, &Principal::internal(), "db/")).unwrap();
+        let holder = json!({"session": id.to_string(), "name": "patroni", "member": "pg1", "since": 20, "fence": "2"});
         assert_eq!(
             contents["locks"],
             json!([{"key": "db/leader", "holder": holder, "waiters": [], "more_waiters": 0}])

@@ -83,7 +83,10 @@ static FILES: [File; 36] = [
 pub(super) fn routes() -> Router<Page> {
     Router::new()
         .route("/ui", get(async || Redirect::permanent("/ui/")))
-        .route("/ui/", get(async |headers: HeaderMap| answer("index.html", &headers)))
+        .route(
+            "/ui/",
+            get(async |headers: HeaderMap| answer("index.html", &headers)),
+        )
         .route(
             "/ui/{name}",
             get(async |Path(name): Path<String>, headers: HeaderMap| answer(&name, &headers)),
@@ -100,7 +103,10 @@ fn answer(name: &str, asked: &HeaderMap) -> Response {
         _ => "text/javascript; charset=utf-8",
     };
     let has = |name: header::HeaderName, value: &str| {
-        asked.get_all(name).iter().any(|header| header.to_str().is_ok_and(|text| text.contains(value)))
+        asked
+            .get_all(name)
+            .iter()
+            .any(|header| header.to_str().is_ok_and(|text| text.contains(value)))
     };
     let tag = file.tag();
     let mut response = if has(header::IF_NONE_MATCH, tag) {
@@ -113,9 +119,15 @@ fn answer(name: &str, asked: &HeaderMap) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     headers.insert(header::CONTENT_SECURITY_POLICY, POLICY);
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(
+        header::X_CONTENT_TYPE_OPTIONS,
+        HeaderValue::from_static("nosniff"),
+    );
     // A token in the URL must not leak to other sites.
-    headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
+    headers.insert(
+        header::REFERRER_POLICY,
+        HeaderValue::from_static("no-referrer"),
+    );
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     if let Ok(tag) = HeaderValue::from_str(tag) {
         headers.insert(header::ETAG, tag);
@@ -137,7 +149,9 @@ impl File {
         let compress = || {
             let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
             let slim = str::from_utf8(self.bytes).map(slim).unwrap_or_default();
-            let written = encoder.write_all(slim.as_bytes()).and_then(|()| encoder.finish());
+            let written = encoder
+                .write_all(slim.as_bytes())
+                .and_then(|()| encoder.finish());
             written.expect("writing to a Vec cannot fail").into()
         };
         self.compressed.get_or_init(compress).clone()

@@ -103,17 +103,22 @@ impl Follower {
     /// Records the current members as already known.
     pub(crate) fn catch_up(&mut self, members: &[Member], unreachable: &[Arc<str>]) {
         let known = |member: &Member| {
-            (Arc::clone(&member.name), Known { state: state(member, unreachable), changed: None })
+            (
+                Arc::clone(&member.name),
+                Known {
+                    state: state(member, unreachable),
+                    changed: None,
+                },
+            )
         };
         self.known = members.iter().map(known).collect();
     }
 
     /// Whether a member has just arrived or is gone, in which case its services appear or disappear with it.
     pub(super) fn is_moving(&self, name: &str) -> bool {
-        !self
-            .known
-            .get(name)
-            .is_some_and(|known| known.is_there() && known.changed.is_none_or(|at| at.elapsed() > ARRIVAL))
+        !self.known.get(name).is_some_and(|known| {
+            known.is_there() && known.changed.is_none_or(|at| at.elapsed() > ARRIVAL)
+        })
     }
 
     /// Adds a change to the log. `spot` looks up the member's location.
@@ -136,15 +141,30 @@ impl Follower {
             _ => kind,
         };
         let is_marked = kind == Kind::Unreachable || (was_marked && kind == Kind::Updated);
-        let unreachable = if is_marked { std::slice::from_ref(&member.name) } else { &[] };
+        let unreachable = if is_marked {
+            std::slice::from_ref(&member.name)
+        } else {
+            &[]
+        };
         if kind == Kind::Forgotten {
             self.known.remove(&member.name);
         } else {
-            let known = Known { state: state(member, unreachable), changed: Some(Instant::now()) };
+            let known = Known {
+                state: state(member, unreachable),
+                changed: Some(Instant::now()),
+            };
             self.known.insert(Arc::clone(&member.name), known);
         }
         let is_needed = matches!(kind, Kind::Joined | Kind::Back | Kind::Updated);
-        let present = is_needed.then(|| entry(member, unreachable, spot(&member.name), member.tags(), clock));
+        let present = is_needed.then(|| {
+            entry(
+                member,
+                unreachable,
+                spot(&member.name),
+                member.tags(),
+                clock,
+            )
+        });
         let what = Batch {
             members: vec![Arc::clone(&member.name)],
             why: reason(kind, cause),
@@ -208,11 +228,26 @@ mod tests {
         let clock = Clock::at(Time::ZERO, 7_000_000);
         let via = Path::Local;
         let of = |status: Status, cause: Cause| Change {
-            member: Member { status, ..member("b", "10.0.0.2", &[]) },
+            member: Member {
+                status,
+                ..member("b", "10.0.0.2", &[])
+            },
             cause,
         };
-        let announced = || of(Status::Alive, Cause::Announced { incarnation: 1, via });
-        let died = Cause::DeclaredDead { by: "c".into(), incarnation: 1, via };
+        let announced = || {
+            of(
+                Status::Alive,
+                Cause::Announced {
+                    incarnation: 1,
+                    via,
+                },
+            )
+        };
+        let died = Cause::DeclaredDead {
+            by: "c".into(),
+            incarnation: 1,
+            via,
+        };
         for (what, change) in [
             (MemberChange::Joined, announced()),
             (MemberChange::Joined, announced()),
@@ -225,7 +260,16 @@ mod tests {
         }
         let (changes, _) = log.after(start).unwrap();
         let kinds: Vec<_> = changes.iter().map(|change| change.kind).collect();
-        assert_eq!(kinds, [Kind::Joined, Kind::Failed, Kind::Back, Kind::Forgotten, Kind::Joined]);
+        assert_eq!(
+            kinds,
+            [
+                Kind::Joined,
+                Kind::Failed,
+                Kind::Back,
+                Kind::Forgotten,
+                Kind::Joined
+            ]
+        );
         let failed = serde_json::to_value(&changes[1]).unwrap();
         let wanted = serde_json::json!({
             "number": 2, "at": 7, "kind": "failed", "members": ["b"], "why": "reported by other members", "by": ["c"],
@@ -238,17 +282,36 @@ mod tests {
         let log = ChangeLog::new(0);
         let start = log.end();
         let clock = Clock::at(Time::ZERO, 0);
-        let cause = Cause::Silent { observers: vec!["c".into()], via: Path::Local };
-        let change = Change { member: member("b", "10.0.0.2", &[]), cause };
+        let cause = Cause::Silent {
+            observers: vec!["c".into()],
+            via: Path::Local,
+        };
+        let change = Change {
+            member: member("b", "10.0.0.2", &[]),
+            cause,
+        };
         let mut follower = Follower::default();
-        for kind in
-            [Kind::Unreachable, Kind::Suspect, Kind::Updated, Kind::Cleared, Kind::Reachable, Kind::Suspect]
-        {
+        for kind in [
+            Kind::Unreachable,
+            Kind::Suspect,
+            Kind::Updated,
+            Kind::Cleared,
+            Kind::Reachable,
+            Kind::Suspect,
+        ] {
             follower.take(kind, &change, &log, &clock, |_name| Spot::default());
         }
         let (changes, _) = log.after(start).unwrap();
         let kinds: Vec<_> = changes.iter().map(|change| change.kind).collect();
-        assert_eq!(kinds, [Kind::Unreachable, Kind::Updated, Kind::Reachable, Kind::Suspect]);
+        assert_eq!(
+            kinds,
+            [
+                Kind::Unreachable,
+                Kind::Updated,
+                Kind::Reachable,
+                Kind::Suspect
+            ]
+        );
         let changes = serde_json::to_value(&changes).unwrap();
         assert_eq!(changes[0]["by"][0], "c");
         assert_eq!(changes[1]["new"][0]["state"], "unreachable");

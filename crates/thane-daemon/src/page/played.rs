@@ -76,9 +76,14 @@ impl View for Node {
     }
 
     fn measured(&self) -> Measured {
-        let coordinate =
-            |member: Member| Some((Arc::clone(&member.name), self.cached_coordinate(&member.name)?));
-        let answer = |member: Member| Some((Arc::clone(&member.name), self.last_answer(&member.name)?));
+        let coordinate = |member: Member| {
+            Some((
+                Arc::clone(&member.name),
+                self.cached_coordinate(&member.name)?,
+            ))
+        };
+        let answer =
+            |member: Member| Some((Arc::clone(&member.name), self.last_answer(&member.name)?));
         Measured {
             coordinates: self.members().filter_map(coordinate).collect(),
             answers: self.members().filter_map(answer).collect(),
@@ -90,7 +95,12 @@ impl View for Node {
 ///
 /// # Errors
 /// If there is no such member. The error suggests a similar name.
-pub fn explain(view: &dyn View, agent: &str, clock: Clock, name: &str) -> Result<Explanation, thane::Error> {
+pub fn explain(
+    view: &dyn View,
+    agent: &str,
+    clock: Clock,
+    name: &str,
+) -> Result<Explanation, thane::Error> {
     let known = Known {
         agent: agent.to_owned(),
         clock,
@@ -130,9 +140,22 @@ impl Played {
         let (sender, questions) = mpsc::channel();
         let log = Arc::new(ChangeLog::new(now));
         let places = Arc::default();
-        let played = Self { log: Arc::clone(&log), places: Arc::clone(&places), questions: sender };
+        let played = Self {
+            log: Arc::clone(&log),
+            places: Arc::clone(&places),
+            questions: sender,
+        };
         let page = Page::new(Arc::new(played), Arc::clone(&places));
-        (page, Player { about, log, places, questions, follower: Follower::default() })
+        (
+            page,
+            Player {
+                about,
+                log,
+                places,
+                questions,
+                follower: Follower::default(),
+            },
+        )
     }
 
     fn ask<T: Send + 'static>(
@@ -174,8 +197,11 @@ impl Source for Played {
             let members = view.members();
             let mut diagnosis = Diagnosis::default();
             add_silences(&lock(&places).silent(&members), &clock, &mut diagnosis);
-            let suspects = members.iter().filter(|member| member.state == State::Suspect);
-            let suspects = suspects.map(|member| (member.name.to_string(), member.addr.to_string()));
+            let suspects = members
+                .iter()
+                .filter(|member| member.state == State::Suspect);
+            let suspects =
+                suspects.map(|member| (member.name.to_string(), member.addr.to_string()));
             diagnosis.suspect = suspects.collect();
             diagnosis.unreachable = view.unreachable().iter().map(ToString::to_string).collect();
             diagnosis.agent.name.clone_from(&about.name);
@@ -185,7 +211,11 @@ impl Source for Played {
                 .filter_map(|name| explain(view, &about.name, clock, name).ok())
                 .collect();
             let findings = Report::of(&own, &troubled, &[], &[], &[]).entries();
-            Summary { findings, until: about.until, ..Summary::default() }
+            Summary {
+                findings,
+                until: about.until,
+                ..Summary::default()
+            }
         })
     }
 
@@ -212,27 +242,41 @@ impl Player {
     pub fn take(&mut self, happening: &Happening, clock: Clock) {
         let (kind, change) = match happening {
             Happening::Member { what, change } => ((*what).into(), change),
-            Happening::Reachability { is_reachable: true, change } => (Kind::Reachable, change),
-            Happening::Reachability { is_reachable: false, change } => (Kind::Unreachable, change),
+            Happening::Reachability {
+                is_reachable: true,
+                change,
+            } => (Kind::Reachable, change),
+            Happening::Reachability {
+                is_reachable: false,
+                change,
+            } => (Kind::Unreachable, change),
             Happening::UserEvent { name, .. } => return self.note(name, "", clock),
             _ => return,
         };
         let spot = lock(&self.places).spot(&change.member.name);
-        self.follower.take(kind, change, &self.log, &clock, |_name| spot);
+        self.follower
+            .take(kind, change, &self.log, &clock, |_name| spot);
     }
 
     /// Adds an event to the history.
     pub fn note(&self, name: &str, payload: &str, clock: Clock) {
         let name = name.to_owned();
         let payload = payload.to_owned();
-        self.log.add(millis(clock.unix_now_ns), Kind::Event, What::Event { name, payload });
+        self.log.add(
+            millis(clock.unix_now_ns),
+            Kind::Event,
+            What::Event { name, payload },
+        );
     }
 
     /// Serves the page's requests for the duration of `span`.
     pub fn answer(&self, view: &dyn View, clock: Clock, span: Duration) {
         let until = Instant::now() + span;
         loop {
-            match self.questions.recv_timeout(until.saturating_duration_since(Instant::now())) {
+            match self
+                .questions
+                .recv_timeout(until.saturating_duration_since(Instant::now()))
+            {
                 Ok(question) => question(view, &self.about, clock),
                 Err(RecvTimeoutError::Timeout) => return,
                 Err(RecvTimeoutError::Disconnected) => {

@@ -52,11 +52,19 @@ struct OwnInstance {
 
 impl OwnInstances {
     pub(super) fn of(index: &Index, member: &str, viewer: &Principal, service: &str) -> Self {
-        let own =
-            index.service(service).filter(|found| found.node.is_member() && *found.node.name == *member);
+        let own = index
+            .service(service)
+            .filter(|found| found.node.is_member() && *found.node.name == *member);
         let instance = |found: &services::Instance| {
-            let check = found.service.checks.iter().find(|check| check.kind == MAINTENANCE);
-            OwnInstance { id: found.service.id.clone(), maintenance: check.map(|check| check.notes.clone()) }
+            let check = found
+                .service
+                .checks
+                .iter()
+                .find(|check| check.kind == MAINTENANCE);
+            OwnInstance {
+                id: found.service.id.clone(),
+                maintenance: check.map(|check| check.notes.clone()),
+            }
         };
         Self {
             may_write: viewer.may(access::Kind::Service, service, Level::Write),
@@ -68,11 +76,25 @@ impl OwnInstances {
 /// Converts an instance, with its worst check. Checks of its member are ignored, since the page shows the member
 /// separately. The page does not show external nodes, so the checks of an external node do count.
 fn instance(found: &services::Instance) -> Instance {
-    let checks =
-        || found.service.checks.iter().chain(found.node.checks.iter().filter(|_| !found.node.is_member()));
+    let checks = || {
+        found
+            .service
+            .checks
+            .iter()
+            .chain(found.node.checks.iter().filter(|_| !found.node.is_member()))
+    };
     let health = Health::worst(checks());
-    let worst = checks().find(|check| check.health == health).filter(|_| health != Health::Passing);
-    let name = |check: &services::Check| if check.name.is_empty() { &check.id } else { &check.name }.clone();
+    let worst = checks()
+        .find(|check| check.health == health)
+        .filter(|_| health != Health::Passing);
+    let name = |check: &services::Check| {
+        if check.name.is_empty() {
+            &check.id
+        } else {
+            &check.name
+        }
+        .clone()
+    };
     Instance {
         id: found.service.id.clone(),
         port: found.service.port,
@@ -80,7 +102,9 @@ fn instance(found: &services::Instance) -> Instance {
         tags: found.service.tags.clone(),
         state: (health != Health::Passing).then(|| health.as_str()),
         check: worst.map(name).unwrap_or_default(),
-        output: worst.map(|check| check.output.chars().take(OUTPUT_MAX).collect()).unwrap_or_default(),
+        output: worst
+            .map(|check| check.output.chars().take(OUTPUT_MAX).collect())
+            .unwrap_or_default(),
     }
 }
 
@@ -89,17 +113,38 @@ pub(super) fn all(index: &Index) -> Vec<ServiceEntry> {
     let entry = |found: &services::Instance| {
         let instance = instance(found);
         let since = instance.state.map(|_| found.changed);
-        InstanceEntry { member: Arc::clone(&found.node.name), since, instance }
+        InstanceEntry {
+            member: Arc::clone(&found.node.name),
+            since,
+            instance,
+        }
     };
     let mut by_name: BTreeMap<&str, Vec<InstanceEntry>> = BTreeMap::new();
-    for found in index.instances().filter(|found| !found.service.is_agent_api()) {
-        by_name.entry(&found.service.name).or_default().push(entry(found));
+    for found in index
+        .instances()
+        .filter(|found| !found.service.is_agent_api())
+    {
+        by_name
+            .entry(&found.service.name)
+            .or_default()
+            .push(entry(found));
     }
-    by_name.into_iter().map(|(name, instances)| ServiceEntry { name: name.to_owned(), instances }).collect()
+    by_name
+        .into_iter()
+        .map(|(name, instances)| ServiceEntry {
+            name: name.to_owned(),
+            instances,
+        })
+        .collect()
 }
 
 /// Adds an event to the log. `is_quiet` returns whether the member's own change already accounts for it.
-pub(super) fn take(event: &InstanceEvent, log: &ChangeLog, now: u64, is_quiet: impl Fn(&str) -> bool) {
+pub(super) fn take(
+    event: &InstanceEvent,
+    log: &ChangeLog,
+    now: u64,
+    is_quiet: impl Fn(&str) -> bool,
+) {
     let (kind, found) = match event {
         InstanceEvent::Registered(found) => (Kind::Registered, found),
         InstanceEvent::HealthChanged(found) => (Kind::Check, found),

@@ -66,7 +66,13 @@ impl Page {
     pub(super) async fn everything(&self, viewer: &Principal) -> (Everything, Cursor) {
         // Changes after this point may also be in the snapshot. Sending them again is harmless.
         let end = self.source().log().end();
-        let Snapshot { about, clock, members, unreachable, .. } = self.source().snapshot().await;
+        let Snapshot {
+            about,
+            clock,
+            members,
+            unreachable,
+            ..
+        } = self.source().snapshot().await;
         let (mut history, known_since) = self.source().log().history(HISTORY_MAX);
         history.retain(|change| change.is_visible_to(viewer));
         let services = self.source().services();
@@ -74,7 +80,15 @@ impl Page {
         let mut tags = SharedTags::default();
         let members = members.iter();
         let members = members
-            .map(|member| entry(member, &unreachable, places.spot(&member.name), tags.number(member), &clock))
+            .map(|member| {
+                entry(
+                    member,
+                    &unreachable,
+                    places.spot(&member.name),
+                    tags.number(member),
+                    &clock,
+                )
+            })
             .collect();
         let everything = Everything {
             now: millis(clock.unix_now_ns),
@@ -91,7 +105,13 @@ impl Page {
 
     /// Recomputes the members' locations, and logs any that have changed.
     pub(super) async fn locate(&self) {
-        let Snapshot { about, clock, members, measured, .. } = self.source().snapshot().await;
+        let Snapshot {
+            about,
+            clock,
+            members,
+            measured,
+            ..
+        } = self.source().snapshot().await;
         let mut places = self.places();
         places.update(&about.name, &members, &measured);
         let moved = places.take_moved();
@@ -99,8 +119,17 @@ impl Page {
             return;
         }
         let located = moved.members.into_iter();
-        let located = located.map(|name| Located { spot: places.spot(&name), name }).collect();
+        let located = located
+            .map(|name| Located {
+                spot: places.spot(&name),
+                name,
+            })
+            .collect();
         let places = moved.has_new_places.then(|| places.all().to_vec());
-        self.source().log().add(millis(clock.unix_now_ns), Kind::Located, What::Located { located, places });
+        self.source().log().add(
+            millis(clock.unix_now_ns),
+            Kind::Located,
+            What::Located { located, places },
+        );
     }
 }

@@ -94,7 +94,10 @@ impl Editing {
 
 /// Returns the reason why a value would not survive a text field. The page restores CRLF if every line ends with it.
 fn obstacle_in(value: &[u8]) -> Option<&'static str> {
-    let Some(text) = str::from_utf8(value).ok().filter(|text| !text.contains('\0')) else {
+    let Some(text) = str::from_utf8(value)
+        .ok()
+        .filter(|text| !text.contains('\0'))
+    else {
         return Some("it is not text");
     };
     let count = |pattern| text.matches(pattern).count();
@@ -107,7 +110,10 @@ fn obstacle_in(value: &[u8]) -> Option<&'static str> {
     }
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde requires this signature"
+)]
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }
@@ -120,13 +126,20 @@ impl KeyList {
             at: Some(entry.time),
         };
         Self::collect(viewer, prefix, |after, count| {
-            store.list_after(prefix, after, count).iter().map(listed).collect()
+            store
+                .list_after(prefix, after, count)
+                .iter()
+                .map(listed)
+                .collect()
         })
     }
 
     pub(super) fn of_consistent(store: &ConsistentStore, viewer: &Principal, prefix: &str) -> Self {
-        let listed =
-            |pair: &Pair| ListedKey { key: Arc::clone(&pair.key), bytes: pair.value.len(), at: None };
+        let listed = |pair: &Pair| ListedKey {
+            key: Arc::clone(&pair.key),
+            bytes: pair.value.len(),
+            at: None,
+        };
         Self::collect(viewer, prefix, |after, count| {
             store.list(prefix, after).take(count).map(listed).collect()
         })
@@ -139,15 +152,26 @@ impl KeyList {
         prefix: &str,
         page: impl Fn(Option<&str>, usize) -> Vec<ListedKey>,
     ) -> Self {
-        let mut list = Self { may_write: viewer.may_some(Kind::Key, Level::Write), ..Self::default() };
+        let mut list = Self {
+            may_write: viewer.may_some(Kind::Key, Level::Write),
+            ..Self::default()
+        };
         let mut counted = 0;
         let mut after: Option<String> = None;
         while list.folders.len() + list.keys.len() < ROWS_MAX {
             // Once enough keys have been counted, read one key per directory and skip the rest.
-            let entries = page(after.as_deref(), if counted < COUNTED_MAX { 256 } else { 1 });
-            let Some(last) = entries.last() else { return list };
+            let entries = page(
+                after.as_deref(),
+                if counted < COUNTED_MAX { 256 } else { 1 },
+            );
+            let Some(last) = entries.last() else {
+                return list;
+            };
             after = Some(last.key.to_string());
-            for entry in entries.into_iter().filter(|entry| viewer.sees(Kind::Key, &entry.key)) {
+            for entry in entries
+                .into_iter()
+                .filter(|entry| viewer.sees(Kind::Key, &entry.key))
+            {
                 if let Some(folder) = list.add(prefix, entry, counted < COUNTED_MAX)
                     && counted >= COUNTED_MAX
                 {
@@ -173,7 +197,10 @@ impl KeyList {
         let keys = keys.filter(|_| is_counted).map(|keys| keys + 1);
         match known {
             Some(folder) => folder.keys = keys,
-            None => self.folders.push(Folder { name: name.to_owned(), keys }),
+            None => self.folders.push(Folder {
+                name: name.to_owned(),
+                keys,
+            }),
         }
         Some(name.to_owned())
     }
@@ -186,8 +213,9 @@ impl StoredKey {
             KeyValue::Value(value) => (&value[..], (entry.ends > 0).then_some("it expires")),
             _ => (&[][..], Some("it is a counter, a set or a map")),
         };
-        let flags =
-            store.get(&format!("{FLAGS_PREFIX}{key}")).map_or(0, |companion| stored_flags(&companion, value));
+        let flags = store
+            .get(&format!("{FLAGS_PREFIX}{key}"))
+            .map_or(0, |companion| stored_flags(&companion, value));
         let shown = |value: &KeyValue| text(&store::shown(value));
         Some(Self {
             editing: Editing::new(viewer, key, (entry.version, flags), value, obstacle),
@@ -203,7 +231,11 @@ impl StoredKey {
 /// Converts a value for display, and truncates it if it is long.
 pub(super) fn text(value: &[u8]) -> String {
     let text = String::from_utf8_lossy(&value[..value.len().min(VALUE_BYTES_MAX)]).into_owned();
-    if value.len() > VALUE_BYTES_MAX { text + "…" } else { text }
+    if value.len() > VALUE_BYTES_MAX {
+        text + "…"
+    } else {
+        text
+    }
 }
 
 #[cfg(test)]
@@ -215,7 +247,13 @@ mod tests {
         for value in ["", "grün\n", "a\r\nb\r\n", "\u{feff}a\tb"] {
             assert_eq!(obstacle_in(value.as_bytes()), None, "{value:?}");
         }
-        for value in [&b"\xff"[..], b"a\0", b"a\rb", b"a\r\nb\n", &vec![b'x'; VALUE_BYTES_MAX + 1]] {
+        for value in [
+            &b"\xff"[..],
+            b"a\0",
+            b"a\rb",
+            b"a\r\nb\n",
+            &vec![b'x'; VALUE_BYTES_MAX + 1],
+        ] {
             assert!(obstacle_in(value).is_some(), "{value:?}");
         }
     }

@@ -49,8 +49,13 @@ pub(super) async fn events(
         );
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text)
     })?;
-    let accepted = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
-    let is_compressed = accepted.into_iter().any(|encoding| encoding.contains("gzip"));
+    let accepted = headers
+        .get_all(header::ACCEPT_ENCODING)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    let is_compressed = accepted
+        .into_iter()
+        .any(|encoding| encoding.contains("gzip"));
     let stream = Stream {
         changes: page.source().log().subscribe(),
         summaries: page.watch_summaries(),
@@ -121,7 +126,11 @@ impl Stream {
                 // Computing the first summary also determines the members' locations.
                 self.summaries.wait_for(Option::is_some).await.ok()?;
                 let text = self.news().await;
-                self.phase = if self.stays { Phase::Following } else { Phase::Over };
+                self.phase = if self.stays {
+                    Phase::Following
+                } else {
+                    Phase::Over
+                };
                 text
             }
             Phase::Following => self.wait_for_news().await,
@@ -154,8 +163,14 @@ impl Stream {
     /// Encodes everything that the client does not have yet.
     async fn news(&mut self) -> String {
         let mut text = String::new();
-        let missed = self.cursor.and_then(|cursor| self.page.source().log().after(cursor));
-        let summary = self.summaries.borrow_and_update().clone().unwrap_or_default();
+        let missed = self
+            .cursor
+            .and_then(|cursor| self.page.source().log().after(cursor));
+        let summary = self
+            .summaries
+            .borrow_and_update()
+            .clone()
+            .unwrap_or_default();
         if let Some((mut changes, end)) = missed {
             changes.retain(|change| change.is_visible_to(&self.viewer));
             if self.cursor != Some(end) {
@@ -179,7 +194,9 @@ impl Stream {
     }
 
     fn encode(&mut self, text: String) -> io::Result<Bytes> {
-        let Some(encoder) = &mut self.encoder else { return Ok(text.into()) };
+        let Some(encoder) = &mut self.encoder else {
+            return Ok(text.into());
+        };
         encoder.write_all(text.as_bytes())?;
         // Flush so that the client receives it immediately.
         encoder.flush()?;

@@ -74,7 +74,13 @@ struct VoterEntry<'a> {
 
 impl<'a> OrderEntry<'a> {
     fn of(voters: &'a [OrderVoter]) -> Self {
-        let Outlook { works, may_fail, there, needed, .. } = Outlook::of(voters);
+        let Outlook {
+            works,
+            may_fail,
+            there,
+            needed,
+            ..
+        } = Outlook::of(voters);
         let entry = |voter: &'a OrderVoter| VoterEntry {
             group: voter.group,
             member: &voter.member,
@@ -83,7 +89,12 @@ impl<'a> OrderEntry<'a> {
             write_100us: voter.sync.div_ceil(100),
             problem: &voter.problem,
         };
-        Self { works, has_quorum: there >= needed, may_fail, voters: voters.iter().map(entry).collect() }
+        Self {
+            works,
+            has_quorum: there >= needed,
+            may_fail,
+            voters: voters.iter().map(entry).collect(),
+        }
     }
 }
 
@@ -102,8 +113,24 @@ struct StoreEntry {
 
 impl From<&(Status, Freshness)> for StoreEntry {
     fn from((status, freshness): &(Status, Freshness)) -> Self {
-        let Status { keys, bytes, conflicts, to_come, differs, is_kept: kept, .. } = *status;
-        Self { keys, bytes, conflicts, to_come, differs, kept, freshness: (*freshness).into() }
+        let Status {
+            keys,
+            bytes,
+            conflicts,
+            to_come,
+            differs,
+            is_kept: kept,
+            ..
+        } = *status;
+        Self {
+            keys,
+            bytes,
+            conflicts,
+            to_come,
+            differs,
+            kept,
+            freshness: (*freshness).into(),
+        }
     }
 }
 
@@ -116,7 +143,10 @@ struct FreshnessEntry {
 
 impl From<Freshness> for FreshnessEntry {
     fn from(freshness: Freshness) -> Self {
-        Self { freshness: freshness.name(), age_s: freshness.age().as_secs() }
+        Self {
+            freshness: freshness.name(),
+            age_s: freshness.age().as_secs(),
+        }
     }
 }
 
@@ -143,7 +173,16 @@ fn json(value: &impl Serialize) -> String {
 
 impl Summary {
     fn parts(&self) -> Parts {
-        let Self { findings, voters, topics, store, consistent_keys, catalog, compared, until } = self;
+        let Self {
+            findings,
+            voters,
+            topics,
+            store,
+            consistent_keys,
+            catalog,
+            compared,
+            until,
+        } = self;
         let order = (!voters.is_empty()).then(|| OrderEntry::of(voters));
         let store = store.as_ref().map(StoreEntry::from);
         let whole = BTreeMap::from([
@@ -155,12 +194,30 @@ impl Summary {
             ("compared", json(compared)),
             ("until", json(until)),
         ]);
-        let entry = |Topic { name, settings, messages, bytes, differs, .. }: &Topic| {
+        let entry = |Topic {
+                         name,
+                         settings,
+                         messages,
+                         bytes,
+                         differs,
+                         ..
+                     }: &Topic| {
             let order = settings.get("order").map_or("causal", String::as_str);
-            let entry = TopicEntry { name, order, messages: *messages, bytes: *bytes, differs: *differs };
+            let entry = TopicEntry {
+                name,
+                order,
+                messages: *messages,
+                bytes: *bytes,
+                differs: *differs,
+            };
             (name.clone(), json(&entry))
         };
-        let topics = topics.iter().flatten().take(TOPICS_MAX).map(entry).collect();
+        let topics = topics
+            .iter()
+            .flatten()
+            .take(TOPICS_MAX)
+            .map(entry)
+            .collect();
         Parts { whole, topics }
     }
 }
@@ -169,12 +226,22 @@ impl Parts {
     /// Appends the parts that differ from `before` as fields of `object`, which must be a nonempty JSON object.
     pub(super) fn add_to(&self, object: &mut String, before: &Self) {
         let mut fields: Vec<(&str, String)> = Vec::new();
-        for (name, part) in self.whole.iter().filter(|(name, part)| before.whole.get(*name) != Some(*part)) {
+        for (name, part) in self
+            .whole
+            .iter()
+            .filter(|(name, part)| before.whole.get(*name) != Some(*part))
+        {
             fields.push((name, part.clone()));
         }
-        let changed = self.topics.iter().filter(|(name, topic)| before.topics.get(*name) != Some(*topic));
+        let changed = self
+            .topics
+            .iter()
+            .filter(|(name, topic)| before.topics.get(*name) != Some(*topic));
         let changed = changed.map(|(_, topic)| topic.clone());
-        let gone = before.topics.keys().filter(|name| !self.topics.contains_key(*name));
+        let gone = before
+            .topics
+            .keys()
+            .filter(|name| !self.topics.contains_key(*name));
         let gone = gone.map(|name| format!("{{\"name\":{},\"gone\":true}}", json(name)));
         let topics: Vec<_> = changed.chain(gone).collect();
         if !topics.is_empty() {
@@ -199,7 +266,9 @@ pub(super) struct Summaries {
 impl Page {
     /// Subscribes to the summary, which is `None` until the first one has been computed.
     pub(super) fn watch_summaries(&self) -> watch::Receiver<Option<Arc<Parts>>> {
-        let Summaries { latest, is_running, .. } = &self.0.summaries;
+        let Summaries {
+            latest, is_running, ..
+        } = &self.0.summaries;
         let mut is_running = lock(is_running);
         let receiver = latest.subscribe();
         if !std::mem::replace(&mut *is_running, true) {
@@ -210,7 +279,9 @@ impl Page {
     }
 
     async fn keep_summaries(self) {
-        let Summaries { latest, is_running, .. } = &self.0.summaries;
+        let Summaries {
+            latest, is_running, ..
+        } = &self.0.summaries;
         let mut changes = self.source().log().subscribe();
         loop {
             let begun = Instant::now();
@@ -239,11 +310,15 @@ impl Page {
 
     /// Logs a change of Raft leader. The leader is tracked only while a page is open.
     fn follow_leader(&self, voters: &[OrderVoter]) {
-        let Some(leader) = voters.iter().find(|voter| voter.state == VoterState::Leads) else { return };
+        let Some(leader) = voters.iter().find(|voter| voter.state == VoterState::Leads) else {
+            return;
+        };
         let mut known = lock(&self.0.summaries.leader);
         let former = known.replace(leader.member.clone());
         if former.is_some_and(|former| former != leader.member) {
-            let what = What::Leader { member: leader.member.clone() };
+            let what = What::Leader {
+                member: leader.member.clone(),
+            };
             self.source().log().add(unix_ms(), Kind::Leader, what);
         }
     }
@@ -254,8 +329,14 @@ mod tests {
     use super::*;
 
     fn parts(findings: &str, topics: &[(&str, &str)]) -> Parts {
-        let topics = topics.iter().map(|(name, topic)| ((*name).to_owned(), (*topic).to_owned())).collect();
-        Parts { whole: BTreeMap::from([("findings", findings.to_owned())]), topics }
+        let topics = topics
+            .iter()
+            .map(|(name, topic)| ((*name).to_owned(), (*topic).to_owned()))
+            .collect();
+        Parts {
+            whole: BTreeMap::from([("findings", findings.to_owned())]),
+            topics,
+        }
     }
 
     #[test]
@@ -264,8 +345,14 @@ mod tests {
         let now = parts("[]", &[("a", "1"), ("b", "4")]);
         for (before, object) in [
             (&now, r#"{"now":5}"#),
-            (&before, r#"{"now":5,"topics":[4,{"name":"c","gone":true}]}"#),
-            (&Parts::default(), r#"{"now":5,"findings":[],"topics":[1,4]}"#),
+            (
+                &before,
+                r#"{"now":5,"topics":[4,{"name":"c","gone":true}]}"#,
+            ),
+            (
+                &Parts::default(),
+                r#"{"now":5,"findings":[],"topics":[1,4]}"#,
+            ),
         ] {
             let mut text = r#"{"now":5}"#.to_owned();
             now.add_to(&mut text, before);

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use thane::Error;
 use thane_wire::rpc::{
-    BackupPart, ExportKeys, ExportPage, RestoreBackup, RestoreStatus, SaveBackup, Service, UploadBackup,
+    BackupPart, ExportKeys, ExportPage, RestoreBackup, RestoreStatus, SaveBackup, Service,
+    UploadBackup,
 };
 
 use super::dispatch::Dispatcher;
@@ -35,7 +36,13 @@ impl Service<SaveBackup> for Dispatcher {
     async fn call(&mut self, request: SaveBackup) -> Result<BackupPart, Error> {
         let download = match self.transfers().download.take() {
             Some(download) => download,
-            None => Box::pin(self.caller.save_backup(Consistency::unless_stale(request.is_stale))).await?,
+            None => {
+                Box::pin(
+                    self.caller
+                        .save_backup(Consistency::unless_stale(request.is_stale)),
+                )
+                .await?
+            }
         };
         let (part, rest) = download.next_part().await?;
         self.transfers().download = rest;
@@ -45,7 +52,11 @@ impl Service<SaveBackup> for Dispatcher {
 
 impl Service<UploadBackup> for Dispatcher {
     async fn call(&mut self, request: UploadBackup) -> Result<(), Error> {
-        let mut upload = match self.transfers().upload.take().filter(|upload| upload.size() == request.offset)
+        let mut upload = match self
+            .transfers()
+            .upload
+            .take()
+            .filter(|upload| upload.size() == request.offset)
         {
             Some(upload) => upload,
             None if request.offset == 0 => self.caller.begin_upload().await?,
@@ -63,11 +74,17 @@ impl Service<UploadBackup> for Dispatcher {
 
 impl Service<RestoreBackup> for Dispatcher {
     async fn call(&mut self, request: RestoreBackup) -> Result<RestoreStatus, Error> {
-        let Transfers { upload, restore, .. } = self.transfers();
+        let Transfers {
+            upload, restore, ..
+        } = self.transfers();
         let mut restore = match (upload.take(), restore.take()) {
             (Some(upload), _) => Box::pin(self.caller.restore_backup(upload, request)).await?,
             (None, Some(restore)) => restore,
-            (None, None) => return Err(Error::invalid("no backup was uploaded; send backup-upload first")),
+            (None, None) => {
+                return Err(Error::invalid(
+                    "no backup was uploaded; send backup-upload first",
+                ));
+            }
         };
         let status = restore.status(STATUS_INTERVAL).await?;
         self.transfers().restore = status.report.is_none().then_some(restore);

@@ -9,8 +9,8 @@ use thane::cells::{Answers, CallError, Serving};
 use thane::{Error, ErrorKind, MemberFilter};
 use thane_wire::limits::RPC_BODY_BYTES_MAX;
 use thane_wire::rpc::{
-    self, AskCells, CellAnswer, CellAnswers, Command, Forwarding, Request, RequestDecoder, Response,
-    ResponseBody, ThaneRequest, encode_typed_error,
+    self, AskCells, CellAnswer, CellAnswers, Command, Forwarding, Request, RequestDecoder,
+    Response, ResponseBody, ThaneRequest, encode_typed_error,
 };
 use tokio::time::timeout;
 
@@ -43,28 +43,57 @@ pub(super) enum FanOut {
 impl FanOut {
     pub(super) async fn begin(
         caller: &mut Caller,
-        AskCells { cells, command, body }: AskCells,
+        AskCells {
+            cells,
+            command,
+            body,
+        }: AskCells,
     ) -> Result<Self, Error> {
-        let request = Request::decode(&Command::from_name(&command), &body)
-            .map_err(|error| Error::invalid(format!("cannot decode the body of '{command}': {error}")))?;
+        let request = Request::decode(&Command::from_name(&command), &body).map_err(|error| {
+            Error::invalid(format!("cannot decode the body of '{command}': {error}"))
+        })?;
         Ok(match request {
-            Request::Event { name, payload, coalesce } => {
-                let request = SendEvent { name: &name, payload: payload.unwrap_or_default(), coalesce };
+            Request::Event {
+                name,
+                payload,
+                coalesce,
+            } => {
+                let request = SendEvent {
+                    name: &name,
+                    payload: payload.unwrap_or_default(),
+                    coalesce,
+                };
                 Self::Event(caller.call(InCells { cells, request }).await?)
             }
-            Request::Members => {
-                Self::Members(caller.call(InCells { cells, request: MemberFilter::default() }).await?)
-            }
+            Request::Members => Self::Members(
+                caller
+                    .call(InCells {
+                        cells,
+                        request: MemberFilter::default(),
+                    })
+                    .await?,
+            ),
             Request::MembersFiltered { tags, status, name } => {
-                let request = MemberFilter { name, status, tags: tags.unwrap_or_default() };
+                let request = MemberFilter {
+                    name,
+                    status,
+                    tags: tags.unwrap_or_default(),
+                };
                 Self::Members(caller.call(InCells { cells, request }).await?)
             }
             request => {
                 let is_for_locks = forwarding(&request)? == Forwarding::NeedsLocks;
-                let lasts =
-                    if let Request::Query(query) = &request { query.timeout_ns.unsigned_abs() } else { 0 };
+                let lasts = if let Request::Query(query) = &request {
+                    query.timeout_ns.unsigned_abs()
+                } else {
+                    0
+                };
                 let timeout = FORWARD_TIMEOUT + Duration::from_nanos(lasts).min(QUERY_MAX);
-                let request = ForwardedRequest { request, timeout, is_for_locks };
+                let request = ForwardedRequest {
+                    request,
+                    timeout,
+                    is_for_locks,
+                };
                 Self::Command(caller.call(InCells { cells, request }).await?)
             }
         })
@@ -78,28 +107,45 @@ impl FanOut {
         while bytes < POLL_BYTES
             && let Ok(answer) = timeout(wait, self.next()).await
         {
-            let Some(answer) = answer else { return CellAnswers { answers, is_done: true } };
+            let Some(answer) = answer else {
+                return CellAnswers {
+                    answers,
+                    is_done: true,
+                };
+            };
             bytes = bytes + answer.response.len();
             wait = Duration::ZERO;
             answers.push(answer);
         }
-        CellAnswers { answers, is_done: false }
+        CellAnswers {
+            answers,
+            is_done: false,
+        }
     }
 
     async fn next(&mut self) -> Option<CellAnswer> {
         Some(match self {
             Self::Event(answers) => cell_answer(answers.next().await?, |()| response(None)),
             Self::Members(lists) => cell_answer(lists.next().await?, |all| {
-                response(Some(ResponseBody::Members(all.iter().map(rpc_member).collect())))
+                response(Some(ResponseBody::Members(
+                    all.iter().map(rpc_member).collect(),
+                )))
             }),
             Self::Command(answers) => cell_answer(answers.next().await?, Vec::from),
         })
     }
 }
 
-fn cell_answer<T>((cell, answer): (String, Result<T, CallError>), encode: fn(T) -> Vec<u8>) -> CellAnswer {
+fn cell_answer<T>(
+    (cell, answer): (String, Result<T, CallError>),
+    encode: fn(T) -> Vec<u8>,
+) -> CellAnswer {
     match answer {
-        Ok(answer) => CellAnswer { cell, response: encode(answer), ..CellAnswer::default() },
+        Ok(answer) => CellAnswer {
+            cell,
+            response: encode(answer),
+            ..CellAnswer::default()
+        },
         Err(error) => failed(cell, error),
     }
 }
@@ -108,7 +154,12 @@ fn cell_answer<T>((cell, answer): (String, Result<T, CallError>), encode: fn(T) 
 fn failed(cell: String, error: CallError) -> CellAnswer {
     let error = Error::from(error);
     let is_uncertain = error.kind() == ErrorKind::InDoubt;
-    CellAnswer { cell, error: error.to_string(), is_uncertain, response: refusal(&error) }
+    CellAnswer {
+        cell,
+        error: error.to_string(),
+        is_uncertain,
+        response: refusal(&error),
+    }
 }
 
 fn refusal(error: &Error) -> Vec<u8> {
@@ -119,7 +170,12 @@ fn refusal(error: &Error) -> Vec<u8> {
 
 fn response(body: Option<ResponseBody>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    Response { seq: 0, error: String::new(), body }.encode(&mut bytes);
+    Response {
+        seq: 0,
+        error: String::new(),
+        body,
+    }
+    .encode(&mut bytes);
     bytes
 }
 
@@ -136,7 +192,9 @@ fn forwarding(request: &Request) -> Result<Forwarding, Error> {
 
 /// Executes the requests of other cells, until the result is dropped.
 pub(super) fn serve(backend: &Arc<Backend>) -> Serving {
-    backend.serve_cells(|caller, request| async move { execute(caller, &request).await.map(Bytes::from) })
+    backend.serve_cells(|caller, request| async move {
+        execute(caller, &request).await.map(Bytes::from)
+    })
 }
 
 /// Executes a forwarded request. An `Err` goes to the calling agent, whereas the command's own error is encoded as a
@@ -154,7 +212,9 @@ async fn execute(mut caller: Caller, request: &[u8]) -> Result<Vec<u8>, Error> {
         Ok(request) => request.serve(0, &mut Dispatcher::new(caller)).await,
         Err(Request::Query(query)) => whole_query(&mut caller, query).await,
         // Clients expect a body even when `stats` fails, so its error response cannot be only a header.
-        Err(_stats) => Ok(response(Some(ResponseBody::Stats(caller.call(ReadStats).await?)))),
+        Err(_stats) => Ok(response(Some(ResponseBody::Stats(
+            caller.call(ReadStats).await?,
+        )))),
     };
     Ok(response.unwrap_or_else(|error| refusal(&error)))
 }
@@ -164,7 +224,9 @@ async fn whole_query(caller: &mut Caller, query: rpc::Query) -> Result<Vec<u8>, 
     if let Some(mut replies) = caller.call(query).await? {
         while let Some(reply) = replies.next().await {
             bytes.extend(
-                queries::to_record(reply).map(|record| queries::encoded(record, 0)).unwrap_or_default(),
+                queries::to_record(reply)
+                    .map(|record| queries::encoded(record, 0))
+                    .unwrap_or_default(),
             );
             if bytes.len() > QUERY_BYTES_MAX {
                 return Err(Error::invalid(format!(

@@ -29,7 +29,12 @@ const READ_BYTES: usize = 4096;
 const HANG_UP_GRACE: Duration = Duration::from_millis(250);
 
 /// Serves a connection until either side closes it.
-pub(super) async fn serve(mut socket: Socket, peer: SocketAddr, shared: Arc<Shared>, activity: &Activity) {
+pub(super) async fn serve(
+    mut socket: Socket,
+    peer: SocketAddr,
+    shared: Arc<Shared>,
+    activity: &Activity,
+) {
     let (read_half, mut write_half) = halves::split(&mut socket);
     let outbox = Arc::new(Outbox::new(peer));
     let mut session = Session::new(shared, Arc::clone(&outbox));

@@ -27,7 +27,9 @@ use crate::logging::{LogLevel, LogSink};
 use crate::operations::agent::{ChangeTags, Join, Leave, ReadStats, ReadStatsAfterJoin};
 use crate::operations::events::{OpenEvents, OpenLog, SendEvent};
 use crate::operations::keyring::KeyRequest;
-use crate::operations::members::{FindMembers, ForceLeave, ListAllMembers, ListMembers, ReadCoordinate};
+use crate::operations::members::{
+    FindMembers, ForceLeave, ListAllMembers, ListMembers, ReadCoordinate,
+};
 use crate::operations::queries::{PendingQueries, Respond};
 use crate::operations::{Caller, Operation};
 
@@ -35,7 +37,10 @@ use crate::operations::{Caller, Operation};
 const STREAMS_MAX: usize = 64;
 
 /// The state of a connection.
-#[allow(clippy::struct_excessive_bools, reason = "each flag records an independent request of the client")]
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "each flag records an independent request of the client"
+)]
 pub(super) struct Session {
     shared: Arc<Shared>,
     dispatcher: Dispatcher,
@@ -109,7 +114,11 @@ impl Session {
 
     /// Responds to a request that precedes the handshake. The connection is closed afterwards.
     pub(super) fn refuse_without_handshake(&self, seq: u64, command: &Command) {
-        self.refuse_and_close(seq, &Error::invalid(error_text::HANDSHAKE_REQUIRED), command);
+        self.refuse_and_close(
+            seq,
+            &Error::invalid(error_text::HANDSHAKE_REQUIRED),
+            command,
+        );
     }
 
     fn refuse_and_close(&self, seq: u64, error: &Error, command: &Command) {
@@ -172,29 +181,39 @@ impl Session {
         }
         // Serf's protocol rejects even unknown commands this way, and sends no body with the error. A write that
         // follows others is checked as it starts, so that its error does not overtake their responses.
-        if !matches!(command, Command::Handshake | Command::Auth | Command::Thane(CheckReady::NAME))
-            && !self.has_writes()
+        if !matches!(
+            command,
+            Command::Handshake | Command::Auth | Command::Thane(CheckReady::NAME)
+        ) && !self.has_writes()
             && let Err(error) = self.dispatcher.caller.principal()
         {
             if error.code() == Some(ErrorCode::AuthRequired) {
                 warn!(target: "agent.ipc", "Client sending commands before auth");
             }
-            let body = empty_body(&command).filter(|_| error.code() != Some(ErrorCode::AuthRequired));
+            let body =
+                empty_body(&command).filter(|_| error.code() != Some(ErrorCode::AuthRequired));
             self.refuse(seq, &error, body);
             return Next::Continue;
         }
         if matches!(request, Request::Unknown { .. }) {
-            let error = Error::coded(ErrorCode::UnsupportedCommand, error_text::UNSUPPORTED_COMMAND);
+            let error = Error::coded(
+                ErrorCode::UnsupportedCommand,
+                error_text::UNSUPPORTED_COMMAND,
+            );
             self.refuse_and_close(seq, &error, &command);
             return Next::Close;
         }
         let responded = match ThaneRequest::try_from(request) {
             Ok(ThaneRequest::Publish(write)) => {
-                self.pipeline.start(&mut self.dispatcher.caller, seq, write).await;
+                self.pipeline
+                    .start(&mut self.dispatcher.caller, seq, write)
+                    .await;
                 Ok(())
             }
             Ok(ThaneRequest::WriteConsistentKeys(write)) => {
-                self.pipeline.start(&mut self.dispatcher.caller, seq, write).await;
+                self.pipeline
+                    .start(&mut self.dispatcher.caller, seq, write)
+                    .await;
                 Ok(())
             }
             // Boxed, because this future is moved for every request, and theirs take several kilobytes.
@@ -210,9 +229,16 @@ impl Session {
 
     /// Executes one of Thane's commands, and responds unless it fails.
     async fn thane_command(&mut self, seq: u64, request: ThaneRequest) -> Result<(), Error> {
-        let _in_flight = is_short_write(&request).then(|| self.shared.backend.drain().admit()).transpose()?;
+        let _in_flight = is_short_write(&request)
+            .then(|| self.shared.backend.drain().admit())
+            .transpose()?;
         let mut response = request.serve(seq, &mut self.dispatcher).await?;
-        if let Some(age) = self.dispatcher.caller.stale_age().filter(|_| self.has_typed_errors) {
+        if let Some(age) = self
+            .dispatcher
+            .caller
+            .stale_age()
+            .filter(|_| self.has_typed_errors)
+        {
             mark_stale(&mut response, age);
         }
         self.outbox.respond([response.into()]);
@@ -224,7 +250,15 @@ impl Session {
         let body = match request {
             Request::Stream { filter, immediate } => {
                 return self
-                    .stream(seq, &filter, if immediate { Timing::Immediate } else { Timing::Coalesced })
+                    .stream(
+                        seq,
+                        &filter,
+                        if immediate {
+                            Timing::Immediate
+                        } else {
+                            Timing::Coalesced
+                        },
+                    )
                     .await;
             }
             Request::Monitor { log_level } => return self.monitor(seq, &log_level).await,
@@ -237,24 +271,36 @@ impl Session {
             Request::RemoveKey { key } => return self.keys(seq, KeyRequest::Remove(&key)).await,
             Request::ListKeys => return self.keys(seq, KeyRequest::List).await,
             Request::Join { existing, replay } => {
-                let contacted = self.call(Join { addresses: &existing.unwrap_or_default(), replay }).await?;
+                let contacted = self
+                    .call(Join {
+                        addresses: &existing.unwrap_or_default(),
+                        replay,
+                    })
+                    .await?;
                 self.has_joined = true;
-                Some(ResponseBody::Join { contacted: i32::try_from(contacted).unwrap_or(i32::MAX) })
+                Some(ResponseBody::Join {
+                    contacted: i32::try_from(contacted).unwrap_or(i32::MAX),
+                })
             }
             // Differs from Serf, which closes the connection without a response if an expression is invalid.
             Request::MembersFiltered { tags, status, name } => {
                 let found = self
-                    .call(FindMembers(MemberFilter { name, status, tags: tags.unwrap_or_default() }))
+                    .call(FindMembers(MemberFilter {
+                        name,
+                        status,
+                        tags: tags.unwrap_or_default(),
+                    }))
                     .await;
-                let found = found
-                    .inspect_err(|error| error!(target: "agent.ipc", "Failed to evaluate request: {error}"));
+                let found = found.inspect_err(
+                    |error| error!(target: "agent.ipc", "Failed to evaluate request: {error}"),
+                );
                 let mut body = Vec::new();
                 found?.encode(&mut body);
                 Some(ResponseBody::Thane(body))
             }
-            Request::GetCoordinate { node } => {
-                Some(ResponseBody::Coordinate(self.call(ReadCoordinate(&node)).await?))
-            }
+            Request::GetCoordinate { node } => Some(ResponseBody::Coordinate(
+                self.call(ReadCoordinate(&node)).await?,
+            )),
             Request::Stats if self.has_joined && self.has_typed_errors => {
                 Some(ResponseBody::Stats(self.call(ReadStatsAfterJoin).await?))
             }
@@ -267,21 +313,42 @@ impl Session {
 
     async fn command_without_body(&mut self, request: Request) -> Result<(), Error> {
         match request {
-            Request::Auth { key } => self.dispatcher.caller.authenticate(&key, &origin(&self.outbox)),
+            Request::Auth { key } => self
+                .dispatcher
+                .caller
+                .authenticate(&key, &origin(&self.outbox)),
             Request::Stop { stop } => {
                 self.stop(stop);
                 Ok(())
             }
-            Request::Event { name, payload, coalesce } => {
-                self.call(SendEvent { name: &name, payload: payload.unwrap_or_default(), coalesce }).await
+            Request::Event {
+                name,
+                payload,
+                coalesce,
+            } => {
+                self.call(SendEvent {
+                    name: &name,
+                    payload: payload.unwrap_or_default(),
+                    coalesce,
+                })
+                .await
             }
-            Request::ForceLeave { node, prune } => self.call(ForceLeave { name: &node, prune }).await,
+            Request::ForceLeave { node, prune } => {
+                self.call(ForceLeave { name: &node, prune }).await
+            }
             Request::Tags { tags, delete } => {
-                self.call(ChangeTags { set: tags.unwrap_or_default(), delete: &delete.unwrap_or_default() })
-                    .await
+                self.call(ChangeTags {
+                    set: tags.unwrap_or_default(),
+                    delete: &delete.unwrap_or_default(),
+                })
+                .await
             }
             Request::Respond { id, payload } => {
-                let respond = Respond { pending: &self.pending, id, payload: payload.unwrap_or_default() };
+                let respond = Respond {
+                    pending: &self.pending,
+                    id,
+                    payload: payload.unwrap_or_default(),
+                };
                 self.dispatcher.caller.call(respond).await
             }
             other => unreachable!("invariant: {} is handled elsewhere", other.command()),
@@ -300,7 +367,11 @@ impl Session {
             return Err(Error::conflict(error_text::DUPLICATE_HANDSHAKE));
         }
         self.has_shaken_hands = true;
-        match self.has_typed_errors.then(|| self.dispatcher.caller.offer_login()).flatten() {
+        match self
+            .has_typed_errors
+            .then(|| self.dispatcher.caller.offer_login())
+            .flatten()
+        {
             Some(offer) => {
                 let mut bytes = Vec::new();
                 offer.encode(seq, &mut bytes);
@@ -318,7 +389,8 @@ impl Session {
         } else {
             self.call(ListMembers).await?
         };
-        self.outbox.respond([encoded(&Response::new(seq, "")), listed.body()]);
+        self.outbox
+            .respond([encoded(&Response::new(seq, "")), listed.body()]);
         Ok(())
     }
 
@@ -356,13 +428,17 @@ impl Session {
     }
 
     async fn stream(&mut self, seq: u64, filter: &str, timing: Timing) -> Result<(), Error> {
-        let filters =
-            EventFilter::parse_list(filter).map_err(|_part| Error::invalid(error_text::INVALID_FILTER))?;
+        let filters = EventFilter::parse_list(filter)
+            .map_err(|_part| Error::invalid(error_text::INVALID_FILTER))?;
         if filters.iter().any(|filter| filter.topic().is_some()) {
-            return Err(Error::invalid("Topic messages are not events; read them with 'read-topic'"));
+            return Err(Error::invalid(
+                "Topic messages are not events; read them with 'read-topic'",
+            ));
         }
         if filters.iter().any(|filter| filter.keys().is_some()) {
-            return Err(Error::invalid("Key changes are not events; watch them with 'kv-watch'"));
+            return Err(Error::invalid(
+                "Key changes are not events; watch them with 'kv-watch'",
+            ));
         }
         if self.streams.contains_key(&seq) {
             return Err(Error::conflict(error_text::STREAM_EXISTS));
@@ -378,7 +454,14 @@ impl Session {
         self.respond(seq, None);
         let outbox = Arc::clone(&self.outbox);
         let pending = Arc::clone(&self.pending);
-        let stream = Arc::new(EventStream::new(filters, principal, seq, self.next_source(), outbox, pending));
+        let stream = Arc::new(EventStream::new(
+            filters,
+            principal,
+            seq,
+            self.next_source(),
+            outbox,
+            pending,
+        ));
         self.streams.insert(seq, Arc::clone(&stream));
         self.hub.insert(hub).subscribe(timing, stream);
         Ok(())
@@ -386,7 +469,10 @@ impl Session {
 
     async fn monitor(&mut self, seq: u64, log_level: &str) -> Result<(), Error> {
         let level = LogLevel::parse(log_level).map_err(|unknown| {
-            Error::coded(ErrorCode::InvalidLogLevel, format!("Unknown log level: {}", unknown.name))
+            Error::coded(
+                ErrorCode::InvalidLogLevel,
+                format!("Unknown log level: {}", unknown.name),
+            )
         })?;
         if self.monitor.is_some() {
             return Err(Error::conflict(error_text::MONITOR_EXISTS));
@@ -395,14 +481,21 @@ impl Session {
         let log = self.call(OpenLog).await?;
         self.watch(seq, principal);
         self.respond(seq, None);
-        let sink = Arc::new(MonitorSink::new(Arc::clone(&self.outbox), seq, self.next_source()));
+        let sink = Arc::new(MonitorSink::new(
+            Arc::clone(&self.outbox),
+            seq,
+            self.next_source(),
+        ));
         self.monitor = Some(Arc::clone(&sink));
         log.monitor(level, sink as Arc<dyn LogSink>);
         Ok(())
     }
 
     fn watch(&mut self, seq: u64, principal: Principal) {
-        self.watchdogs.entry(seq).or_default().spawn(watchdog(principal, Arc::clone(&self.outbox)));
+        self.watchdogs
+            .entry(seq)
+            .or_default()
+            .spawn(watchdog(principal, Arc::clone(&self.outbox)));
     }
 
     /// Stops the stream or monitor with this sequence number, if there is one.
@@ -427,7 +520,8 @@ impl Session {
     async fn leave(&mut self, seq: u64) -> Result<(), Error> {
         info!(target: "agent.ipc", "Graceful leave triggered");
         let left = self.call(Leave).await;
-        let _shutdown = left.inspect_err(|error| error!(target: "agent.ipc", "leave failed: {error}"))?;
+        let _shutdown =
+            left.inspect_err(|error| error!(target: "agent.ipc", "leave failed: {error}"))?;
         self.respond(seq, None);
         self.outbox.wake_writer();
         self.outbox.responses_written().await;
@@ -440,7 +534,11 @@ impl Session {
     }
 
     fn respond(&self, seq: u64, body: Option<ResponseBody>) {
-        self.outbox.respond([encoded(&Response { seq, error: String::new(), body })]);
+        self.outbox.respond([encoded(&Response {
+            seq,
+            error: String::new(),
+            body,
+        })]);
     }
 
     fn refuse(&self, seq: u64, error: &Error, body: Option<ResponseBody>) {
@@ -448,7 +546,11 @@ impl Session {
         if self.has_typed_errors {
             encode_typed_error(seq, error, &mut bytes);
         } else {
-            ResponseHeader { seq, error: error.to_string() }.encode(&mut bytes);
+            ResponseHeader {
+                seq,
+                error: error.to_string(),
+            }
+            .encode(&mut bytes);
         }
         if let Some(body) = body {
             body.encode(&mut bytes);
@@ -473,7 +575,10 @@ fn is_short_write(request: &ThaneRequest) -> bool {
 }
 
 fn origin(outbox: &Outbox) -> Origin {
-    Origin { interface: Interface::Rpc, client: Client::Address(outbox.client.ip()) }
+    Origin {
+        interface: Interface::Rpc,
+        client: Client::Address(outbox.client.ip()),
+    }
 }
 
 /// Closes the connection when a principal changes, because Serf's protocol has no way to end a single stream.
@@ -510,7 +615,11 @@ mod tests {
     #[test]
     fn an_error_has_a_body_exactly_when_clients_expect_one() {
         for command in Command::known() {
-            assert_eq!(empty_body(&command).is_some(), command.has_response_body("failed"), "{command}");
+            assert_eq!(
+                empty_body(&command).is_some(),
+                command.has_response_body("failed"),
+                "{command}"
+            );
         }
     }
 }

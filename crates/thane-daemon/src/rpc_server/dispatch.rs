@@ -18,7 +18,11 @@ pub(super) struct Dispatcher {
 
 impl Dispatcher {
     pub(super) fn new(caller: Caller) -> Self {
-        Self { caller, fan_out: None, transfers: None }
+        Self {
+            caller,
+            fan_out: None,
+            transfers: None,
+        }
     }
 }
 

@@ -50,7 +50,8 @@ impl ReadHalf<'_> {
             #[cfg(unix)]
             Self::Unix(half) => {
                 let stream: &tokio::net::UnixStream = half.as_ref();
-                let peek = || socket2::SockRef::from(stream).peek(&mut [std::mem::MaybeUninit::uninit()]);
+                let peek =
+                    || socket2::SockRef::from(stream).peek(&mut [std::mem::MaybeUninit::uninit()]);
                 stream.async_io(tokio::io::Interest::READABLE, peek).await
             }
         };

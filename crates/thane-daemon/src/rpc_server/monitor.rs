@@ -19,7 +19,12 @@ pub(super) struct MonitorSink {
 
 impl MonitorSink {
     pub(super) fn new(outbox: Arc<Outbox>, seq: u64, source: Source) -> Self {
-        Self { outbox, seq, source, stopped: false.into() }
+        Self {
+            outbox,
+            seq,
+            source,
+            stopped: false.into(),
+        }
     }
 
     /// Stops sending lines.

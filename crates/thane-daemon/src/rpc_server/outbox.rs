@@ -120,13 +120,20 @@ pub(super) enum Supply {
 
 impl fmt::Debug for Outbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Outbox").field("client", &self.client).finish_non_exhaustive()
+        f.debug_struct("Outbox")
+            .field("client", &self.client)
+            .finish_non_exhaustive()
     }
 }
 
 impl Outbox {
     pub(super) fn new(client: SocketAddr) -> Self {
-        Self { client, queue: Mutex::default(), filled: Notify::new(), emptied: Notify::new() }
+        Self {
+            client,
+            queue: Mutex::default(),
+            filled: Notify::new(),
+            emptied: Notify::new(),
+        }
     }
 
     /// Adds a response, in one or more parts. Responses are never dropped;
@@ -235,7 +242,10 @@ impl Outbox {
     /// Discards all queued entries, because the socket is gone.
     pub(super) fn abandon(&self) {
         let mut queue = self.lock();
-        *queue = Queue { state: State::Gone, ..Queue::default() };
+        *queue = Queue {
+            state: State::Gone,
+            ..Queue::default()
+        };
         drop(queue);
         self.filled.notify_one();
         self.emptied.notify_waiters();
@@ -317,7 +327,11 @@ impl Queue {
     fn count_drop(&mut self, now: Instant) -> Pushed {
         self.dropped += 1;
         drop_counters::RPC_RECORDS.count();
-        if self.notices.is_due(now) { Pushed::DroppedAndDue(self.dropped) } else { Pushed::Dropped }
+        if self.notices.is_due(now) {
+            Pushed::DroppedAndDue(self.dropped)
+        } else {
+            Pushed::Dropped
+        }
     }
 }
 
@@ -344,11 +358,22 @@ mod tests {
             assert_eq!(outbox.record(Source(1), vec![number as u8]), Pushed::Queued);
         }
         assert_eq!(outbox.record(Source(1), vec![1]), Pushed::DroppedAndDue(1));
-        assert_eq!(outbox.record(Source(1), vec![2]), Pushed::Dropped, "the warning is rate-limited");
-        assert_eq!(outbox.record(Source(2), vec![3]), Pushed::Queued, "other sources are not affected");
+        assert_eq!(
+            outbox.record(Source(1), vec![2]),
+            Pushed::Dropped,
+            "the warning is rate-limited"
+        );
+        assert_eq!(
+            outbox.record(Source(2), vec![3]),
+            Pushed::Queued,
+            "other sources are not affected"
+        );
         outbox.respond([vec![4].into()]);
         let batch = batch(&outbox);
-        assert_eq!((batch.len(), batch[0], &batch[RECORDS_MAX..]), (RECORDS_MAX + 2, 0, &[3, 4][..]));
+        assert_eq!(
+            (batch.len(), batch[0], &batch[RECORDS_MAX..]),
+            (RECORDS_MAX + 2, 0, &[3, 4][..])
+        );
     }
 
     #[test]
@@ -365,10 +390,21 @@ mod tests {
             .map(|tick| queue.count_drop(start + std::time::Duration::from_millis(10) * tick))
             .filter(|pushed| *pushed != Pushed::Dropped)
             .collect();
-        let expected: Vec<Pushed> = (0..10).map(|minute| Pushed::DroppedAndDue(minute * 6000 + 1)).collect();
-        assert_eq!(notices, expected, "each notice reports the total dropped so far");
-        assert_eq!((queue.entries.len(), queue.bytes), (RECORDS_MAX, RECORDS_MAX * 100));
-        assert!(drop_counters::RPC_RECORDS.total() >= before + 60_000, "the drops are counted for doctor");
+        let expected: Vec<Pushed> = (0..10)
+            .map(|minute| Pushed::DroppedAndDue(minute * 6000 + 1))
+            .collect();
+        assert_eq!(
+            notices, expected,
+            "each notice reports the total dropped so far"
+        );
+        assert_eq!(
+            (queue.entries.len(), queue.bytes),
+            (RECORDS_MAX, RECORDS_MAX * 100)
+        );
+        assert!(
+            drop_counters::RPC_RECORDS.total() >= before + 60_000,
+            "the drops are counted for doctor"
+        );
     }
 
     #[tokio::test]
@@ -379,7 +415,11 @@ mod tests {
             assert_eq!(outbox.record(Source(source), large.clone()), Pushed::Queued);
         }
         assert_eq!(outbox.record(Source(9), vec![0]), Pushed::DroppedAndDue(1));
-        assert_eq!(batch(&outbox).len(), large.len(), "an entry larger than a batch is written separately");
+        assert_eq!(
+            batch(&outbox).len(),
+            large.len(),
+            "an entry larger than a batch is written separately"
+        );
         assert_eq!(outbox.record(Source(9), vec![0]), Pushed::Queued);
     }
 

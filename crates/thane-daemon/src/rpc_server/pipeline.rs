@@ -39,7 +39,13 @@ struct Write {
 
 impl Pipeline {
     pub(super) fn new(drain: Drain) -> Self {
-        Self { drain, writes: VecDeque::new(), bytes: 0, topic: None, is_blocked: false }
+        Self {
+            drain,
+            writes: VecDeque::new(),
+            bytes: 0,
+            topic: None,
+            is_blocked: false,
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -77,11 +83,20 @@ impl Pipeline {
         let response = Box::pin(async move {
             let answer = outcome.await?;
             let mut response = Vec::with_capacity(RESPONSE_BYTES);
-            ResponseHeader { seq, error: String::new() }.encode(&mut response);
+            ResponseHeader {
+                seq,
+                error: String::new(),
+            }
+            .encode(&mut response);
             C::encode_answer(&answer, &mut response);
             Ok(response)
         });
-        self.writes.push_back(Write { seq, bytes, response, _in_flight: in_flight });
+        self.writes.push_back(Write {
+            seq,
+            bytes,
+            response,
+            _in_flight: in_flight,
+        });
         self.bytes += bytes;
         self.is_blocked = !is_queued;
     }

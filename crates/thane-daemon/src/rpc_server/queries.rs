@@ -33,7 +33,14 @@ pub(super) async fn forward(
 
 /// Encodes the final record of a query.
 pub(super) fn done(seq: u64) -> Vec<u8> {
-    encoded(QueryRecord { kind: QueryRecordKind::Done, from: String::new(), payload: None }, seq)
+    encoded(
+        QueryRecord {
+            kind: QueryRecordKind::Done,
+            from: String::new(),
+            payload: None,
+        },
+        seq,
+    )
 }
 
 pub(super) fn encoded(record: QueryRecord, seq: u64) -> Vec<u8> {
@@ -44,12 +51,18 @@ pub(super) fn encoded(record: QueryRecord, seq: u64) -> Vec<u8> {
 
 pub(super) fn to_record(reply: Reply) -> Option<QueryRecord> {
     match reply {
-        Reply::Ack { from } => {
-            Some(QueryRecord { kind: QueryRecordKind::Ack, from: from.to_string(), payload: None })
-        }
+        Reply::Ack { from } => Some(QueryRecord {
+            kind: QueryRecordKind::Ack,
+            from: from.to_string(),
+            payload: None,
+        }),
         Reply::Response { from, payload } => {
             let payload = (!payload.is_empty()).then(|| payload.to_vec());
-            Some(QueryRecord { kind: QueryRecordKind::Response, from: from.to_string(), payload })
+            Some(QueryRecord {
+                kind: QueryRecordKind::Response,
+                from: from.to_string(),
+                payload,
+            })
         }
         // Serf's clients would not understand kinds that the library may add later.
         _ => None,

@@ -36,7 +36,15 @@ impl EventStream {
         outbox: Arc<Outbox>,
         pending: Arc<PendingQueries>,
     ) -> Self {
-        Self { filters, principal, seq, source, outbox, pending, stopped: false.into() }
+        Self {
+            filters,
+            principal,
+            seq,
+            source,
+            outbox,
+            pending,
+            stopped: false.into(),
+        }
     }
 
     /// Stops the stream, because the client asked for that or is gone.
@@ -50,7 +58,9 @@ impl Subscriber for EventStream {
         if !self.filters.iter().any(|filter| news.event.passes(filter)) {
             return;
         }
-        let Some(event) = news.event.visible_to(&self.principal) else { return };
+        let Some(event) = news.event.visible_to(&self.principal) else {
+            return;
+        };
         let mut bytes = Vec::new();
         if let AgentEvent::Query(query) = &*event {
             // Each stream assigns its own ID to the query.
@@ -88,7 +98,12 @@ mod tests {
 
     fn deploy() -> News {
         let payload = Bytes::from_static(b"v1");
-        News::new(AgentEvent::User(UserEvent { ltime: 9, name: "deploy".into(), payload, coalesce: false }))
+        News::new(AgentEvent::User(UserEvent {
+            ltime: 9,
+            name: "deploy".into(),
+            payload,
+            coalesce: false,
+        }))
     }
 
     fn stream(seq: u64, filters: &str, outbox: &Arc<Outbox>) -> Arc<EventStream> {
@@ -111,7 +126,9 @@ mod tests {
         while outbox.next(&mut batch) == Supply::Batch {
             decoder.push(batch.bytes());
             while let Some(incoming) = decoder.next_incoming().unwrap() {
-                let Incoming::Record { seq, record } = incoming else { panic!("{incoming:?}") };
+                let Incoming::Record { seq, record } = incoming else {
+                    panic!("{incoming:?}")
+                };
                 records.push((seq, record));
             }
         }
@@ -122,7 +139,12 @@ mod tests {
     fn each_stream_that_wants_an_event_gets_it_once() {
         let hub = Hub::default();
         let outbox = Arc::new(Outbox::new("127.0.0.1:1".parse().unwrap()));
-        let filters = [(5, "user,user:deploy"), (6, "user:other"), (7, "*"), (8, "member-join")];
+        let filters = [
+            (5, "user,user:deploy"),
+            (6, "user:other"),
+            (7, "*"),
+            (8, "member-join"),
+        ];
         let streams = filters.map(|(seq, filters)| stream(seq, filters, &outbox));
         for stream in &streams {
             hub.subscribe(Timing::Coalesced, stream.clone());
@@ -133,7 +155,9 @@ mod tests {
         let records = records(&outbox);
         let seqs: Vec<u64> = records.iter().map(|(seq, _)| *seq).collect();
         assert_eq!(seqs, [5, 7, 5]);
-        let Record::User(event) = &records[0].1 else { panic!("{records:?}") };
+        let Record::User(event) = &records[0].1 else {
+            panic!("{records:?}")
+        };
         assert_eq!(
             (event.ltime, event.name.as_str(), event.payload.as_deref()),
             (9, "deploy", Some(&b"v1"[..]))

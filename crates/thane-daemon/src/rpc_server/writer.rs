@@ -37,7 +37,11 @@ enum Written {
 
 impl<'a> Writer<'a> {
     pub(super) fn new(socket: &'a WriteHalf<'a>, outbox: &'a Outbox) -> Self {
-        Self { socket, outbox, begun: Mutex::default() }
+        Self {
+            socket,
+            outbox,
+            begun: Mutex::default(),
+        }
     }
 
     /// Writes as much as the socket accepts without blocking. [`run`](Self::run) writes the rest.

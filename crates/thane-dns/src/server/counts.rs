@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::query::Transport;
 
 /// The outcomes of a request. The first six are in the order of their response codes (RFC 1035, section 4.1.1).
-const OUTCOMES: [&str; 8] =
-    ["noerror", "formerr", "servfail", "nxdomain", "notimp", "refused", "other", "dropped"];
+const OUTCOMES: [&str; 8] = [
+    "noerror", "formerr", "servfail", "nxdomain", "notimp", "refused", "other", "dropped",
+];
 const OTHER: usize = 6;
 const DROPPED: usize = 7;
 const TRANSPORTS: [&str; 2] = ["udp", "tcp"];
@@ -31,18 +32,26 @@ pub struct RequestCount {
 impl RequestCounts {
     /// Returns the count of every combination of transport and outcome, including zeros.
     pub fn iter(&self) -> impl Iterator<Item = RequestCount> {
-        TRANSPORTS.into_iter().zip(self.0.iter()).flat_map(|(transport, counts)| {
-            OUTCOMES.into_iter().zip(counts).map(move |(outcome, count)| RequestCount {
-                transport,
-                outcome,
-                requests: count.load(Ordering::Relaxed),
+        TRANSPORTS
+            .into_iter()
+            .zip(self.0.iter())
+            .flat_map(|(transport, counts)| {
+                OUTCOMES
+                    .into_iter()
+                    .zip(counts)
+                    .map(move |(outcome, count)| RequestCount {
+                        transport,
+                        outcome,
+                        requests: count.load(Ordering::Relaxed),
+                    })
             })
-        })
     }
 
     /// Reads the code from the encoded response, because responses from recursors and other cells are forwarded without being decoded.
     pub(super) fn answered(&self, transport: Transport, response: &[u8]) {
-        let code = response.get(3).map_or(OTHER, |flags| usize::from(flags & 0x0f));
+        let code = response
+            .get(3)
+            .map_or(OTHER, |flags| usize::from(flags & 0x0f));
         self.add(transport, code.min(OTHER));
     }
 

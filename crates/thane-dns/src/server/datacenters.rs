@@ -16,11 +16,19 @@ use crate::zone::{Settings, SettingsError, Zone};
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Forwards the query unchanged, prefixed by a byte for its transport, which determines the maximum response size.
-pub(super) async fn ask(cells: &Cells, cell: &str, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
+pub(super) async fn ask(
+    cells: &Cells,
+    cell: &str,
+    question: &[u8],
+    transport: Transport,
+) -> Option<Vec<u8>> {
     let request = [&[u8::from(transport == Transport::Tcp)], question].concat();
-    let answer = cells.call_repeatable(cell, service::DNS, request, CALL_TIMEOUT).await;
-    let answer =
-        answer.inspect_err(|error| tracing::debug!(target: "agent.dns", "cannot query cell {cell}: {error}"));
+    let answer = cells
+        .call_repeatable(cell, service::DNS, request, CALL_TIMEOUT)
+        .await;
+    let answer = answer.inspect_err(
+        |error| tracing::debug!(target: "agent.dns", "cannot query cell {cell}: {error}"),
+    );
     answer.ok().map(Vec::from)
 }
 
@@ -41,7 +49,12 @@ pub fn answer_cells_with(
     settings: Settings,
     authorizer: Authorizer,
 ) -> Result<Serving, SettingsError> {
-    let responder = Responder::new(node.services().catalog().clone(), Zone::new(settings)?, None, authorizer);
+    let responder = Responder::new(
+        node.services().catalog().clone(),
+        Zone::new(settings)?,
+        None,
+        authorizer,
+    );
     let responder = Arc::new(responder.with_prepared_queries(Some(node)));
     let cells = node.cells();
     Ok(node.cells().serve(service::DNS, move |request| {
@@ -49,8 +62,15 @@ pub fn answer_cells_with(
         let cells = cells.clone();
         async move {
             let (transport, question) = request.split_first().ok_or("the question is empty")?;
-            let transport = if *transport == 0 { Transport::Udp } else { Transport::Tcp };
-            let client = access::Origin { interface: Interface::Cell, client: Client::Unknown };
+            let transport = if *transport == 0 {
+                Transport::Udp
+            } else {
+                Transport::Tcp
+            };
+            let client = access::Origin {
+                interface: Interface::Cell,
+                client: Client::Unknown,
+            };
             let answer = match responder.begin(question, transport, &client) {
                 Next::Nothing => return Err("the request is not a valid DNS query".to_owned()),
                 Next::Answer(answer) => answer,

@@ -33,31 +33,59 @@ pub(super) struct Route {
 impl PacketSocket {
     pub(super) async fn bind(addr: SocketAddr) -> io::Result<Self> {
         if !(addr.ip().is_unspecified() && cfg!(target_os = "linux")) {
-            return Ok(Self { socket: UdpSocket::bind(addr).await?, wildcard: None });
+            return Ok(Self {
+                socket: UdpSocket::bind(addr).await?,
+                wildcard: None,
+            });
         }
         let wildcard = PktInfoUdpSocket::new(Domain::for_address(addr))?;
         wildcard.set_nonblocking(true)?;
         wildcard.bind(&addr.into())?;
-        Ok(Self { socket: UdpSocket::from_std(wildcard.try_clone_std()?)?, wildcard: Some(wildcard) })
+        Ok(Self {
+            socket: UdpSocket::from_std(wildcard.try_clone_std()?)?,
+            wildcard: Some(wildcard),
+        })
     }
 
     /// Receives a packet, and returns its length. Cancel-safe.
     pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Route)> {
         let Some(wildcard) = &self.wildcard else {
             let (length, client) = self.socket.recv_from(buffer).await?;
-            return Ok((length, Route { client, local: None }));
+            return Ok((
+                length,
+                Route {
+                    client,
+                    local: None,
+                },
+            ));
         };
-        let (length, packet) = self.socket.async_io(Interest::READABLE, || wildcard.recv(buffer)).await?;
-        Ok((length, Route { client: packet.addr_src, local: Some(packet.addr_dst) }))
+        let (length, packet) = self
+            .socket
+            .async_io(Interest::READABLE, || wildcard.recv(buffer))
+            .await?;
+        Ok((
+            length,
+            Route {
+                client: packet.addr_src,
+                local: Some(packet.addr_dst),
+            },
+        ))
     }
 
-    pub(super) async fn send(&self, packet: &[u8], Route { client, local }: Route) -> io::Result<()> {
+    pub(super) async fn send(
+        &self,
+        packet: &[u8],
+        Route { client, local }: Route,
+    ) -> io::Result<()> {
         if let Some(local) = local {
             let to = SockAddr::from(client);
             let control = source_message(local);
             let buffers = [IoSlice::new(packet)];
             let send = || {
-                let message = MsgHdr::new().with_addr(&to).with_buffers(&buffers).with_control(&control);
+                let message = MsgHdr::new()
+                    .with_addr(&to)
+                    .with_buffers(&buffers)
+                    .with_control(&control);
                 SockRef::from(&self.socket).sendmsg(&message, 0)
             };
             // This fails for a broadcast address, and for a floating address that has just moved away.
@@ -70,7 +98,10 @@ impl PacketSocket {
 }
 
 /// Encodes the control message that sets the source address of a packet, and leaves the interface to the routing table. See cmsg(3).
-#[expect(clippy::host_endian_bytes, reason = "the local kernel reads this in native byte order")]
+#[expect(
+    clippy::host_endian_bytes,
+    reason = "the local kernel reads this in native byte order"
+)]
 fn source_message(source: IpAddr) -> Vec<u8> {
     const HEADER_BYTES: usize = size_of::<usize>() + size_of::<[i32; 2]>();
     let ([level, kind], data) = match source {
@@ -80,5 +111,11 @@ fn source_message(source: IpAddr) -> Vec<u8> {
         IpAddr::V6(ip) => (IPV6_PKTINFO, [&ip.octets()[..], &[0; 4]].concat()),
     };
     let length = HEADER_BYTES + data.len();
-    [&length.to_ne_bytes()[..], &level.to_ne_bytes(), &kind.to_ne_bytes(), &data].concat()
+    [
+        &length.to_ne_bytes()[..],
+        &level.to_ne_bytes(),
+        &kind.to_ne_bytes(),
+        &data,
+    ]
+    .concat()
 }

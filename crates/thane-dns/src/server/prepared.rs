@@ -20,7 +20,11 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Returns the address that a resolver has passed on for its client. (RFC 7871.)
 pub(super) fn client_subnet(question: &[u8]) -> Option<IpAddr> {
-    let subnet = Message::from_slice(question).ok()?.opt()?.opt().client_subnet()?;
+    let subnet = Message::from_slice(question)
+        .ok()?
+        .opt()?
+        .opt()
+        .client_subnet()?;
     Some(subnet.addr())
 }
 
@@ -38,29 +42,42 @@ pub(super) async fn reply(
     let executed = async {
         let prepared = queries.resolve(name).await?;
         let reader = prepared.definition.principal_for(principal)?;
-        let outcome =
-            queries.execute_resolved(&prepared, &options, |instance| reader.sees_instance(instance)).await?;
+        let outcome = queries
+            .execute_resolved(&prepared, &options, |instance| {
+                reader.sees_instance(instance)
+            })
+            .await?;
         if outcome.matches.is_empty() {
             return Err(Error::not_found("no instance matches"));
         }
         let settings = Settings {
-            datacenter: outcome.cell.as_ref().unwrap_or(&zone.settings.datacenter).clone(),
+            datacenter: outcome
+                .cell
+                .as_ref()
+                .unwrap_or(&zone.settings.datacenter)
+                .clone(),
             ttl: prepared.definition.dns_ttl.unwrap_or(zone.settings.ttl),
             ..zone.settings.clone()
         };
-        Ok((outcome, Zone::new(settings).map_err(|error| Error::internal(error.to_string()))?))
+        Ok((
+            outcome,
+            Zone::new(settings).map_err(|error| Error::internal(error.to_string()))?,
+        ))
     };
     match executed.await {
         // The local catalog says nothing about the names of another cell.
-        Ok((outcome, zone)) if outcome.cell.is_some() => {
-            (lookup::reply_with(&outcome.matches, query, &Index::default(), &zone, principal), zone)
-        }
-        Ok((outcome, zone)) => {
-            (lookup::reply_with(&outcome.matches, query, &catalog.read(), &zone, principal), zone)
-        }
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            (lookup::reply_with(&[], query, &catalog.read(), zone, principal), zone.clone())
-        }
+        Ok((outcome, zone)) if outcome.cell.is_some() => (
+            lookup::reply_with(&outcome.matches, query, &Index::default(), &zone, principal),
+            zone,
+        ),
+        Ok((outcome, zone)) => (
+            lookup::reply_with(&outcome.matches, query, &catalog.read(), &zone, principal),
+            zone,
+        ),
+        Err(error) if error.kind() == ErrorKind::NotFound => (
+            lookup::reply_with(&[], query, &catalog.read(), zone, principal),
+            zone.clone(),
+        ),
         Err(error) => {
             tracing::debug!(target: "agent.dns", "the prepared query {name} has failed: {error}");
             (Reply::failure(Rcode::SERVFAIL), zone.clone())

@@ -56,9 +56,18 @@ pub(super) enum Next {
 #[derive(Debug)]
 pub(super) enum Unfinished {
     /// The catalog, the directory of cells or the DNS policy is loading.
-    Loading { query: Query, question: Vec<u8>, client: access::Origin },
+    Loading {
+        query: Query,
+        question: Vec<u8>,
+        client: access::Origin,
+    },
     /// The question is for another cell.
-    Cell { query: Query, question: Vec<u8>, cells: Cells, cell: String },
+    Cell {
+        query: Query,
+        question: Vec<u8>,
+        cells: Cells,
+        cell: String,
+    },
     /// The name stands for a prepared query.
     Prepared {
         query: Query,
@@ -74,7 +83,12 @@ pub(super) enum Unfinished {
 }
 
 impl Responder {
-    pub(super) fn new(catalog: Catalog, zone: Zone, cells: Option<Cells>, authorizer: Authorizer) -> Self {
+    pub(super) fn new(
+        catalog: Catalog,
+        zone: Zone,
+        cells: Option<Cells>,
+        authorizer: Authorizer,
+    ) -> Self {
         let recursors = Recursors::new(zone.settings.recursors.clone());
         Self {
             catalog,
@@ -89,10 +103,18 @@ impl Responder {
     }
 
     pub(super) fn with_prepared_queries(self, node: Option<&Node>) -> Self {
-        Self { queries: node.map(|node| node.services().prepared_queries()), ..self }
+        Self {
+            queries: node.map(|node| node.services().prepared_queries()),
+            ..self
+        }
     }
 
-    pub(super) fn begin(&self, question: &[u8], transport: Transport, client: &access::Origin) -> Next {
+    pub(super) fn begin(
+        &self,
+        question: &[u8],
+        transport: Transport,
+        client: &access::Origin,
+    ) -> Next {
         let query = match Query::parse(question, transport) {
             Ok(query) => query,
             Err(refusal) => return refusal.map_or(Next::Nothing, Next::Answer),
@@ -105,12 +127,21 @@ impl Responder {
             if cells.get(&cell).is_some() {
                 let question = question.to_vec();
                 let cells = cells.clone();
-                return Next::Ask(Box::new(Unfinished::Cell { query, question, cells, cell }));
+                return Next::Ask(Box::new(Unfinished::Cell {
+                    query,
+                    question,
+                    cells,
+                    cell,
+                }));
             }
             if !is_loaded {
                 let question = question.to_vec();
                 let client = client.clone();
-                return Next::Ask(Box::new(Unfinished::Loading { query, question, client }));
+                return Next::Ask(Box::new(Unfinished::Loading {
+                    query,
+                    question,
+                    client,
+                }));
             }
         }
         let principal = self.authorizer.dns(client);
@@ -118,16 +149,32 @@ impl Responder {
         let reply = match (&principal, self.catalog.read_loaded()) {
             (Ok(principal), Ok(index)) => {
                 is_complete = index.ensure_complete().is_ok();
-                lookup::reply(&query, &index, &self.zone, principal, self.turns.next(&query))
+                lookup::reply(
+                    &query,
+                    &index,
+                    &self.zone,
+                    principal,
+                    self.turns.next(&query),
+                )
             }
             // The agent may be the machine's only resolver, and other domains do not depend on the catalog.
             _ if QueryName::read(&query.name, query.rtype, &self.zone) == QueryName::Elsewhere => {
-                lookup::reply(&query, &Index::default(), &self.zone, &Principal::internal(), 0)
+                lookup::reply(
+                    &query,
+                    &Index::default(),
+                    &self.zone,
+                    &Principal::internal(),
+                    0,
+                )
             }
             _ => {
                 let question = question.to_vec();
                 let client = client.clone();
-                return Next::Ask(Box::new(Unfinished::Loading { query, question, client }));
+                return Next::Ask(Box::new(Unfinished::Loading {
+                    query,
+                    question,
+                    client,
+                }));
             }
         };
         // Prepared queries are not in the catalog, so look for one only after NXDOMAIN. Successful lookups then skip
@@ -158,7 +205,11 @@ impl Responder {
                 let question = question.to_vec();
                 return Next::Ask(Box::new(Unfinished::Whole { query, question }));
             }
-            if reply.answers.iter().any(|record| record.unresolved.is_some()) {
+            if reply
+                .answers
+                .iter()
+                .any(|record| record.unresolved.is_some())
+            {
                 return Next::Ask(Box::new(Unfinished::Hosts { query, reply }));
             }
         }
@@ -179,11 +230,18 @@ impl Responder {
                 return false;
             }
         }
-        self.catalog.loaded_within(limit.saturating_sub(begun.elapsed())).await.is_ok()
+        self.catalog
+            .loaded_within(limit.saturating_sub(begun.elapsed()))
+            .await
+            .is_ok()
     }
 
     pub(super) async fn finish(&self, mut unfinished: Unfinished, origin: Origin) -> Vec<u8> {
-        if let Unfinished::Loading { query, question, client } = &unfinished
+        if let Unfinished::Loading {
+            query,
+            question,
+            client,
+        } = &unfinished
             && self.load(query).await
         {
             match self.begin(question, query.transport(), client) {
@@ -194,15 +252,29 @@ impl Responder {
         }
         match unfinished {
             Unfinished::Loading { query, .. } => self.failure(&query),
-            Unfinished::Cell { query, question, cells, cell } => {
+            Unfinished::Cell {
+                query,
+                question,
+                cells,
+                cell,
+            } => {
                 let answer = datacenters::ask(&cells, &cell, &question, query.transport()).await;
                 answer.unwrap_or_else(|| self.failure(&query))
             }
             Unfinished::Whole { query, question } => {
-                let answer = self.recursors.ask(&question, query.transport(), query.answer_bytes_max).await;
+                let answer = self
+                    .recursors
+                    .ask(&question, query.transport(), query.answer_bytes_max)
+                    .await;
                 answer.unwrap_or_else(|| self.failure(&query))
             }
-            Unfinished::Prepared { query, queries, name, subnet, principal } => {
+            Unfinished::Prepared {
+                query,
+                queries,
+                name,
+                subnet,
+                principal,
+            } => {
                 let origin = subnet.map_or(origin, Origin::Client);
                 let (reply, zone) = prepared::reply(
                     &queries,
@@ -214,7 +286,9 @@ impl Responder {
                 .await;
                 self.with_hosts(reply).await.encode(&query, &zone)
             }
-            Unfinished::Hosts { query, reply } => self.with_hosts(reply).await.encode(&query, &self.zone),
+            Unfinished::Hosts { query, reply } => {
+                self.with_hosts(reply).await.encode(&query, &self.zone)
+            }
         }
     }
 
@@ -224,7 +298,10 @@ impl Responder {
             return reply;
         }
         let resolving = async {
-            let open = reply.answers.iter_mut().filter(|record| record.unresolved.is_some());
+            let open = reply
+                .answers
+                .iter_mut()
+                .filter(|record| record.unresolved.is_some());
             for record in open.take(HOSTS_MAX) {
                 if let Some((host, rtype)) = record.unresolved.take() {
                     record.addresses = self.recursors.addresses(&host, rtype).await;

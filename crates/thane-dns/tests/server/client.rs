@@ -24,7 +24,12 @@ pub(crate) struct Question<'a> {
 
 impl<'a> Question<'a> {
     pub(crate) fn new(name: &'a str, rtype: Rtype) -> Self {
-        Self { name, rtype, edns: None, rd: true }
+        Self {
+            name,
+            rtype,
+            edns: None,
+            rd: true,
+        }
     }
 
     pub(crate) fn bytes(&self) -> Vec<u8> {
@@ -33,7 +38,9 @@ impl<'a> Question<'a> {
         message.header_mut().set_opcode(Opcode::QUERY);
         message.header_mut().set_rd(self.rd);
         let mut message = message.question();
-        message.push((self.name.parse::<Name<Vec<u8>>>().unwrap(), self.rtype)).unwrap();
+        message
+            .push((self.name.parse::<Name<Vec<u8>>>().unwrap(), self.rtype))
+            .unwrap();
         let mut message = message.additional();
         if let Some(size) = self.edns {
             message
@@ -48,7 +55,10 @@ impl<'a> Question<'a> {
 }
 
 /// A response as text, similar to the output of `dig`.
-#[expect(clippy::struct_field_names, reason = "the fields are named after the DNS sections")]
+#[expect(
+    clippy::struct_field_names,
+    reason = "the fields are named after the DNS sections"
+)]
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Answer {
     pub(crate) rcode: String,
@@ -72,7 +82,11 @@ impl Answer {
             ("RD", header.rd()),
             ("RA", header.ra()),
         ];
-        let flags: Vec<_> = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name).collect();
+        let flags: Vec<_> = flags
+            .into_iter()
+            .filter(|(_, is_set)| *is_set)
+            .map(|(name, _)| name)
+            .collect();
         let sections = message.sections().unwrap();
         Self {
             rcode: header.rcode().to_string(),
@@ -93,8 +107,14 @@ fn texts(section: RecordSection<'_, [u8]>) -> Vec<String> {
         if record.rtype() == Rtype::OPT {
             continue;
         }
-        let record = record.to_any_record::<AllRecordData<&[u8], ParsedName<&[u8]>>>().unwrap();
-        let dot = if record.rtype() == Rtype::SRV { "." } else { "" };
+        let record = record
+            .to_any_record::<AllRecordData<&[u8], ParsedName<&[u8]>>>()
+            .unwrap();
+        let dot = if record.rtype() == Rtype::SRV {
+            "."
+        } else {
+            ""
+        };
         texts.push(format!("{record}{dot}"));
     }
     texts
@@ -105,7 +125,10 @@ pub(crate) async fn by_packet(server: SocketAddr, question: &[u8]) -> Option<Vec
     socket.connect(server).await.unwrap();
     socket.send(question).await.unwrap();
     let mut answer = vec![0; 65_535];
-    let length = timeout(PATIENCE, socket.recv(&mut answer)).await.ok()?.unwrap();
+    let length = timeout(PATIENCE, socket.recv(&mut answer))
+        .await
+        .ok()?
+        .unwrap();
     answer.truncate(length);
     Some(answer)
 }
@@ -132,10 +155,16 @@ impl Connection {
             self.0.read_exact(&mut answer).await.unwrap();
             Some(answer)
         };
-        timeout(PATIENCE, read).await.expect("the server neither responded nor closed the connection")
+        timeout(PATIENCE, read)
+            .await
+            .expect("the server neither responded nor closed the connection")
     }
 }
 
 pub(crate) async fn ask(server: SocketAddr, name: &str, rtype: Rtype) -> Answer {
-    Answer::read(&by_packet(server, &Question::new(name, rtype).bytes()).await.unwrap())
+    Answer::read(
+        &by_packet(server, &Question::new(name, rtype).bytes())
+            .await
+            .unwrap(),
+    )
 }

@@ -13,10 +13,15 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// Starts a node that has not joined yet, and its server.
 async fn newcomer(timeout: Duration) -> (Node, Server) {
-    let builder = Node::builder().name("new").bind("127.0.0.1:0").services(true);
+    let builder = Node::builder()
+        .name("new")
+        .bind("127.0.0.1:0")
+        .services(true);
     let node = builder.expect_join(MINUTE).start().await.unwrap();
     let settings = Settings::default().loading_timeout(timeout);
-    let server = Server::start_on("127.0.0.1:0".parse().unwrap(), settings, &node).await.unwrap();
+    let server = Server::start_on("127.0.0.1:0".parse().unwrap(), settings, &node)
+        .await
+        .unwrap();
     (node, server)
 }
 
@@ -32,7 +37,11 @@ async fn a_catalog_that_is_loading_denies_nothing() {
     ] {
         assert_eq!(ask(server.addr(), name, rtype).await.rcode, rcode, "{name}");
         connection.send(&Question::new(name, rtype).bytes()).await;
-        assert_eq!(Answer::read(&connection.receive().await.unwrap()).rcode, rcode, "{name} by TCP");
+        assert_eq!(
+            Answer::read(&connection.receive().await.unwrap()).rcode,
+            rcode,
+            "{name} by TCP"
+        );
     }
 }
 
@@ -41,7 +50,9 @@ async fn a_query_waits_for_the_copy() {
     let (seed, _server) = start(Settings::default(), vec![service("web", "10.0.0.1", 80)]).await;
     let (node, server) = newcomer(MINUTE).await;
     let mut connection = Connection::open(server.addr()).await;
-    connection.send(&Question::new("web.service.consul", Rtype::A).bytes()).await;
+    connection
+        .send(&Question::new("web.service.consul", Rtype::A).bytes())
+        .await;
     assert_eq!(
         ask(server.addr(), "example.com", Rtype::A).await.rcode,
         "REFUSED",
@@ -53,11 +64,29 @@ async fn a_query_waits_for_the_copy() {
 }
 
 #[test]
-#[expect(deprecated, reason = "applications that were written for earlier releases must still compile")]
+#[expect(
+    deprecated,
+    reason = "applications that were written for earlier releases must still compile"
+)]
 fn the_loading_timeout_is_still_a_field() {
-    let Settings { node, domain, datacenter, ttl, only_passing, recursors, patience: _ } =
-        Settings::default();
+    let Settings {
+        node,
+        domain,
+        datacenter,
+        ttl,
+        only_passing,
+        recursors,
+        patience: _,
+    } = Settings::default();
     let patience = Duration::from_secs(1);
-    let settings = Settings { node, domain, datacenter, ttl, only_passing, recursors, patience };
+    let settings = Settings {
+        node,
+        domain,
+        datacenter,
+        ttl,
+        only_passing,
+        recursors,
+        patience,
+    };
     assert_eq!(settings, Settings::default().loading_timeout(patience));
 }

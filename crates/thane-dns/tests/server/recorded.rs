@@ -24,10 +24,15 @@ fn text(value: &Value) -> String {
 /// The service that a recorded request registers.
 fn registered(body: &Value) -> Service {
     let name = text(&body["Name"]);
-    let id = body["ID"].as_str().map_or_else(|| name.clone(), str::to_owned);
+    let id = body["ID"]
+        .as_str()
+        .map_or_else(|| name.clone(), str::to_owned);
     let check = body["Check"].as_object().map(|check| Check {
         id: format!("service:{id}"),
-        health: check.get("Status").and_then(|status| Health::parse(status.as_str()?)).unwrap_or_default(),
+        health: check
+            .get("Status")
+            .and_then(|status| Health::parse(status.as_str()?))
+            .unwrap_or_default(),
         ..Check::default()
     });
     let weight = |state: &str| body["Weights"][state].as_i64().unwrap_or(1);
@@ -36,8 +41,16 @@ fn registered(body: &Value) -> Service {
         name,
         address: text(&body["Address"]),
         port: body["Port"].as_i64().unwrap_or_default(),
-        tags: body["Tags"].as_array().into_iter().flatten().map(text).collect(),
-        weights: Weights { passing: weight("Passing"), warning: weight("Warning") },
+        tags: body["Tags"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(text)
+            .collect(),
+        weights: Weights {
+            passing: weight("Passing"),
+            warning: weight("Warning"),
+        },
         checks: check.into_iter().collect(),
         ..Service::default()
     }
@@ -63,8 +76,11 @@ fn compare(step: &Value, answer: &Answer) -> Result<(), String> {
     if answer.edns != size {
         return Err(format!("the response takes {:?} bytes", answer.edns));
     }
-    let sections =
-        [("answer", &answer.answer), ("authority", &answer.authority), ("additional", &answer.additional)];
+    let sections = [
+        ("answer", &answer.answer),
+        ("authority", &answer.authority),
+        ("additional", &answer.additional),
+    ];
     for (section, records) in sections {
         if let Some(count) = expected[format!("{section}_count")].as_u64() {
             if records.len() as u64 != count {
@@ -84,7 +100,9 @@ fn compare(step: &Value, answer: &Answer) -> Result<(), String> {
     }
     let bytes_max = step["bytes"].as_u64().filter(|_| step["thane"].is_null());
     match bytes_max {
-        Some(max) if answer.bytes as u64 > max => Err(format!("the response has {} bytes", answer.bytes)),
+        Some(max) if answer.bytes as u64 > max => {
+            Err(format!("the response has {} bytes", answer.bytes))
+        }
         _ => Ok(()),
     }
 }
@@ -103,7 +121,16 @@ async fn each_recorded_question_has_its_answer() {
             for i in range[0].as_i64().unwrap()..=range[1].as_i64().unwrap() {
                 let body = body.to_string().replace("${i}", &i.to_string());
                 let service = registered(&serde_json::from_str(&body).unwrap());
-                services.register(Service { port: 1000 + i, ..service }, &[]).await.unwrap();
+                services
+                    .register(
+                        Service {
+                            port: 1000 + i,
+                            ..service
+                        },
+                        &[],
+                    )
+                    .await
+                    .unwrap();
             }
         } else if body.is_object() {
             services.register(registered(body), &[]).await.unwrap();
@@ -112,7 +139,10 @@ async fn each_recorded_question_has_its_answer() {
             let question = Question {
                 name: &name,
                 rtype: dns["type"].as_str().unwrap().parse().unwrap(),
-                edns: dns.get("edns").and_then(Value::as_u64).map(|size| size as u16),
+                edns: dns
+                    .get("edns")
+                    .and_then(Value::as_u64)
+                    .map(|size| size as u16),
                 rd: dns.get("rd") != Some(&Value::Bool(false)),
             };
             connection.send(&question.bytes()).await;
@@ -121,9 +151,21 @@ async fn each_recorded_question_has_its_answer() {
             let answer = if dns.contains_key("tcp") {
                 by_stream
             } else {
-                let by_packet = Answer::read(&by_packet(server.addr(), &question.bytes()).await.unwrap());
-                assert!(!by_stream.flags.contains("TC") && by_stream.answer.len() >= by_packet.answer.len());
-                if !is_cut && let Err(why) = compare(step, &Answer { bytes: 0, ..by_stream }) {
+                let by_packet =
+                    Answer::read(&by_packet(server.addr(), &question.bytes()).await.unwrap());
+                assert!(
+                    !by_stream.flags.contains("TC")
+                        && by_stream.answer.len() >= by_packet.answer.len()
+                );
+                if !is_cut
+                    && let Err(why) = compare(
+                        step,
+                        &Answer {
+                            bytes: 0,
+                            ..by_stream
+                        },
+                    )
+                {
                     wrong.push(format!("{dns:?} by TCP: {why}"));
                 }
                 by_packet
@@ -134,6 +176,11 @@ async fn each_recorded_question_has_its_answer() {
             asked += 1;
         }
     }
-    assert!(wrong.is_empty(), "{} of {asked}:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} of {asked}:\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
     assert!(asked > 60, "only {asked} queries were sent");
 }

@@ -52,7 +52,10 @@ impl Recursor {
                 }
             }
         });
-        Self { addr, _tasks: tasks }
+        Self {
+            addr,
+            _tasks: tasks,
+        }
     }
 }
 
@@ -63,14 +66,20 @@ fn reply(question: &[u8], manner: Manner, bytes_max: usize) -> Option<Vec<u8>> {
         Manner::Fails(rcode) => (rcode, 0),
         Manner::Silent => return None,
     };
-    let mut message = MessageBuilder::new_vec().start_answer(question, rcode).unwrap();
+    let mut message = MessageBuilder::new_vec()
+        .start_answer(question, rcode)
+        .unwrap();
     message.header_mut().set_ra(true);
     let asked = question.sole_question().unwrap();
     if count > 0 && asked.qtype() == Rtype::A {
         let real: Name<Vec<u8>> = "real.example.com".parse().unwrap();
-        message.push((asked.qname(), 60, Cname::new(real.clone()))).unwrap();
+        message
+            .push((asked.qname(), 60, Cname::new(real.clone())))
+            .unwrap();
         for i in 1..=count {
-            message.push((&real, 60, A::from_octets(192, 0, 2, i))).unwrap();
+            message
+                .push((&real, 60, A::from_octets(192, 0, 2, i)))
+                .unwrap();
         }
     }
     if message.as_slice().len() > bytes_max {
@@ -86,30 +95,57 @@ async fn with_recursors(manners: &[Manner]) -> (Settings, Vec<Recursor>) {
         recursors.push(Recursor::start(*manner).await);
     }
     let addrs = recursors.iter().map(|it| it.addr).collect();
-    (Settings { recursors: addrs, ..Settings::default() }, recursors)
+    (
+        Settings {
+            recursors: addrs,
+            ..Settings::default()
+        },
+        recursors,
+    )
 }
 
 #[tokio::test]
 async fn other_domains_are_resolved_by_the_first_recursor_that_responds() {
-    let (settings, _recursors) =
-        with_recursors(&[Manner::Fails(Rcode::SERVFAIL), Manner::Silent, Manner::Answers(1)]).await;
+    let (settings, _recursors) = with_recursors(&[
+        Manner::Fails(Rcode::SERVFAIL),
+        Manner::Silent,
+        Manner::Answers(1),
+    ])
+    .await;
     let (_node, server) = start(settings, Vec::new()).await;
     let answer = ask(server.addr(), "example.com", Rtype::A).await;
     assert_eq!((&*answer.rcode, &*answer.flags), ("NOERROR", "QR RD RA"));
     assert_eq!(answer.answer[1], "real.example.com. 60 IN A 192.0.2.1");
     // Unknown reverse names are forwarded too, but names in our own domain are not.
-    assert_eq!(ask(server.addr(), "9.9.9.10.in-addr.arpa", Rtype::PTR).await.rcode, "NOERROR");
-    assert_eq!(ask(server.addr(), "none.service.consul", Rtype::A).await.flags, "QR AA RD RA");
+    assert_eq!(
+        ask(server.addr(), "9.9.9.10.in-addr.arpa", Rtype::PTR)
+            .await
+            .rcode,
+        "NOERROR"
+    );
+    assert_eq!(
+        ask(server.addr(), "none.service.consul", Rtype::A)
+            .await
+            .flags,
+        "QR AA RD RA"
+    );
 }
 
 #[tokio::test]
 async fn the_failure_of_all_recursors_is_passed_on() {
-    let (settings, _recursors) = with_recursors(&[Manner::Fails(Rcode::REFUSED), Manner::Silent]).await;
+    let (settings, _recursors) =
+        with_recursors(&[Manner::Fails(Rcode::REFUSED), Manner::Silent]).await;
     let (_node, server) = start(settings, Vec::new()).await;
-    assert_eq!(ask(server.addr(), "example.com", Rtype::A).await.rcode, "REFUSED");
+    assert_eq!(
+        ask(server.addr(), "example.com", Rtype::A).await.rcode,
+        "REFUSED"
+    );
     let (settings, _recursors) = with_recursors(&[Manner::Silent]).await;
     let (_node, server) = start(settings, Vec::new()).await;
-    assert_eq!(ask(server.addr(), "example.com", Rtype::A).await.rcode, "SERVFAIL");
+    assert_eq!(
+        ask(server.addr(), "example.com", Rtype::A).await.rcode,
+        "SERVFAIL"
+    );
 }
 
 #[tokio::test]
@@ -121,7 +157,12 @@ async fn a_long_recursor_response_is_fetched_over_tcp() {
     assert!(cut.flags.contains("TC") && cut.bytes <= 512);
     let mut connection = Connection::open(server.addr()).await;
     connection.send(&question).await;
-    assert_eq!(Answer::read(&connection.receive().await.unwrap()).answer.len(), 101);
+    assert_eq!(
+        Answer::read(&connection.receive().await.unwrap())
+            .answer
+            .len(),
+        101
+    );
 }
 
 #[tokio::test]
@@ -136,10 +177,18 @@ async fn the_host_name_of_a_service_comes_with_its_addresses() {
     ];
     assert_eq!(answer.answer, expected);
     let answer = ask(server.addr(), "db.service.consul", Rtype::SRV).await;
-    assert_eq!(answer.answer, ["db.service.consul. 0 IN SRV 1 1 7 db.example.com."]);
+    assert_eq!(
+        answer.answer,
+        ["db.service.consul. 0 IN SRV 1 1 7 db.example.com."]
+    );
     assert_eq!(answer.additional, expected[1..]);
     // If the recursors do not respond, the response has only the name.
     let (settings, _recursors) = with_recursors(&[Manner::Fails(Rcode::SERVFAIL)]).await;
     let (_node, server) = start(settings, vec![service("db", "db.example.com", 7)]).await;
-    assert_eq!(ask(server.addr(), "db.service.consul", Rtype::A).await.answer, expected[..1]);
+    assert_eq!(
+        ask(server.addr(), "db.service.consul", Rtype::A)
+            .await
+            .answer,
+        expected[..1]
+    );
 }

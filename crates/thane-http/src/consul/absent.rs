@@ -18,7 +18,10 @@ const NO_LOG: &str = "the log is not served over HTTP: see thane monitor";
 const ABSENT: [(&str, &str); 4] = [
     ("connect", NO_MESH),
     ("agent/connect", NO_MESH),
-    ("discovery-chain", "there is no service mesh: use health/service"),
+    (
+        "discovery-chain",
+        "there is no service mesh: use health/service",
+    ),
     (
         "operator",
         "only the Raft configuration and its health can be read here: see thane voters and thane keys",
@@ -27,12 +30,24 @@ const ABSENT: [(&str, &str); 4] = [
 
 pub(crate) fn routes() -> Router<Api> {
     let routes = Router::new()
-        .route("/v1/agent/monitor", any(async || ApiError::not_implemented(NO_LOG)))
-        .route("/v1/connect/intentions", get(empty).fallback(async || ApiError::not_implemented(NO_MESH)))
-        .route("/v1/config", any(async || ApiError::not_implemented(NO_ENTRIES)))
+        .route(
+            "/v1/agent/monitor",
+            any(async || ApiError::not_implemented(NO_LOG)),
+        )
+        .route(
+            "/v1/connect/intentions",
+            get(empty).fallback(async || ApiError::not_implemented(NO_MESH)),
+        )
+        .route(
+            "/v1/config",
+            any(async || ApiError::not_implemented(NO_ENTRIES)),
+        )
         .route("/v1/config/{*name}", any(entries));
     ABSENT.into_iter().fold(routes, |routes, (path, reason)| {
-        routes.route(&format!("/v1/{path}/{{*rest}}"), any(async move || ApiError::not_implemented(reason)))
+        routes.route(
+            &format!("/v1/{path}/{{*rest}}"),
+            any(async move || ApiError::not_implemented(reason)),
+        )
     })
 }
 
@@ -43,7 +58,11 @@ async fn empty() -> Result<Response, ApiError> {
 /// Thane has no configuration entries of any kind.
 async fn entries(method: Method, Name(name): Name) -> Result<Response, ApiError> {
     let is_list = method == Method::GET && !name.contains('/');
-    if is_list { empty().await } else { Err(ApiError::not_implemented(NO_ENTRIES)) }
+    if is_list {
+        empty().await
+    } else {
+        Err(ApiError::not_implemented(NO_ENTRIES))
+    }
 }
 
 #[cfg(test)]
@@ -56,14 +75,29 @@ mod tests {
         let cases = [
             ("GET", "/v1/acl/tokens", 401, "ACL support disabled"),
             ("PUT", "/v1/acl/bootstrap", 401, "ACL support disabled"),
-            ("PUT", "/v1/agent/token/default", 401, "ACL support disabled"),
-            ("GET", "/v1/agent/monitor?loglevel=INFO", 501, "thane monitor"),
+            (
+                "PUT",
+                "/v1/agent/token/default",
+                401,
+                "ACL support disabled",
+            ),
+            (
+                "GET",
+                "/v1/agent/monitor?loglevel=INFO",
+                501,
+                "thane monitor",
+            ),
             ("GET", "/v1/connect/intentions", 200, "[]"),
             ("POST", "/v1/connect/intentions", 501, "TLS"),
             ("GET", "/v1/connect/ca/roots", 501, "TLS"),
             ("GET", "/v1/agent/connect/ca/leaf/web", 501, "TLS"),
             ("GET", "/v1/config/service-defaults", 200, "[]"),
-            ("GET", "/v1/config/service-defaults/web", 501, "configuration entries"),
+            (
+                "GET",
+                "/v1/config/service-defaults/web",
+                501,
+                "configuration entries",
+            ),
             ("PUT", "/v1/config", 501, "configuration entries"),
             ("DELETE", "/v1/operator/raft/peer?id=a", 501, "thane voters"),
             ("GET", "/v1/operator/raft/configuration", 501, "voters"),
@@ -74,7 +108,11 @@ mod tests {
         for (method, target, status, says) in cases {
             let answer = agent.ask(method, target, "").await;
             assert_eq!(answer.status, status, "{method} {target}");
-            assert!(answer.text.contains(says), "{method} {target}: {}", answer.text);
+            assert!(
+                answer.text.contains(says),
+                "{method} {target}: {}",
+                answer.text
+            );
         }
     }
 }

@@ -19,7 +19,8 @@ use crate::server::DeclaredRoute;
 use crate::{Api, ApiError};
 
 /// The header that tells a client with a token that a list is incomplete.
-pub(crate) const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
+pub(crate) const FILTERED: HeaderName =
+    HeaderName::from_static("x-consul-results-filtered-by-acls");
 
 /// The first matching row applies. The rows for the most frequent requests come first.
 pub(crate) const DECLARATIONS: &[DeclaredRoute] = &[
@@ -68,8 +69,16 @@ pub(crate) const DECLARATIONS: &[DeclaredRoute] = &[
     ("PUT", "/v1/agent/leave", Needs(Agent, Write)),
     ("PUT", "/v1/agent/reload", Needs(Agent, Write)),
     ("PUT", "/v1/agent/force-leave/*", Needs(Operator, Write)),
-    ("GET", "/v1/operator/raft/configuration", Needs(Operator, Read)),
-    ("GET", "/v1/operator/autopilot/health", Needs(Operator, Read)),
+    (
+        "GET",
+        "/v1/operator/raft/configuration",
+        Needs(Operator, Read),
+    ),
+    (
+        "GET",
+        "/v1/operator/autopilot/health",
+        Needs(Operator, Read),
+    ),
     ("GET", "/v1/coordinate/datacenters", Lists(Node)),
     ("GET", "/v1/coordinate/nodes", Lists(Node)),
     ("GET", "/v1/coordinate/node/*", Checked),
@@ -129,8 +138,13 @@ async fn own_token(
     }
     let secret = api.secret(&request);
     let admin = ["admin".to_owned()];
-    let policies = principal.token().map_or(&admin[..], |token| &token.policies);
-    let policies: Vec<_> = policies.iter().map(|name| json!({ "ID": node_id(name), "Name": name })).collect();
+    let policies = principal
+        .token()
+        .map_or(&admin[..], |token| &token.policies);
+    let policies: Vec<_> = policies
+        .iter()
+        .map(|name| json!({ "ID": node_id(name), "Name": name }))
+        .collect();
     blocking::json(&json!({
         "AccessorID": TokenId::of(&secret).accessor_id(),
         "SecretID": secret,
@@ -146,6 +160,8 @@ pub(crate) fn report_filtering(principal: &Principal, response: &mut Response) {
     if principal.is_anonymous() {
         response.headers_mut().remove(FILTERED);
     } else if principal.take_hidden() {
-        response.headers_mut().insert(FILTERED, HeaderValue::from_static("true"));
+        response
+            .headers_mut()
+            .insert(FILTERED, HeaderValue::from_static("true"));
     }
 }

@@ -39,8 +39,14 @@ pub(crate) fn routes() -> Router<Api> {
 
 /// Whether the client wants plain text instead of JSON.
 fn wants_text(params: &Params, headers: &HeaderMap) -> bool {
-    let accepts_text = || headers.get(header::ACCEPT).is_some_and(|value| value.as_bytes() == b"text/plain");
-    params.get("format").map_or_else(accepts_text, |format| format == "text")
+    let accepts_text = || {
+        headers
+            .get(header::ACCEPT)
+            .is_some_and(|value| value.as_bytes() == b"text/plain")
+    };
+    params
+        .get("format")
+        .map_or_else(accepts_text, |format| format == "text")
 }
 
 /// Converts a member to Consul's format. Some of Consul's tags carry settings that are cluster-wide in Thane.
@@ -85,7 +91,13 @@ fn member_entry(api: &Api, member: &Member, voters: &[String]) -> serde_json::Va
 
 /// Returns the names of the voters, which Consul clients see as servers.
 async fn voters(api: &Api) -> Vec<String> {
-    api.node().authority().await.ok().flatten().map(|card| card.voters).unwrap_or_default()
+    api.node()
+        .authority()
+        .await
+        .ok()
+        .flatten()
+        .map(|card| card.voters)
+        .unwrap_or_default()
 }
 
 async fn itself(State(api): State<Api>) -> Result<Response, ApiError> {
@@ -96,12 +108,20 @@ async fn itself(State(api): State<Api>) -> Result<Response, ApiError> {
     let voters = voters(&api).await;
     let is_voter = voters.iter().any(|voter| voter == node.name());
     let checks = api.registry().checks();
-    let count = |kind: &str| checks.iter().filter(|own| own.check.kind == kind).count().to_string();
+    let count = |kind: &str| {
+        checks
+            .iter()
+            .filter(|own| own.check.kind == kind)
+            .count()
+            .to_string()
+    };
     let coordinate = node.coordinate().await;
     let coordinate = coordinate.map(
         |own| json!({ "Vec": own.vec, "Error": own.error, "Adjustment": own.adjustment, "Height": own.height }),
     );
-    let dns = settings.dns_addr.map(|addr| [format!("tcp://{addr}"), format!("udp://{addr}")]);
+    let dns = settings
+        .dns_addr
+        .map(|addr| [format!("tcp://{addr}"), format!("udp://{addr}")]);
     blocking::json(&json!({
         "Config": {
             "Datacenter": settings.datacenter,
@@ -158,14 +178,27 @@ async fn version(State(api): State<Api>) -> Result<Response, ApiError> {
     )
 }
 
-async fn members(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
+async fn members(
+    ApiRequest {
+        api,
+        principal,
+        params,
+        ..
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     if params.has("wan") {
         return blocking::json(&wan::members(&api, &principal).await?);
     }
     let members = api.node().members().await;
     let voters = voters(&api).await;
-    let visible = members.iter().filter(|member| principal.sees(Kind::Node, &member.name));
-    blocking::json(&visible.map(|member| member_entry(&api, member, &voters)).collect::<Vec<_>>())
+    let visible = members
+        .iter()
+        .filter(|member| principal.sees(Kind::Node, &member.name));
+    blocking::json(
+        &visible
+            .map(|member| member_entry(&api, member, &voters))
+            .collect::<Vec<_>>(),
+    )
 }
 
 async fn metrics(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
@@ -176,18 +209,30 @@ async fn metrics(State(api): State<Api>, params: Params) -> Result<Response, Api
 }
 
 async fn join(State(api): State<Api>, Name(address): Name) -> Result<(), ApiError> {
-    api.control().join(address).await.map_err(ApiError::internal)
+    api.control()
+        .join(address)
+        .await
+        .map_err(ApiError::internal)
 }
 
 async fn leave(State(api): State<Api>) -> Result<(), ApiError> {
     api.control().leave().await.map_err(ApiError::internal)
 }
 
-async fn force_leave(State(api): State<Api>, Name(name): Name, params: Params) -> Result<(), ApiError> {
+async fn force_leave(
+    State(api): State<Api>,
+    Name(name): Name,
+    params: Params,
+) -> Result<(), ApiError> {
     if api.node().member(&name).await.is_none() {
-        return Err(ApiError::internal(format!("agent: No node found with name '{name}'")));
+        return Err(ApiError::internal(format!(
+            "agent: No node found with name '{name}'"
+        )));
     }
-    api.control().force_leave(name, params.has("prune")).await.map_err(ApiError::internal)
+    api.control()
+        .force_leave(name, params.has("prune"))
+        .await
+        .map_err(ApiError::internal)
 }
 
 async fn reload(State(api): State<Api>) -> Result<(), ApiError> {
@@ -214,7 +259,9 @@ fn by_id(
     entries: &BTreeMap<&str, impl serde::Serialize>,
     filter: Option<&super::filter::Filter>,
 ) -> Result<Response, ApiError> {
-    let Some(filter) = filter else { return blocking::json(entries) };
+    let Some(filter) = filter else {
+        return blocking::json(entries);
+    };
     let mut answer = serde_json::to_value(entries).map_err(ApiError::internal)?;
     filter.keep(&mut answer);
     blocking::json(&answer)

@@ -59,7 +59,11 @@ impl Answer {
         hash: u64,
         changed: u64,
     ) -> Self {
-        Self { payload: Payload::new(status, content_type, body), hash, changed }
+        Self {
+            payload: Payload::new(status, content_type, body),
+            hash,
+            changed,
+        }
     }
 
     /// Creates a JSON response.
@@ -67,17 +71,28 @@ impl Answer {
     /// # Errors
     /// If the value cannot be encoded, or is too large.
     pub(crate) fn json(value: &impl Serialize, hash: u64, changed: u64) -> Result<Self, ApiError> {
-        Ok(Self { payload: Payload::json(value)?, hash, changed })
+        Ok(Self {
+            payload: Payload::json(value)?,
+            hash,
+            changed,
+        })
     }
 
     /// Creates a 404 without a body. Clients can block on it until something exists.
     pub(crate) fn nothing(changed: u64) -> Self {
-        Self { payload: Payload::nothing(), hash: 0, changed }
+        Self {
+            payload: Payload::nothing(),
+            hash: 0,
+            changed,
+        }
     }
 
     /// Like [`Payload::filtered_by`].
     pub(crate) fn filtered_by(self, principal: &Principal) -> Self {
-        Self { payload: self.payload.filtered_by(principal), ..self }
+        Self {
+            payload: self.payload.filtered_by(principal),
+            ..self
+        }
     }
 
     /// The number in `X-Consul-Index`: at least 1, and below 2^53.
@@ -145,18 +160,28 @@ pub(crate) fn known_index(params: &Params) -> Result<u64, ApiError> {
 /// # Errors
 /// If the parameter is malformed.
 pub(crate) fn wait(params: &Params) -> Result<Duration, ApiError> {
-    let Some(text) = params.nonempty("wait") else { return Ok(WAIT_DEFAULT) };
-    let signed =
-        || duration::nanoseconds(text).map(|nanos| Duration::from_nanos(nanos.max(0).cast_unsigned()));
+    let Some(text) = params.nonempty("wait") else {
+        return Ok(WAIT_DEFAULT);
+    };
+    let signed = || {
+        duration::nanoseconds(text).map(|nanos| Duration::from_nanos(nanos.max(0).cast_unsigned()))
+    };
     let wait = parse_duration(text).map_or_else(signed, Ok);
-    let wait =
-        wait.map_err(|_malformed| ApiError::bad_request("Invalid wait time: add a unit, such as 30s"))?;
-    Ok(if wait.is_zero() { WAIT_DEFAULT } else { wait.min(WAIT_MAX) })
+    let wait = wait.map_err(|_malformed| {
+        ApiError::bad_request("Invalid wait time: add a unit, such as 30s")
+    })?;
+    Ok(if wait.is_zero() {
+        WAIT_DEFAULT
+    } else {
+        wait.min(WAIT_MAX)
+    })
 }
 
 /// Parses a duration in a request: `300000ms`, `1m30s`, `15.0s`. Microseconds are `us` or `µs` with the micro sign, not the Greek letter.
 pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
-    duration::parse_unsigned(text).ok().filter(|_| !text.contains('\u{3bc}'))
+    duration::parse_unsigned(text)
+        .ok()
+        .filter(|_| !text.contains('\u{3bc}'))
 }
 
 /// Responds immediately, or waits for a change if the client already has the current response. No response body is kept
@@ -183,17 +208,25 @@ pub(crate) async fn respond(
     }
     let begun = now();
     if !answer.is_known_by(known, begun) {
-        let index = if is_possible(known, begun) { answer.index_after(known) } else { answer.index() };
+        let index = if is_possible(known, begun) {
+            answer.index_after(known)
+        } else {
+            answer.index()
+        };
         return Ok(answer.payload.with_index(index));
     }
     // The index may come from a member that learned of this change earlier, or it may belong to the previous change.
     let is_doubtful = time_of(known) < answer.changed;
-    let wait = if is_doubtful { wait.min(DOUBTFUL_WAIT) } else { with_spread(wait) };
+    let wait = if is_doubtful {
+        wait.min(DOUBTFUL_WAIT)
+    } else {
+        with_spread(wait)
+    };
     let until = Instant::now() + wait;
     let hash = answer.hash;
     drop(answer);
-    let mut pause =
-        RESPONSE_INTERVAL.saturating_sub(Duration::from_millis(begun.saturating_sub(time_of(known))));
+    let mut pause = RESPONSE_INTERVAL
+        .saturating_sub(Duration::from_millis(begun.saturating_sub(time_of(known))));
     loop {
         if !pause.is_zero() {
             // `changes` remembers a notification that arrives in the meantime.
@@ -202,7 +235,11 @@ pub(crate) async fn respond(
         _ = tokio::time::timeout_at(until, changes.changed()).await;
         let answer = evaluate()?;
         if answer.hash != hash || Instant::now() >= until {
-            let index = if answer.hash == hash && !is_doubtful { known } else { answer.index_after(known) };
+            let index = if answer.hash == hash && !is_doubtful {
+                known
+            } else {
+                answer.index_after(known)
+            };
             return Ok(answer.payload.with_index(index));
         }
         pause = RECHECK_INTERVAL;
@@ -240,7 +277,11 @@ pub(crate) async fn respond_after<T: Serialize>(
 /// # Errors
 /// If the value cannot be encoded, or is too large.
 pub(crate) fn json(value: &impl Serialize) -> Result<Response, ApiError> {
-    Ok(([(header::CONTENT_TYPE, HeaderValue::from_static(JSON))], size::json(value)?).into_response())
+    Ok((
+        [(header::CONTENT_TYPE, HeaderValue::from_static(JSON))],
+        size::json(value)?,
+    )
+        .into_response())
 }
 
 /// Adds jitter to a wait, in 64 steps. Consecutive calls spread evenly over that range.
@@ -252,7 +293,9 @@ pub(crate) fn with_spread(wait: Duration) -> Duration {
 
 /// Milliseconds since 1970.
 pub(crate) fn now() -> u64 {
-    let since_1970 = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let since_1970 = std::time::SystemTime::UNIX_EPOCH
+        .elapsed()
+        .unwrap_or_default();
     u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -310,7 +353,10 @@ mod tests {
     fn a_wait_of_zero_or_less_is_the_default() {
         let read = |text: &str| wait(&Params::parse(&format!("wait={text}"))).ok();
         assert_eq!(["0", "0s", "-5s", ""].map(read), [Some(WAIT_DEFAULT); 4]);
-        assert_eq!(["%2B5s", "11m", "5"].map(read), [Some(Duration::from_secs(5)), Some(WAIT_MAX), None]);
+        assert_eq!(
+            ["%2B5s", "11m", "5"].map(read),
+            [Some(Duration::from_secs(5)), Some(WAIT_MAX), None]
+        );
     }
 
     /// Returns the virtual time until a waiting client gets a change, if the previous change happened at `previous`.
@@ -328,7 +374,10 @@ mod tests {
     async fn only_a_change_that_closely_follows_another_is_delayed() {
         assert_eq!(delay_after(now() - 100).await, Duration::ZERO);
         // A time slightly in the future counts as recent however slowly this test runs.
-        assert_eq!(delay_after(now() + CLOCKS_DIFFER_MAX / 2).await, RESPONSE_INTERVAL);
+        assert_eq!(
+            delay_after(now() + CLOCKS_DIFFER_MAX / 2).await,
+            RESPONSE_INTERVAL
+        );
     }
 
     #[test]
@@ -350,7 +399,11 @@ mod tests {
             ("9e99h", None),
             ("", None),
         ] {
-            assert_eq!(parse_duration(text), millis.map(Duration::from_millis), "{text:?}");
+            assert_eq!(
+                parse_duration(text),
+                millis.map(Duration::from_millis),
+                "{text:?}"
+            );
         }
     }
 }

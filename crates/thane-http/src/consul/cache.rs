@@ -34,7 +34,12 @@ impl<V: Copy + PartialEq> Cache<V> {
 
     /// Stores a response, whose version may be unknown. If the cached body is identical, the returned response shares
     /// the cached body.
-    pub(crate) fn share(&self, request: &str, mut version: Option<V>, mut answer: Answer) -> Answer {
+    pub(crate) fn share(
+        &self,
+        request: &str,
+        mut version: Option<V>,
+        mut answer: Answer,
+    ) -> Answer {
         if version.is_none() && answer.payload.size() < SHARED_BYTES_MIN {
             return answer;
         }
@@ -53,7 +58,9 @@ impl<V: Copy + PartialEq> Cache<V> {
             entries.bytes = 0;
         }
         entries.bytes += size(&answer);
-        entries.by_request.insert(request.into(), (version, answer.clone()));
+        entries
+            .by_request
+            .insert(request.into(), (version, answer.clone()));
         answer
     }
 }
@@ -72,7 +79,11 @@ mod tests {
     fn a_version_only_finds_its_own_body() {
         let cache = Cache::default();
         cache.share("a", Some(1), answer(SHARED_BYTES_MIN));
-        assert!(cache.get("a", 1).is_some() && cache.get("a", 2).is_none() && cache.get("b", 1).is_none());
+        assert!(
+            cache.get("a", 1).is_some()
+                && cache.get("a", 2).is_none()
+                && cache.get("b", 1).is_none()
+        );
         cache.share("a", None, answer(SHARED_BYTES_MIN));
         assert!(cache.get("a", 1).is_some(), "the body is the same");
         cache.share("a", None, answer(SHARED_BYTES_MIN + 1));

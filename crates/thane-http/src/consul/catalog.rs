@@ -21,9 +21,11 @@ use crate::{Api, ApiError};
 
 pub(crate) fn routes() -> Router<Api> {
     let node = |form: Form| {
-        get(async move |State(api): State<Api>, Name(name): Name, read: Read| {
-            node(api, name, read, form).await
-        })
+        get(
+            async move |State(api): State<Api>, Name(name): Name, read: Read| {
+                node(api, name, read, form).await
+            },
+        )
     };
     Router::new()
         .route("/v1/catalog/datacenters", get(datacenters))
@@ -51,7 +53,9 @@ fn digest_of_node(node: &catalog::Node) -> Fingerprint {
 
 /// Hashes the fields of an instance that `catalog/service` returns.
 fn digest(instance: &Instance) -> u64 {
-    digest_of_node(&instance.node).number(instance.digest).finish()
+    digest_of_node(&instance.node)
+        .number(instance.digest)
+        .finish()
 }
 
 async fn services(State(api): State<Api>, read: Read) -> Result<Response, ApiError> {
@@ -72,25 +76,50 @@ async fn services(State(api): State<Api>, read: Read) -> Result<Response, ApiErr
         for (name, tags) in &mut names {
             tags.sort_unstable();
             tags.dedup();
-            hash = tags.iter().fold(hash.text(name).number(tags.len() as u64), |hash, tag| hash.text(tag));
+            hash = tags
+                .iter()
+                .fold(hash.text(name).number(tags.len() as u64), |hash, tag| {
+                    hash.text(tag)
+                });
         }
         Found::one(&names, hash.finish())
     };
     let subjects = [Subject::Names, Subject::Nodes];
     let is_about_nodes = selection.is_about_nodes() || filter.is_some();
-    read.respond(&api, if is_about_nodes { &subjects } else { &subjects[..1] }, find).await
+    read.respond(
+        &api,
+        if is_about_nodes {
+            &subjects
+        } else {
+            &subjects[..1]
+        },
+        find,
+    )
+    .await
 }
 
-async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Result<Response, ApiError> {
+async fn service(
+    State(api): State<Api>,
+    Name(name): Name,
+    mut read: Read,
+) -> Result<Response, ApiError> {
     ensure_given(&name, "service name")?;
     let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::CATALOG_SERVICE)?;
     let near = Near::read(&api, &mut read).await;
     let find = |index: &Index| {
-        let mut found: Vec<_> = index.service(&name).filter(|instance| selection.has(instance)).collect();
+        let mut found: Vec<_> = index
+            .service(&name)
+            .filter(|instance| selection.has(instance))
+            .collect();
         near.sort(&mut found, |it| &it.node);
         let datacenter = &api.settings().datacenter;
-        let entry = |instance| (digest(instance), CatalogEntry::new(index, instance, datacenter));
+        let entry = |instance| {
+            (
+                digest(instance),
+                CatalogEntry::new(index, instance, datacenter),
+            )
+        };
         Found::list(found.into_iter().map(entry), filter.as_ref())
     };
     read.respond(&api, &[Subject::service(&name)], find).await
@@ -101,10 +130,18 @@ async fn nodes(State(api): State<Api>, mut read: Read) -> Result<Response, ApiEr
     let filter = reads::filter(&read.params, &fields::NODE)?;
     let near = Near::read(&api, &mut read).await;
     let find = |index: &Index| {
-        let mut found: Vec<_> = index.nodes().filter(|node| selection.has_node(node)).collect();
+        let mut found: Vec<_> = index
+            .nodes()
+            .filter(|node| selection.has_node(node))
+            .collect();
         near.sort(&mut found, |it| it);
         let datacenter = &api.settings().datacenter;
-        let entry = |node| (digest_of_node(node).finish(), NodeEntry::new(index, node, datacenter));
+        let entry = |node| {
+            (
+                digest_of_node(node).finish(),
+                NodeEntry::new(index, node, datacenter),
+            )
+        };
         Found::list(found.into_iter().map(|node| entry(node)), filter.as_ref())
     };
     read.respond(&api, &[Subject::Nodes], find).await
@@ -131,16 +168,25 @@ async fn node(api: Api, name: String, read: Read, form: Form) -> Result<Response
     ensure_given(&name, "node name")?;
     let filter = reads::filter(&read.params, &fields::SERVICE)?;
     let find = |index: &Index| {
-        let Some(node) = index.node(&name).filter(|node| read.principal.sees(Kind::Node, &node.name)) else {
+        let Some(node) = index
+            .node(&name)
+            .filter(|node| read.principal.sees(Kind::Node, &node.name))
+        else {
             index.ensure_complete().map_err(ApiError::internal)?;
-            let nothing = NodeWithServices::<()> { node: None, services: None };
+            let nothing = NodeWithServices::<()> {
+                node: None,
+                services: None,
+            };
             return Found::one(&matches!(form, Form::List).then_some(nothing), 0);
         };
         let mut hash = digest_of_node(node);
         let mut services = BTreeMap::new();
         // Clients expect only the services that were registered on a node. In Consul, the built-in `consul` service
         // appears only on servers.
-        for instance in index.on_node(node).filter(|instance| !instance.service.is_agent_api()) {
+        for instance in index
+            .on_node(node)
+            .filter(|instance| !instance.service.is_agent_api())
+        {
             let entry = ServiceEntry::listed(instance);
             if read.principal.sees_instance(instance) && reads::fits(filter.as_ref(), || &entry)? {
                 hash = hash.number(instance.digest);
@@ -149,12 +195,19 @@ async fn node(api: Api, name: String, read: Read, form: Form) -> Result<Response
         }
         let node = Some(NodeEntry::new(index, node, &api.settings().datacenter));
         match form {
-            Form::ById => Found::one(&NodeWithServices { node, services: Some(services) }, hash.finish()),
+            Form::ById => Found::one(
+                &NodeWithServices {
+                    node,
+                    services: Some(services),
+                },
+                hash.finish(),
+            ),
             Form::List => {
                 let services = Some(services.into_values().collect::<Vec<_>>());
                 Found::one(&NodeWithServices { node, services }, hash.finish())
             }
         }
     };
-    read.respond(&api, &[Subject::Node(name.as_str().into())], find).await
+    read.respond(&api, &[Subject::Node(name.as_str().into())], find)
+        .await
 }

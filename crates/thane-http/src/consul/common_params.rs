@@ -23,7 +23,10 @@ impl CommonParams {
     pub(crate) fn read(api: &Api, path: &str, params: &Params) -> Result<Self, ApiError> {
         let other_cell = api.other_datacenter(path, params)?;
         for name in ["ns", "partition"] {
-            if params.get(name).is_some_and(|value| !matches!(value, "" | "default")) {
+            if params
+                .get(name)
+                .is_some_and(|value| !matches!(value, "" | "default"))
+            {
                 return Err(ApiError::bad_request(format!(
                     "Invalid query parameter: {name:?} - only \"default\" is supported"
                 )));
@@ -35,7 +38,11 @@ impl CommonParams {
                 "Cannot specify ?stale with ?consistent, conflicting semantics.",
             ));
         }
-        Ok(Self { other_cell, is_consistent, is_cached: params.has("cached") })
+        Ok(Self {
+            other_cell,
+            is_consistent,
+            is_cached: params.has("cached"),
+        })
     }
 
     /// Adds the headers that Consul clients expect in response to these parameters.
@@ -45,7 +52,9 @@ impl CommonParams {
             level.or_insert(HeaderValue::from_static("stale"));
         }
         if self.is_cached && response.status().is_success() {
-            response.headers_mut().insert("x-cache", HeaderValue::from_static("MISS"));
+            response
+                .headers_mut()
+                .insert("x-cache", HeaderValue::from_static("MISS"));
         }
     }
 }

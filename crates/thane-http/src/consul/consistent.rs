@@ -24,10 +24,14 @@ use super::payload::{KNOWN_LEADER, LAST_CONTACT, Payload};
 use crate::{Api, ApiError, Params};
 
 /// The header that reports how current a response is.
-pub(crate) const CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
+pub(crate) const CONSISTENCY: HeaderName =
+    HeaderName::from_static("x-consul-effective-consistency");
 
 pub(crate) fn routes() -> Router<Api> {
-    Router::new().merge(keys::routes()).merge(sessions::routes()).merge(transactions::routes())
+    Router::new()
+        .merge(keys::routes())
+        .merge(sessions::routes())
+        .merge(transactions::routes())
 }
 
 async fn keys_of(api: &Api) -> Result<ConsistentKv, ApiError> {
@@ -64,12 +68,18 @@ impl Mode {
     fn read(params: &Params) -> Result<Self, ApiError> {
         let age_max = params.nonempty("max_stale").map(|text| {
             let invalid = || ApiError::bad_request(format!("Invalid max_stale value {text:?}"));
-            if text == "0" { Ok(Duration::ZERO) } else { blocking::parse_duration(text).ok_or_else(invalid) }
+            if text == "0" {
+                Ok(Duration::ZERO)
+            } else {
+                blocking::parse_duration(text).ok_or_else(invalid)
+            }
         });
         Ok(match age_max.transpose()?.filter(|age| !age.is_zero()) {
             _ if params.has("consistent") => Self::Linearizable,
             Some(age_max) => Self::Stale { age_max },
-            None if params.has("stale") => Self::Stale { age_max: Duration::MAX },
+            None if params.has("stale") => Self::Stale {
+                age_max: Duration::MAX,
+            },
             None => Self::Linearizable,
         })
     }
@@ -77,7 +87,9 @@ impl Mode {
     /// Returns the time since the last contact with the leader, if the replica may be read without confirmation from
     /// the leader.
     fn accepts(self, kv: &ConsistentKv) -> Option<Duration> {
-        let Self::Stale { age_max } = self else { return None };
+        let Self::Stale { age_max } = self else {
+            return None;
+        };
         Some(kv.last_contact()).filter(|age| *age <= age_max && kv.freshness().is_loaded())
     }
 }
@@ -110,11 +122,16 @@ async fn respond(
         // The index may come from a member whose replica is ahead, and only the leader can rule that out.
         let is_unissued = is_ahead()
             && (last_contact.is_none()
-                || kv.freshness() == Freshness::Current && kv.catch_up().await.is_ok() && is_ahead());
+                || kv.freshness() == Freshness::Current
+                    && kv.catch_up().await.is_ok()
+                    && is_ahead());
         let is_over = changes.is_none() || Instant::now() >= until;
         // A non-blocking query needs no index yet, and finding the index of a prefix means visiting every key.
-        let (is_lost, changed) =
-            if known > 0 { kv.read_scope(&scope, |store| store.skips(known)) } else { (false, 0) };
+        let (is_lost, changed) = if known > 0 {
+            kv.read_scope(&scope, |store| store.skips(known))
+        } else {
+            (false, 0)
+        };
         // After a restore, the current data can be older than the client's data. Clients start over when an index
         // decreases.
         let is_new = changed > known || (is_lost || is_unissued) && changed.max(1) != known;
@@ -128,13 +145,24 @@ async fn respond(
             };
             continue;
         }
-        let Answer { payload, changed, .. } = match request {
+        let Answer {
+            payload, changed, ..
+        } = match request {
             Some(request) => read_shared(api, &kv, &scope, request, &read)?,
             None => read_once(&kv, &scope, &read)?,
         };
-        let index = if is_new || changed > known { changed } else { known };
+        let index = if is_new || changed > known {
+            changed
+        } else {
+            known
+        };
         let mut response = payload.with_index(index.max(1));
-        add_freshness(response.headers_mut(), &kv, last_contact, params.has("consistent"));
+        add_freshness(
+            response.headers_mut(),
+            &kv,
+            last_contact,
+            params.has("consistent"),
+        );
         return Ok(response);
     }
 }
@@ -145,7 +173,11 @@ fn read_once(
     read: impl Fn(&ConsistentStore) -> Result<Payload, ApiError>,
 ) -> Result<Answer, ApiError> {
     let (payload, changed) = kv.read_scope(scope, read);
-    Ok(Answer { payload: payload?, hash: 0, changed })
+    Ok(Answer {
+        payload: payload?,
+        hash: 0,
+        changed,
+    })
 }
 
 fn read_shared(
@@ -179,7 +211,11 @@ fn add_freshness(
         }
         return;
     };
-    let is_leader_known = if kv.leader().is_some() { "true" } else { "false" };
+    let is_leader_known = if kv.leader().is_some() {
+        "true"
+    } else {
+        "false"
+    };
     headers.insert(KNOWN_LEADER, HeaderValue::from_static(is_leader_known));
     headers.insert(LAST_CONTACT, (last_contact.as_millis() as u64).into());
 }

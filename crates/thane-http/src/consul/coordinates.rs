@@ -51,21 +51,57 @@ struct Area<'a> {
 
 async fn places(api: &Api, principal: &Principal) -> Vec<Place> {
     let place = |(node, at): (std::sync::Arc<str>, Coordinate)| {
-        let Coordinate { vec, error, adjustment, height } = at;
-        Place { node: node.to_string(), segment: "", coord: Coord { vec, error, adjustment, height } }
+        let Coordinate {
+            vec,
+            error,
+            adjustment,
+            height,
+        } = at;
+        Place {
+            node: node.to_string(),
+            segment: "",
+            coord: Coord {
+                vec,
+                error,
+                adjustment,
+                height,
+            },
+        }
     };
     let coordinates = api.node().coordinates().await.into_iter();
-    coordinates.filter(|(node, _)| principal.sees(Kind::Node, node)).map(place).collect()
+    coordinates
+        .filter(|(node, _)| principal.sees(Kind::Node, node))
+        .map(place)
+        .collect()
 }
 
-async fn nodes(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
+async fn nodes(
+    ApiRequest {
+        api,
+        principal,
+        params,
+        ..
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     blocking::respond_after(&params, PERIOD, places(&api, &principal)).await
 }
 
-async fn node(ApiRequest { api, principal, name, params }: ApiRequest) -> Result<Response, ApiError> {
+async fn node(
+    ApiRequest {
+        api,
+        principal,
+        name,
+        params,
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     principal.require(Need::read(Kind::Node, &name))?;
-    let of_node =
-        async || places(&api, &principal).await.into_iter().filter(|it| it.node == name).collect::<Vec<_>>();
+    let of_node = async || {
+        places(&api, &principal)
+            .await
+            .into_iter()
+            .filter(|it| it.node == name)
+            .collect::<Vec<_>>()
+    };
     if of_node().await.is_empty() {
         return Err(ApiError::not_found(format!(
             "{name} has no coordinate; see \"thane members\" for its name"
@@ -77,7 +113,11 @@ async fn node(ApiRequest { api, principal, name, params }: ApiRequest) -> Result
 async fn datacenters(ApiRequest { api, principal, .. }: ApiRequest) -> Result<Response, ApiError> {
     let datacenter = api.settings().datacenter.as_str();
     let coordinates = places(&api, &principal).await;
-    blocking::json(&[Area { datacenter, id: "wan", coordinates }])
+    blocking::json(&[Area {
+        datacenter,
+        id: "wan",
+        coordinates,
+    }])
 }
 
 #[cfg(test)]
@@ -89,12 +129,19 @@ mod tests {
         let agent = Agent::start().await;
         for path in ["/v1/coordinate/nodes", "/v1/coordinate/node/a"] {
             let index = |answer: crate::testing::Answer| -> u64 {
-                answer.headers["x-consul-index"].to_str().unwrap().parse().unwrap()
+                answer.headers["x-consul-index"]
+                    .to_str()
+                    .unwrap()
+                    .parse()
+                    .unwrap()
             };
             let first = index(agent.get(path).await);
             let begun = tokio::time::Instant::now();
             let next = index(agent.get(&format!("{path}?index={first}&wait=50ms")).await);
-            assert!(next > first && begun.elapsed().as_millis() >= 50, "{first}, {next}");
+            assert!(
+                next > first && begun.elapsed().as_millis() >= 50,
+                "{first}, {next}"
+            );
         }
     }
 
@@ -102,10 +149,22 @@ mod tests {
     async fn a_member_has_a_coordinate() {
         let agent = Agent::start().await;
         let all = agent.get("/v1/coordinate/nodes").await.json();
-        assert_eq!((&all[0]["Node"], all[0]["Coord"]["Vec"].as_array().unwrap().len()), (&"a".into(), 8));
+        assert_eq!(
+            (
+                &all[0]["Node"],
+                all[0]["Coord"]["Vec"].as_array().unwrap().len()
+            ),
+            (&"a".into(), 8)
+        );
         assert_eq!(agent.get("/v1/coordinate/node/a").await.json(), all);
         assert_eq!(agent.get("/v1/coordinate/node/b").await.status, 404);
         let datacenters = agent.get("/v1/coordinate/datacenters").await.json();
-        assert_eq!((&datacenters[0]["Datacenter"], &datacenters[0]["Coordinates"]), (&"dc1".into(), &all));
+        assert_eq!(
+            (
+                &datacenters[0]["Datacenter"],
+                &datacenters[0]["Coordinates"]
+            ),
+            (&"dc1".into(), &all)
+        );
     }
 }

@@ -24,8 +24,12 @@ use crate::{Api, ApiError, KeysFrom, Params};
 /// within seconds.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(660);
 /// The paths on which Consul ignores `dc`, even if the datacenter does not exist.
-const AGENT_LOCAL: [&str; 4] =
-    ["/v1/agent/", "/v1/catalog/datacenters", "/v1/coordinate/datacenters", "/v1/event/list"];
+const AGENT_LOCAL: [&str; 4] = [
+    "/v1/agent/",
+    "/v1/catalog/datacenters",
+    "/v1/coordinate/datacenters",
+    "/v1/event/list",
+];
 /// The paths that apply to a whole datacenter.
 const FORWARDED: [&str; 12] = [
     "/v1/catalog/",
@@ -66,13 +70,20 @@ struct ResponseHead {
 /// Encodes a line of JSON, followed by the unmodified body.
 fn encode(head: &impl Serialize, body: &[u8]) -> Bytes {
     // A head consists of strings and numbers, which always have a JSON form.
-    [&serde_json::to_vec(head).unwrap_or_default()[..], b"\n", body].concat().into()
+    [
+        &serde_json::to_vec(head).unwrap_or_default()[..],
+        b"\n",
+        body,
+    ]
+    .concat()
+    .into()
 }
 
 fn decode<H: DeserializeOwned>(message: &Bytes) -> Result<(H, Body), Error> {
     let end = message.iter().position(|byte| *byte == b'\n');
     let end = end.ok_or_else(|| Error::internal("a forwarded message has no header"))?;
-    let head = serde_json::from_slice(&message[..end]).map_err(|error| Error::internal(error.to_string()))?;
+    let head = serde_json::from_slice(&message[..end])
+        .map_err(|error| Error::internal(error.to_string()))?;
     Ok((head, message.slice(end + 1..).into()))
 }
 
@@ -100,8 +111,17 @@ pub(super) async fn get(
     uri: String,
     timeout: Duration,
 ) -> Result<(u16, Body), Error> {
-    let message = encode(&RequestHead { method: "GET".to_owned(), uri, is_fallback: true }, &[]);
-    let response = cells.call_repeatable(cell, service::HTTP, message, timeout).await?;
+    let message = encode(
+        &RequestHead {
+            method: "GET".to_owned(),
+            uri,
+            is_fallback: true,
+        },
+        &[],
+    );
+    let response = cells
+        .call_repeatable(cell, service::HTTP, message, timeout)
+        .await?;
     let (ResponseHead { status, .. }, body) = decode(&response)?;
     Ok((status, body))
 }
@@ -109,42 +129,67 @@ pub(super) async fn get(
 impl Api {
     /// Lists the datacenters with the local one first, because Consul lists the nearest first.
     pub(crate) async fn datacenters(&self) -> Result<Vec<String>, ApiError> {
-        self.node().cells().loaded().await.map_err(|loading| ApiError::internal(loading.to_string()))?;
+        self.node()
+            .cells()
+            .loaded()
+            .await
+            .map_err(|loading| ApiError::internal(loading.to_string()))?;
         let own = &self.settings().datacenter;
-        let others = self.node().cells().list().into_iter().map(|it| it.name).filter(|name| name != own);
+        let others = self
+            .node()
+            .cells()
+            .list()
+            .into_iter()
+            .map(|it| it.name)
+            .filter(|name| name != own);
         Ok([own.clone()].into_iter().chain(others).collect())
     }
 
     /// The datacenter that a request names, unless it is this agent's own.
     pub(super) fn named_datacenter<'a>(&self, params: &'a Params) -> Option<&'a str> {
-        params.nonempty("dc").filter(|name| *name != self.settings().datacenter)
+        params
+            .nonempty("dc")
+            .filter(|name| *name != self.settings().datacenter)
     }
 
     /// Waits for the directory of cells to load, if a request names a datacenter that the directory does not list yet.
     pub(crate) async fn find_datacenter(&self, params: &Params) -> Result<(), ApiError> {
-        let Some(name) = self.named_datacenter(params) else { return Ok(()) };
+        let Some(name) = self.named_datacenter(params) else {
+            return Ok(());
+        };
         let cells = self.node().cells();
         if cells.get(name).is_none()
             && let Err(loading) = Box::pin(cells.loaded()).await
             && cells.get(name).is_none()
         {
-            return Err(ApiError::internal(format!("No path to datacenter: {loading}")));
+            return Err(ApiError::internal(format!(
+                "No path to datacenter: {loading}"
+            )));
         }
         Ok(())
     }
 
     /// The other cell that has to answer a request, if any.
-    pub(crate) fn other_datacenter(&self, path: &str, params: &Params) -> Result<Option<String>, ApiError> {
+    pub(crate) fn other_datacenter(
+        &self,
+        path: &str,
+        params: &Params,
+    ) -> Result<Option<String>, ApiError> {
         let Some(name) = self.named_datacenter(params) else {
             return Ok(None);
         };
         if AGENT_LOCAL.iter().any(|prefix| path.starts_with(prefix)) {
             return Ok(None);
         }
-        let cell =
-            self.node().cells().get(name).ok_or_else(|| ApiError::internal("No path to datacenter"))?;
+        let cell = self
+            .node()
+            .cells()
+            .get(name)
+            .ok_or_else(|| ApiError::internal("No path to datacenter"))?;
         if path == "/v1/snapshot" {
-            return Err(ApiError::internal(format!("Snapshots are not forwarded; use an agent in {name}")));
+            return Err(ApiError::internal(format!(
+                "Snapshots are not forwarded; use an agent in {name}"
+            )));
         }
         Ok(is_forwarded(path).then_some(cell.name))
     }
@@ -158,13 +203,24 @@ impl Api {
     ) -> Result<Response, ApiError> {
         // A client that this agent would refuse must not gain access through the other cell's anonymous policy.
         principal.require_policy()?;
-        let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_too_long_or_broken| {
-            ApiError::too_large("A request to another datacenter is limited to 1 MiB")
-        })?;
+        let body = to_bytes(body, BODY_BYTES_MAX)
+            .await
+            .map_err(|_too_long_or_broken| {
+                ApiError::too_large("A request to another datacenter is limited to 1 MiB")
+            })?;
         ensure_session_names_node(request.uri.path(), &body)?;
         // Other cells receive the client's identity, but never its secret token.
-        let query = request.uri.query().unwrap_or_default().split('&').filter(|it| !it.starts_with("token="));
-        let uri = format!("{}?{}", request.uri.path(), query.collect::<Vec<_>>().join("&"));
+        let query = request
+            .uri
+            .query()
+            .unwrap_or_default()
+            .split('&')
+            .filter(|it| !it.starts_with("token="));
+        let uri = format!(
+            "{}?{}",
+            request.uri.path(),
+            query.collect::<Vec<_>>().join("&")
+        );
         let message = |attempt| {
             let head = RequestHead {
                 method: request.method.to_string(),
@@ -189,10 +245,17 @@ impl Api {
                     other => ApiError::internal(format!("Datacenter {cell}: {other}")),
                 },
             )?;
-        let (ResponseHead { status, headers }, body) = decode(&answer).map_err(ApiError::internal)?;
-        let response =
-            headers.into_iter().fold(Response::builder(), |it, (name, value)| it.header(name, value));
-        response.status(status).body(body).map_err(ApiError::internal)
+        let (ResponseHead { status, headers }, body) =
+            decode(&answer).map_err(ApiError::internal)?;
+        let response = headers
+            .into_iter()
+            .fold(Response::builder(), |it, (name, value)| {
+                it.header(name, value)
+            });
+        response
+            .status(status)
+            .body(body)
+            .map_err(ApiError::internal)
     }
 
     /// Serves the requests that other cells forward, until the returned handle is dropped.
@@ -206,32 +269,49 @@ impl Api {
                 let api = api.clone();
                 let routes = routes.clone();
                 async move {
-                    let (RequestHead { method, uri, is_fallback }, body) =
-                        decode(&message).map_err(|error| error.to_string())?;
+                    let (
+                        RequestHead {
+                            method,
+                            uri,
+                            is_fallback,
+                        },
+                        body,
+                    ) = decode(&message).map_err(|error| error.to_string())?;
                     if is_fallback && api.authorizer().is_enforcing() {
                         return Err(Attempt::FALLBACK_REFUSED.to_owned());
                     }
-                    let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|error| error.to_string())?;
+                    let body = to_bytes(body, BODY_BYTES_MAX)
+                        .await
+                        .map_err(|error| error.to_string())?;
                     // Earlier releases forward session requests without this check.
                     ensure_session_names_node(uri.split('?').next().unwrap_or_default(), &body)
                         .map_err(|refusal| refusal.text)?;
-                    let request = Request::builder().method(&*method).uri(uri).body(Body::from(body)).ok();
+                    let request = Request::builder()
+                        .method(&*method)
+                        .uri(uri)
+                        .body(Body::from(body))
+                        .ok();
                     let request = request
                         .filter(|it| is_forwarded(it.uri().path()))
                         .ok_or("this request cannot be forwarded between datacenters")?;
                     let read = request.method().is_safe().then(|| request.uri().clone());
-                    let response = api.respond_to_cell(routes, principal, request).await.into_response();
+                    let response = api
+                        .respond_to_cell(routes, principal, request)
+                        .await
+                        .into_response();
                     let (parts, body) = response.into_parts();
                     let body = to_bytes(body, RESPONSE_BYTES_MAX).await;
                     let body = body.map_err(|_too_long| CallError::too_large().to_string())?;
                     if read.is_some_and(|uri| reports_no_instances(uri.path(), &body)) {
                         api.node().cells().confirm_absence().await?;
                     }
-                    let headers = parts
-                        .headers
-                        .iter()
-                        .filter_map(|(name, it)| Some((name.to_string(), it.to_str().ok()?.to_owned())));
-                    let head = ResponseHead { status: parts.status.as_u16(), headers: headers.collect() };
+                    let headers = parts.headers.iter().filter_map(|(name, it)| {
+                        Some((name.to_string(), it.to_str().ok()?.to_owned()))
+                    });
+                    let head = ResponseHead {
+                        status: parts.status.as_u16(),
+                        headers: headers.collect(),
+                    };
                     // Identical requests share one cached body, so it is not copied.
                     Ok(vec![encode(&head, &[]), body])
                 }
@@ -241,7 +321,8 @@ impl Api {
 
     /// Whether this agent serves a path from the consistent keys.
     fn is_consistent(&self, path: &str) -> bool {
-        self.settings().keys == KeysFrom::Order && CONSISTENT.iter().any(|prefix| path.starts_with(prefix))
+        self.settings().keys == KeysFrom::Order
+            && CONSISTENT.iter().any(|prefix| path.starts_with(prefix))
     }
 
     async fn respond_to_cell(
@@ -253,8 +334,11 @@ impl Api {
         let method = request.method();
         let path = request.uri().path();
         let declaration = declarations::find(access::DECLARATIONS, method, path);
-        let principal =
-            if declaration == Some(Declaration::Open) { Principal::internal() } else { principal? };
+        let principal = if declaration == Some(Declaration::Open) {
+            Principal::internal()
+        } else {
+            principal?
+        };
         self.authorize(&principal, declaration, method, path)?;
         if self.is_consistent(path) {
             principal.require_locks_role()?;

@@ -54,7 +54,12 @@ struct Fired {
 }
 
 async fn fire(
-    ApiRequest { api, principal, name, params }: ApiRequest,
+    ApiRequest {
+        api,
+        principal,
+        name,
+        params,
+    }: ApiRequest,
     Content(payload): Content,
 ) -> Result<Response, ApiError> {
     ensure_given(&name, "name")?;
@@ -65,7 +70,9 @@ async fn fire(
     }
     let target = Target::read(&params)?;
     let (sent_name, sent) = target.enclose(&name, payload.clone())?;
-    let sending = api.node().user_event(&sent_name, sent.clone(), Coalesce::No);
+    let sending = api
+        .node()
+        .user_event(&sent_name, sent.clone(), Coalesce::No);
     let ltime = sending.await.map_err(|refused| match refused {
         CommandError::UserEventTooLarge { .. }
         | CommandError::EncodedUserEventTooLarge { .. }
@@ -76,12 +83,20 @@ async fn fire(
 }
 
 /// Unlike other indexes, an event's index is fixed by its [ID](id), so this query does not use [`blocking::respond`].
-async fn list(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
+async fn list(
+    ApiRequest {
+        api,
+        principal,
+        params,
+        ..
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     let name = params.get("name").unwrap_or_default();
     let known = blocking::known_index(&params)?;
     let start = Instant::now();
     let wait = blocking::wait(&params)?;
-    let is_wanted = |event: &str| (name.is_empty() || event == name) && principal.sees(Kind::Event, event);
+    let is_wanted =
+        |event: &str| (name.is_empty() || event == name) && principal.sees(Kind::Event, event);
     let mut changes = api.events().watch();
     loop {
         let listing = api.events().list(is_wanted, known);

@@ -31,9 +31,14 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn routes() -> Router<Api> {
     let route = |action: Action| {
-        put(async move |State(api): State<Api>, principal: Principal, head: Parts, Content(body): Content| {
-            handle(&api, &principal, action, &head, body).await
-        })
+        put(
+            async move |State(api): State<Api>,
+                        principal: Principal,
+                        head: Parts,
+                        Content(body): Content| {
+                handle(&api, &principal, action, &head, body).await
+            },
+        )
     };
     Router::new()
         .route("/v1/catalog/register", route(Action::Register))
@@ -68,7 +73,11 @@ impl Targets {
         for node in index.nodes_named(name) {
             let has_failed = index.has_failed(&node.owner);
             if node.is_member() {
-                targets.member = Some(if has_failed { Member::Failed } else { Member::Live });
+                targets.member = Some(if has_failed {
+                    Member::Failed
+                } else {
+                    Member::Live
+                });
             } else if node.is_external() {
                 targets.is_external = true;
             } else if !has_failed {
@@ -90,7 +99,11 @@ async fn handle(
     if !change.datacenter.is_empty() && change.datacenter != api.settings().datacenter {
         let cells = api.node().cells();
         if cells.own().is_none_or(|own| own.name == change.datacenter)
-            || !cells.all().await.map_err(ApiError::internal)?.contains(&change.datacenter)
+            || !cells
+                .all()
+                .await
+                .map_err(ApiError::internal)?
+                .contains(&change.datacenter)
         {
             return Err(ApiError::internal("No path to datacenter"));
         }
@@ -106,7 +119,11 @@ async fn handle(
     if principal.is_checked() {
         principal.require_all(&needs(&services.catalog().read(), action, &change))?;
     }
-    let Targets { member, is_external, mut announcers } = Targets::find(&services.catalog().read(), name);
+    let Targets {
+        member,
+        is_external,
+        mut announcers,
+    } = Targets::find(&services.catalog().read(), name);
     announcers.retain(|announcer| announcer != node.name());
 
     match (action, member) {
@@ -115,7 +132,9 @@ async fn handle(
                 "{name} is a member that has failed; deregister the node before you use its name for an external one"
             )));
         }
-        (Action::Register, Some(Member::Live)) if name != node.name() => announcers = vec![name.to_owned()],
+        (Action::Register, Some(Member::Live)) if name != node.name() => {
+            announcers = vec![name.to_owned()]
+        }
         (Action::Register, None) if !is_external && !announcers.is_empty() => {}
         _ => apply(node, api.registry(), action, change.clone()).await?,
     }
@@ -125,9 +144,9 @@ async fn handle(
     if !announcers.is_empty() {
         let mut changes = services.catalog().watch(Subject::Node(name.into()));
         let arrived = async {
-            while !has_arrived(&services.catalog().read(), action, &change) && changes.changed().await.is_ok()
-            {
-            }
+            while !has_arrived(&services.catalog().read(), action, &change)
+                && changes.changed().await.is_ok()
+            {}
         };
         // The change has been applied even if this times out. A later change may already have replaced it.
         _ = tokio::time::timeout(ARRIVAL_TIMEOUT, arrived).await;
@@ -138,25 +157,50 @@ async fn handle(
 /// A change needs `node` write. A registration also needs `service` write on every service that it adds or replaces, or
 /// whose checks it changes.
 fn needs(index: &Index, action: Action, change: &CatalogChange) -> Vec<Need<'static>> {
-    let Registration { node, service, checks, .. } = &change.registration;
+    let Registration {
+        node,
+        service,
+        checks,
+        ..
+    } = &change.registration;
     // The catalog ignores case but ACL rules do not, so check both the requested and the registered spelling.
     let (registered, _) = index.as_registered(&node.name, &Part::Node);
-    let mut needs =
-        vec![Need::write(Kind::Node, node.name.clone()), Need::write(Kind::Node, registered.clone())];
+    let mut needs = vec![
+        Need::write(Kind::Node, node.name.clone()),
+        Need::write(Kind::Node, registered.clone()),
+    ];
     if action == Action::Register {
         let is_changed = |existing: &&Service| {
-            let has_check = |id: &str| existing.checks.iter().any(|check| check.id.eq_ignore_ascii_case(id));
-            service.iter().any(|service| service.id.eq_ignore_ascii_case(&existing.id))
+            let has_check = |id: &str| {
+                existing
+                    .checks
+                    .iter()
+                    .any(|check| check.id.eq_ignore_ascii_case(id))
+            };
+            service
+                .iter()
+                .any(|service| service.id.eq_ignore_ascii_case(&existing.id))
                 || checks.iter().any(|wanted| {
                     let check = &wanted.check;
                     wanted.service_id.eq_ignore_ascii_case(&existing.id)
-                        || has_check(if check.id.is_empty() { &check.name } else { &check.id })
+                        || has_check(if check.id.is_empty() {
+                            &check.name
+                        } else {
+                            &check.id
+                        })
                 })
         };
-        let existing = index.nodes_named(&registered).flat_map(|node| index.on_node(node));
-        let changed = existing.map(|instance| &*instance.service).filter(is_changed);
+        let existing = index
+            .nodes_named(&registered)
+            .flat_map(|node| index.on_node(node));
+        let changed = existing
+            .map(|instance| &*instance.service)
+            .filter(is_changed);
         needs.extend(
-            service.iter().chain(changed).map(|service| Need::write(Kind::Service, service.name.clone())),
+            service
+                .iter()
+                .chain(changed)
+                .map(|service| Need::write(Kind::Service, service.name.clone())),
         );
     }
     needs.dedup();
@@ -180,15 +224,24 @@ async fn apply(
                 .await
                 .map_err(RegistryError::from)?);
         }
-        let service = change.registration.service.ok_or_else(|| managed_by_agent(&name))?;
+        let service = change
+            .registration
+            .service
+            .ok_or_else(|| managed_by_agent(&name))?;
         return Ok(registry.override_tags(&service.id, service.tags).await?);
     }
     change.ensure_deregistrable()?;
-    let (name, part) = services.catalog().read().as_registered(&name, &change.part());
+    let (name, part) = services
+        .catalog()
+        .read()
+        .as_registered(&name, &change.part());
     // Consul accepts this, but the member's agent soon registers everything again.
     let is_only_on_live_member = {
         let index = services.catalog().read();
-        let mut holders = index.nodes_named(&name).filter(|node| index.has_part(node, &part)).peekable();
+        let mut holders = index
+            .nodes_named(&name)
+            .filter(|node| index.has_part(node, &part))
+            .peekable();
         holders.peek().is_some() && holders.all(|node| node.is_member() && !index.has_failed(&name))
     };
     if is_only_on_live_member {
@@ -198,20 +251,29 @@ async fn apply(
 }
 
 fn managed_by_agent(name: &str) -> ApiError {
-    let reason =
-        format!("{name} is a live member, and only its agent can change its services; use /v1/agent/ there");
+    let reason = format!(
+        "{name} is a live member, and only its agent can change its services; use /v1/agent/ there"
+    );
     ApiError::new(StatusCode::FORBIDDEN, reason)
 }
 
 /// Whether the catalog shows the result of a forwarded change.
 fn has_arrived(index: &Index, action: Action, change: &CatalogChange) -> bool {
-    let Registration { node: wanted, keeps_node, service, checks, .. } = &change.registration;
+    let Registration {
+        node: wanted,
+        keeps_node,
+        service,
+        checks,
+        ..
+    } = &change.registration;
     if action == Action::Deregister {
         return index
             .nodes_named(&wanted.name)
             .all(|node| node.is_member() || !index.has_part(node, &change.part()));
     }
-    let Some(node) = index.node(&wanted.name) else { return false };
+    let Some(node) = index.node(&wanted.name) else {
+        return false;
+    };
     let found = |id: &str| index.instance(node, id).map(|instance| &*instance.service);
     if node.is_member() {
         return service
@@ -220,28 +282,48 @@ fn has_arrived(index: &Index, action: Action, change: &CatalogChange) -> bool {
     }
     let has_node = *keeps_node || (&node.address, &node.meta) == (&wanted.address, &wanted.meta);
     let has_service = service.iter().all(|service| {
-        found(&service.id).is_some_and(|found| Service { checks: Vec::new(), ..found.clone() } == *service)
+        found(&service.id).is_some_and(|found| {
+            Service {
+                checks: Vec::new(),
+                ..found.clone()
+            } == *service
+        })
     });
     let has_checks = checks.iter().all(|wanted| {
         let present = found(&wanted.service_id).map_or(&node.checks, |service| &service.checks);
-        present.iter().any(|check| (&check.id, check.health) == (&wanted.check.id, wanted.check.health))
+        present
+            .iter()
+            .any(|check| (&check.id, check.health) == (&wanted.check.id, wanted.check.health))
     });
     has_node && has_service && has_checks
 }
 
-async fn forward(node: &thane::Node, member: &str, action: Action, body: &[u8]) -> Result<(), ApiError> {
+async fn forward(
+    node: &thane::Node,
+    member: &str,
+    action: Action,
+    body: &[u8],
+) -> Result<(), ApiError> {
     let request = Bytes::from([&[action as u8], body].concat());
-    let response = match node.call(member, CATALOG_SERVICE, request.clone(), FORWARD_TIMEOUT).await {
+    let response = match node
+        .call(member, CATALOG_SERVICE, request.clone(), FORWARD_TIMEOUT)
+        .await
+    {
         Err(CallError::NoService(_)) => {
-            node.call(member, FORMER_CATALOG_SERVICE, request, FORWARD_TIMEOUT).await
+            node.call(member, FORMER_CATALOG_SERVICE, request, FORWARD_TIMEOUT)
+                .await
         }
         response => response,
     };
     let response = response.map_err(|error| {
-        ApiError::internal(format!("only the agent of {member} can change this, and that failed: {error}"))
+        ApiError::internal(format!(
+            "only the agent of {member} can change this, and that failed: {error}"
+        ))
     })?;
     let (status, text) = response.split_at_checked(2).unwrap_or_default();
-    let status = <[u8; 2]>::try_from(status).map(u16::from_be_bytes).unwrap_or_default();
+    let status = <[u8; 2]>::try_from(status)
+        .map(u16::from_be_bytes)
+        .unwrap_or_default();
     match StatusCode::from_u16(status) {
         Ok(StatusCode::OK) => Ok(()),
         Ok(status) => Err(ApiError::new(status, String::from_utf8_lossy(text))),
@@ -268,8 +350,17 @@ pub async fn answer_members(node: thane::Node, registry: Registry) {
 
 async fn answer(node: &thane::Node, registry: &Registry, call: &Call) -> Result<(), ApiError> {
     let (first, body) = call.body.split_first().unwrap_or((&0, &[]));
-    let action = [Action::Register, Action::Deregister].into_iter().find(|action| *action as u8 == *first);
-    let unknown =
-        || ApiError::not_implemented("this node's agent is too old to support the request; upgrade it");
-    apply(node, registry, action.ok_or_else(unknown)?, request::catalog_change(body)?).await
+    let action = [Action::Register, Action::Deregister]
+        .into_iter()
+        .find(|action| *action as u8 == *first);
+    let unknown = || {
+        ApiError::not_implemented("this node's agent is too old to support the request; upgrade it")
+    };
+    apply(
+        node,
+        registry,
+        action.ok_or_else(unknown)?,
+        request::catalog_change(body)?,
+    )
+    .await
 }

@@ -80,7 +80,9 @@ impl Filter {
 
     /// Whether an element matches.
     pub(crate) fn fits(&self, element: &Value) -> bool {
-        self.0.as_ref().is_none_or(|condition| condition.fits(element))
+        self.0
+            .as_ref()
+            .is_none_or(|condition| condition.fits(element))
     }
 
     /// Removes the elements that do not match from a response, which is a list or an object keyed by ID.
@@ -116,9 +118,9 @@ impl Match {
                 Some(value) => self.fits(rest, value),
                 None => matches!(self.test, Test::IsEmpty) != self.is_negated,
             },
-            Step::Element => {
-                value.as_array().is_some_and(|all| all.iter().any(|element| self.fits(rest, element)))
-            }
+            Step::Element => value
+                .as_array()
+                .is_some_and(|all| all.iter().any(|element| self.fits(rest, element))),
         }
     }
 }
@@ -129,10 +131,14 @@ impl Test {
             Self::IsText(text) => value.as_str().unwrap_or_default() == text,
             Self::IsNumber(number) => value.as_i64().unwrap_or_default() == *number,
             Self::IsFlag(flag) => value.as_bool().unwrap_or_default() == *flag,
-            Self::Matches(pattern) => pattern.is_match(value.as_str().unwrap_or_default().as_bytes()),
+            Self::Matches(pattern) => {
+                pattern.is_match(value.as_str().unwrap_or_default().as_bytes())
+            }
             Self::Contains(part) => match value {
                 Value::String(text) => text.contains(part),
-                Value::Array(elements) => elements.iter().any(|element| element.as_str() == Some(part)),
+                Value::Array(elements) => elements
+                    .iter()
+                    .any(|element| element.as_str() == Some(part)),
                 Value::Object(entries) => entries.contains_key(part),
                 // An omitted string contains only the empty string.
                 _ => part.is_empty(),

@@ -40,7 +40,10 @@ mod tests {
     #[test]
     fn a_fingerprint_never_changes() {
         let hash = Fingerprint::new().text("web").number(7).finish();
-        assert_eq!(hash, 0xa620_3dda_bbd0_5ab6, "the hash must be stable across versions");
+        assert_eq!(
+            hash, 0xa620_3dda_bbd0_5ab6,
+            "the hash must be stable across versions"
+        );
         assert_ne!(
             Fingerprint::new().text("ab").text("c").finish(),
             Fingerprint::new().text("a").text("bc").finish()

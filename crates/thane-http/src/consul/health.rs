@@ -34,8 +34,16 @@ pub(crate) fn routes() -> Router<Api> {
 
 /// Hashes the fields of an instance that `health/service` returns.
 pub(crate) fn digest(instance: &Instance) -> u64 {
-    let Instance { node, digest, health_digest, .. } = instance;
-    let of_node = Fingerprint::new().text(&node.name).number(node.digest).number(node.health_digest);
+    let Instance {
+        node,
+        digest,
+        health_digest,
+        ..
+    } = instance;
+    let of_node = Fingerprint::new()
+        .text(&node.name)
+        .number(node.digest)
+        .number(node.health_digest);
     of_node.number(*digest).number(*health_digest).finish()
 }
 
@@ -49,7 +57,11 @@ pub(super) struct Criteria<'a> {
 }
 
 impl<'a> Criteria<'a> {
-    pub(super) fn read(api: &'a Api, params: &Params, principal: &Principal) -> Result<Self, ApiError> {
+    pub(super) fn read(
+        api: &'a Api,
+        params: &Params,
+        principal: &Principal,
+    ) -> Result<Self, ApiError> {
         Ok(Self {
             selection: Selection::read(params, principal),
             only_passing: params.flag("passing")?.unwrap_or(false),
@@ -73,14 +85,20 @@ impl<'a> Criteria<'a> {
     }
 }
 
-async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Result<Response, ApiError> {
+async fn service(
+    State(api): State<Api>,
+    Name(name): Name,
+    mut read: Read,
+) -> Result<Response, ApiError> {
     ensure_given(&name, "service name")?;
     let criteria = Criteria::read(&api, &read.params, &read.principal)?;
     let near = Near::read(&api, &mut read).await;
     let find = |index: &Index| {
         let mut found = criteria.instances(index, &name)?;
         near.sort(&mut found, |it| &it.node);
-        let entries = found.iter().map(|it| (digest(it), HealthEntry::new(index, it, criteria.datacenter)));
+        let entries = found
+            .iter()
+            .map(|it| (digest(it), HealthEntry::new(index, it, criteria.datacenter)));
         Found::list(entries, None)
     };
     read.respond(&api, &[Subject::service(&name)], find).await
@@ -93,11 +111,22 @@ fn with_digests<'a>(
     (index, node): (&'a Index, &'a catalog::Node),
     service: Option<&'a Service>,
 ) -> impl Iterator<Item = (u64, CheckEntry<'a>)> {
-    let of_service =
-        service.into_iter().flat_map(|service| [&service.id, &service.name].into_iter().chain(&service.tags));
-    let about = of_service.fold(Fingerprint::new().text(&node.name), |hash, text| hash.text(text));
+    let of_service = service.into_iter().flat_map(|service| {
+        [&service.id, &service.name]
+            .into_iter()
+            .chain(&service.tags)
+    });
+    let about = of_service.fold(Fingerprint::new().text(&node.name), |hash, text| {
+        hash.text(text)
+    });
     let digest = move |check: &thane::services::Check| {
-        let texts = [&*check.id, &check.name, &check.notes, &check.kind, check.health.as_str()];
+        let texts = [
+            &*check.id,
+            &check.name,
+            &check.notes,
+            &check.kind,
+            check.health.as_str(),
+        ];
         texts
             .into_iter()
             .chain(index.check_definition(node, &check.id))
@@ -107,25 +136,52 @@ fn with_digests<'a>(
     checks.iter().map(digest).zip(entries)
 }
 
-fn of_node<'a>(index: &'a Index, node: &'a catalog::Node) -> impl Iterator<Item = (u64, CheckEntry<'a>)> {
-    with_digests(CheckEntry::of_node(index, node), &node.checks, (index, node), None)
+fn of_node<'a>(
+    index: &'a Index,
+    node: &'a catalog::Node,
+) -> impl Iterator<Item = (u64, CheckEntry<'a>)> {
+    with_digests(
+        CheckEntry::of_node(index, node),
+        &node.checks,
+        (index, node),
+        None,
+    )
 }
 
-fn of_service<'a>(index: &'a Index, instance: &'a Instance) -> impl Iterator<Item = (u64, CheckEntry<'a>)> {
+fn of_service<'a>(
+    index: &'a Index,
+    instance: &'a Instance,
+) -> impl Iterator<Item = (u64, CheckEntry<'a>)> {
     let Instance { node, service, .. } = instance;
-    with_digests(CheckEntry::of_service(index, instance), &service.checks, (index, node), Some(service))
+    with_digests(
+        CheckEntry::of_service(index, instance),
+        &service.checks,
+        (index, node),
+        Some(service),
+    )
 }
 
-async fn checks(State(api): State<Api>, Name(name): Name, mut read: Read) -> Result<Response, ApiError> {
+async fn checks(
+    State(api): State<Api>,
+    Name(name): Name,
+    mut read: Read,
+) -> Result<Response, ApiError> {
     ensure_given(&name, "service name")?;
     let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::CHECK)?;
     let near = Near::read(&api, &mut read).await;
     let find = |index: &Index| {
-        let mut found: Vec<_> =
-            index.service(&name).filter(|instance| selection.has_with_any_tags(instance)).collect();
+        let mut found: Vec<_> = index
+            .service(&name)
+            .filter(|instance| selection.has_with_any_tags(instance))
+            .collect();
         near.sort(&mut found, |it| &it.node);
-        Found::list(found.into_iter().flat_map(|instance| of_service(index, instance)), filter.as_ref())
+        Found::list(
+            found
+                .into_iter()
+                .flat_map(|instance| of_service(index, instance)),
+            filter.as_ref(),
+        )
     };
     read.respond(&api, &[Subject::service(&name)], find).await
 }
@@ -134,21 +190,30 @@ async fn node(State(api): State<Api>, Name(name): Name, read: Read) -> Result<Re
     ensure_given(&name, "node name")?;
     let filter = reads::filter(&read.params, &fields::CHECK)?;
     let find = |index: &Index| {
-        let node = index.node(&name).filter(|node| read.principal.sees(Kind::Node, &node.name));
+        let node = index
+            .node(&name)
+            .filter(|node| read.principal.sees(Kind::Node, &node.name));
         let of_services = node
             .into_iter()
             .flat_map(|it| index.on_node(it))
             .filter(|instance| read.principal.sees_instance(instance))
             .flat_map(|instance| of_service(index, instance));
         Found::list(
-            node.into_iter().flat_map(|node| of_node(index, node)).chain(of_services),
+            node.into_iter()
+                .flat_map(|node| of_node(index, node))
+                .chain(of_services),
             filter.as_ref(),
         )
     };
-    read.respond(&api, &[Subject::Node(name.as_str().into())], find).await
+    read.respond(&api, &[Subject::Node(name.as_str().into())], find)
+        .await
 }
 
-async fn state(State(api): State<Api>, Name(state): Name, mut read: Read) -> Result<Response, ApiError> {
+async fn state(
+    State(api): State<Api>,
+    Name(state): Name,
+    mut read: Read,
+) -> Result<Response, ApiError> {
     ensure_given(&state, "check state")?;
     let health = Health::parse(&state);
     let selection = Selection::read(&read.params, &read.principal);
@@ -157,18 +222,42 @@ async fn state(State(api): State<Api>, Name(state): Name, mut read: Read) -> Res
     let find = |index: &Index| {
         index.ensure_complete().map_err(ApiError::internal)?;
         let is_wanted = |health_of: Health| state == "any" || health == Some(health_of);
-        let mut nodes: Vec<_> = index.nodes().filter(|node| selection.has_node(node)).collect();
+        let mut nodes: Vec<_> = index
+            .nodes()
+            .filter(|node| selection.has_node(node))
+            .collect();
         near.sort(&mut nodes, |it| it);
         let checks = nodes.into_iter().flat_map(|node| {
-            let own = node.checks.iter().map(|it| it.health).zip(of_node(index, node));
-            let instances = index.on_node(node).filter(|instance| read.principal.sees_instance(instance));
+            let own = node
+                .checks
+                .iter()
+                .map(|it| it.health)
+                .zip(of_node(index, node));
+            let instances = index
+                .on_node(node)
+                .filter(|instance| read.principal.sees_instance(instance));
             let of_services = instances.flat_map(|instance| {
-                instance.service.checks.iter().map(|it| it.health).zip(of_service(index, instance))
+                instance
+                    .service
+                    .checks
+                    .iter()
+                    .map(|it| it.health)
+                    .zip(of_service(index, instance))
             });
             own.chain(of_services)
         });
-        Found::list(checks.filter(|(health, _)| is_wanted(*health)).map(|(_, it)| it), filter.as_ref())
+        Found::list(
+            checks
+                .filter(|(health, _)| is_wanted(*health))
+                .map(|(_, it)| it),
+            filter.as_ref(),
+        )
     };
     // Checks have the tags of their services.
-    read.respond(&api, &[Subject::Checks, Subject::Names, Subject::Nodes], find).await
+    read.respond(
+        &api,
+        &[Subject::Checks, Subject::Names, Subject::Nodes],
+        find,
+    )
+    .await
 }

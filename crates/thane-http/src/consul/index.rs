@@ -19,14 +19,24 @@ struct Layout {
 
 impl Layout {
     /// Counts from 2025, and has at most 14 digits until 2049.
-    const SHORT: Self = Self { begin: 1_735_689_600_000, hash_bits: 7 };
+    const SHORT: Self = Self {
+        begin: 1_735_689_600_000,
+        hash_bits: 7,
+    };
     /// Counts from 2020.
-    const LONG: Self = Self { begin: 1_577_836_800_000, hash_bits: 12 };
+    const LONG: Self = Self {
+        begin: 1_577_836_800_000,
+        hash_bits: 12,
+    };
     /// Long indexes have been above this number since 2024, and short ones stay below it until 2164.
     const LONG_MIN: u64 = 1 << 49;
 
     const fn of(index: u64) -> Self {
-        if index < Self::LONG_MIN { Self::SHORT } else { Self::LONG }
+        if index < Self::LONG_MIN {
+            Self::SHORT
+        } else {
+            Self::LONG
+        }
     }
 
     const fn hash_mask(self) -> u64 {
@@ -48,7 +58,11 @@ pub(super) fn index_after(known: u64, changed: u64, hash: u64) -> u64 {
     let layout = Layout::of(known);
     let time = changed.max(time_of(known));
     let next = layout.pack(time, hash);
-    if next > known { next } else { layout.pack(time + 1, hash) }
+    if next > known {
+        next
+    } else {
+        layout.pack(time + 1, hash)
+    }
 }
 
 /// Returns the Unix time in milliseconds at which a member learned of the change that has this index.
@@ -64,7 +78,10 @@ pub(super) const fn has_hash(index: u64, hash: u64) -> bool {
 
 /// Returns whether any member could have issued this index by now.
 pub(super) fn is_possible(index: u64, now: u64) -> bool {
-    time_of(index) <= now.max(Layout::SHORT.begin).saturating_add(CLOCKS_DIFFER_MAX)
+    time_of(index)
+        <= now
+            .max(Layout::SHORT.begin)
+            .saturating_add(CLOCKS_DIFFER_MAX)
 }
 
 #[cfg(test)]

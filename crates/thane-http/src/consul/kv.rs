@@ -81,9 +81,9 @@ impl Keys {
 
 fn refused(error: CommandError) -> ApiError {
     match error {
-        CommandError::NoLayer { .. } => {
-            ApiError::not_implemented("this agent has no keys: it runs with disable_kv; use another agent")
-        }
+        CommandError::NoLayer { .. } => ApiError::not_implemented(
+            "this agent has no keys: it runs with disable_kv; use another agent",
+        ),
         other => ApiError::internal(other),
     }
 }
@@ -111,7 +111,11 @@ pub(crate) enum Wanted<'a> {
 
 impl<'a> Wanted<'a> {
     /// Parses a read, and checks its permission. Lists are filtered instead of refused.
-    pub(crate) fn authorized(params: &'a Params, key: &str, principal: &Principal) -> Result<Self, ApiError> {
+    pub(crate) fn authorized(
+        params: &'a Params,
+        key: &str,
+        principal: &Principal,
+    ) -> Result<Self, ApiError> {
         let wanted = Self::read(params);
         if wanted.is_one_key() {
             ensure_given(key, "key name")?;
@@ -124,7 +128,9 @@ impl<'a> Wanted<'a> {
 
     fn read(params: &'a Params) -> Self {
         if params.has("keys") {
-            Self::Names { separator: params.get("separator").unwrap_or_default() }
+            Self::Names {
+                separator: params.get("separator").unwrap_or_default(),
+            }
         } else if params.has("recurse") {
             Self::Tree
         } else if params.has("raw") {
@@ -145,7 +151,11 @@ impl<'a> Wanted<'a> {
 }
 
 /// Checks the permission to delete a key, or all keys with a prefix.
-pub(crate) fn authorize_deletion(key: &str, is_tree: bool, principal: &Principal) -> Result<(), ApiError> {
+pub(crate) fn authorize_deletion(
+    key: &str,
+    is_tree: bool,
+    principal: &Principal,
+) -> Result<(), ApiError> {
     if is_tree {
         return Ok(principal.require(Need::prefix(access::Kind::Key, key, Level::Write))?);
     }
@@ -158,12 +168,23 @@ pub(crate) fn is_listed_when_empty(prefix: &str, principal: &Principal) -> bool 
     prefix.is_empty() && principal.is_restricted()
 }
 
-async fn read(ApiRequest { api, principal, name: key, params }: ApiRequest) -> Result<Response, ApiError> {
+async fn read(
+    ApiRequest {
+        api,
+        principal,
+        name: key,
+        params,
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     let wanted = Wanted::authorized(&params, &key, &principal)?;
     let keys = api.keys();
     let store = keys.store(&api).await?;
     // Subscribe before the first read, so that no change is missed.
-    let waiting = if blocking::waits(&params)? { Some(keys.waiting.watch(&store, &key)?) } else { None };
+    let waiting = if blocking::waits(&params)? {
+        Some(keys.waiting.watch(&store, &key)?)
+    } else {
+        None
+    };
     let known = params.get("index").and_then(|it| it.parse().ok());
     let request = wanted.identify(&key, &principal);
     let waits = waiting.is_some();
@@ -172,14 +193,22 @@ async fn read(ApiRequest { api, principal, name: key, params }: ApiRequest) -> R
         store.ensure_loaded().map_err(ApiError::internal)?;
         // The version can lag behind a write. A watcher is woken when the version catches up, but a plain read must see
         // the write immediately.
-        let version = if waits { keys.waiting.version(&key) } else { None };
+        let version = if waits {
+            keys.waiting.version(&key)
+        } else {
+            None
+        };
         let mut answer = match version.and_then(|version| keys.answers.get(&request, version)) {
             Some(cached) => cached,
-            None => keys.answers.share(&request, version, find(&store, &principal, &key, wanted)?),
+            None => keys
+                .answers
+                .share(&request, version, find(&store, &principal, &key, wanted)?),
         };
         // Some clients block on the index of the pair rather than the index of the response.
         if !(wanted.is_one_key() && known == Some(answer.index())) {
-            answer.changed = keys.indexes.changed(request.clone(), answer.hash, answer.changed);
+            answer.changed = keys
+                .indexes
+                .changed(request.clone(), answer.hash, answer.changed);
         }
         Ok(answer)
     })
@@ -188,7 +217,12 @@ async fn read(ApiRequest { api, principal, name: key, params }: ApiRequest) -> R
 }
 
 /// Builds the response to a read. Its timestamp is the time of the latest write that it contains.
-fn find(store: &Kv, principal: &Principal, key: &str, wanted: Wanted<'_>) -> Result<Answer, ApiError> {
+fn find(
+    store: &Kv,
+    principal: &Principal,
+    key: &str,
+    wanted: Wanted<'_>,
+) -> Result<Answer, ApiError> {
     let answer = match wanted {
         Wanted::Pair | Wanted::Raw => one(store, key, wanted)?,
         Wanted::Tree => tree(store, principal, key)?,
@@ -218,17 +252,28 @@ fn shown(value: &Value) -> Result<Bytes, ApiError> {
         Value::Counter(sum) => serde_json::to_vec(sum),
         Value::Set(elements) => serde_json::to_vec(elements),
         Value::Map(fields) => {
-            let fields = fields.iter().map(|(name, value)| (name, String::from_utf8_lossy(value)));
+            let fields = fields
+                .iter()
+                .map(|(name, value)| (name, String::from_utf8_lossy(value)));
             serde_json::to_vec(&fields.collect::<std::collections::BTreeMap<_, _>>())
         }
-        other => return Err(ApiError::internal(format!("this version cannot show a {}", other.kind()))),
+        other => {
+            return Err(ApiError::internal(format!(
+                "this version cannot show a {}",
+                other.kind()
+            )));
+        }
     };
     json.map(Bytes::from).map_err(ApiError::internal)
 }
 
 /// Returns a hash of the contents, which is the same on all members.
 fn digest(key: &str, value: &[u8], flags: u64) -> u64 {
-    Fingerprint::new().text(key).number(flags).bytes(value).finish()
+    Fingerprint::new()
+        .text(key)
+        .number(flags)
+        .bytes(value)
+        .finish()
 }
 
 fn pair<'a>(entry: &'a Entry, value: &[u8], flags: u64) -> PairDocument<'a> {
@@ -246,7 +291,10 @@ fn pair<'a>(entry: &'a Entry, value: &[u8], flags: u64) -> PairDocument<'a> {
 }
 
 fn one(store: &Kv, key: &str, wanted: Wanted<'_>) -> Result<Answer, ApiError> {
-    let Some(entry) = store.get(key).filter(|entry| !flags::is_companion(&entry.key)) else {
+    let Some(entry) = store
+        .get(key)
+        .filter(|entry| !flags::is_companion(&entry.key))
+    else {
         return Ok(Answer::nothing(0));
     };
     let value = shown(&entry.value)?;
@@ -266,7 +314,11 @@ struct Size(usize);
 impl Size {
     fn add(&mut self, bytes: usize) -> Result<(), ApiError> {
         self.0 += bytes;
-        if self.0 <= ANSWER_BYTES_MAX { Ok(()) } else { Err(too_many()) }
+        if self.0 <= ANSWER_BYTES_MAX {
+            Ok(())
+        } else {
+            Err(too_many())
+        }
     }
 }
 
@@ -278,10 +330,18 @@ pub(crate) fn too_many() -> ApiError {
 }
 
 /// Truncates sorted keys at the first separator after the prefix, and removes duplicates.
-pub(crate) fn names<'a>(keys: impl Iterator<Item = &'a str>, prefix: &str, separator: &str) -> Vec<&'a str> {
+pub(crate) fn names<'a>(
+    keys: impl Iterator<Item = &'a str>,
+    prefix: &str,
+    separator: &str,
+) -> Vec<&'a str> {
     let mut names = Vec::new();
     for key in keys {
-        let end = if separator.is_empty() { None } else { key[prefix.len()..].find(separator) };
+        let end = if separator.is_empty() {
+            None
+        } else {
+            key[prefix.len()..].find(separator)
+        };
         let name = end.map_or(key, |at| &key[..prefix.len() + at + separator.len()]);
         // Duplicate names are adjacent.
         if names.last() != Some(&name) {
@@ -293,9 +353,9 @@ pub(crate) fn names<'a>(keys: impl Iterator<Item = &'a str>, prefix: &str, separ
 
 /// Returns the visible entries that have this prefix, in key order, excluding the keys that store flags.
 fn entries(store: &Kv, principal: &Principal, prefix: &str) -> impl Iterator<Item = Entry> {
-    store
-        .list(prefix)
-        .filter(|entry| !flags::is_companion(&entry.key) && principal.sees(access::Kind::Key, &entry.key))
+    store.list(prefix).filter(|entry| {
+        !flags::is_companion(&entry.key) && principal.sees(access::Kind::Key, &entry.key)
+    })
 }
 
 fn tree(store: &Kv, principal: &Principal, prefix: &str) -> Result<Answer, ApiError> {
@@ -313,17 +373,29 @@ fn tree(store: &Kv, principal: &Principal, prefix: &str) -> Result<Answer, ApiEr
         if !all.is_empty() {
             all.push(b',');
         }
-        serde_json::to_writer(&mut all, &pair(&entry, &value, flags)).map_err(ApiError::internal)?;
+        serde_json::to_writer(&mut all, &pair(&entry, &value, flags))
+            .map_err(ApiError::internal)?;
     }
     if all.is_empty() {
         return Ok(Answer::nothing(0));
     }
     all.insert(0, b'[');
     all.push(b']');
-    Ok(Answer::new(StatusCode::OK, crate::JSON, all.into(), hash.finish(), written))
+    Ok(Answer::new(
+        StatusCode::OK,
+        crate::JSON,
+        all.into(),
+        hash.finish(),
+        written,
+    ))
 }
 
-fn listed(store: &Kv, principal: &Principal, prefix: &str, separator: &str) -> Result<Answer, ApiError> {
+fn listed(
+    store: &Kv,
+    principal: &Principal,
+    prefix: &str,
+    separator: &str,
+) -> Result<Answer, ApiError> {
     let mut size = Size::default();
     let mut keys = Vec::new();
     let mut written = 0;
@@ -336,32 +408,56 @@ fn listed(store: &Kv, principal: &Principal, prefix: &str, separator: &str) -> R
     if names.is_empty() && !is_listed_when_empty(prefix, principal) {
         return Ok(Answer::nothing(0));
     }
-    let hash = names.iter().fold(Fingerprint::new(), |hash, name| hash.text(name)).finish();
+    let hash = names
+        .iter()
+        .fold(Fingerprint::new(), |hash, name| hash.text(name))
+        .finish();
     Answer::json(&names, hash, written)
 }
 
 /// Rejects requests that need consensus.
 fn refuse_locks(params: &Params) -> Result<(), ApiError> {
-    if ["cas", "acquire", "release"].iter().any(|name| params.has(name)) { Err(no_locks()) } else { Ok(()) }
+    if ["cas", "acquire", "release"]
+        .iter()
+        .any(|name| params.has(name))
+    {
+        Err(no_locks())
+    } else {
+        Ok(())
+    }
 }
 
 fn edit(key: impl Into<String>, action: Action) -> Edit {
-    Edit { key: key.into(), action, expects: None, lasts: None }
+    Edit {
+        key: key.into(),
+        action,
+        expects: None,
+        lasts: None,
+    }
 }
 
 pub(crate) fn too_long(bytes: usize) -> ApiError {
-    ApiError::too_large(format!("Request body({bytes} bytes) too large, max size: {VALUE_BYTES_MAX} bytes"))
+    ApiError::too_large(format!(
+        "Request body({bytes} bytes) too large, max size: {VALUE_BYTES_MAX} bytes"
+    ))
 }
 
 /// Parses the flags of a write.
 pub(crate) fn flags_of(params: &Params) -> Result<u64, ApiError> {
     let flags = params.nonempty("flags").map_or(Ok(0), str::parse);
     // Consul uses this status too.
-    flags.map_err(|_malformed| ApiError::internal("flags must be a number from 0 to 18446744073709551615"))
+    flags.map_err(|_malformed| {
+        ApiError::internal("flags must be a number from 0 to 18446744073709551615")
+    })
 }
 
 async fn write(
-    ApiRequest { api, principal, name: key, params }: ApiRequest,
+    ApiRequest {
+        api,
+        principal,
+        name: key,
+        params,
+    }: ApiRequest,
     Content(value): Content,
 ) -> Result<Response, ApiError> {
     ensure_given(&key, "key name")?;
@@ -369,7 +465,8 @@ async fn write(
     refuse_locks(&params)?;
     if key.len() > limits::KEY_BYTES_MAX || key.chars().any(char::is_control) {
         let bytes = limits::KEY_BYTES_MAX;
-        let text = format!("A key is limited to {bytes} bytes and cannot contain control characters");
+        let text =
+            format!("A key is limited to {bytes} bytes and cannot contain control characters");
         return Err(ApiError::bad_request(text));
     }
     if value.len() > VALUE_BYTES_MAX {
@@ -385,19 +482,31 @@ async fn write(
         return Err(ApiError::new(StatusCode::CONFLICT, text));
     }
     let about_flags = flags::edit(&store, &key, &value, flags)?;
-    let edits = [edit(key, Action::Put(value))].into_iter().chain(about_flags).collect();
+    let edits = [edit(key, Action::Put(value))]
+        .into_iter()
+        .chain(about_flags)
+        .collect();
     store.write(edits).await.map_err(not_written)?;
     blocking::json(&true)
 }
 
-async fn delete(ApiRequest { api, principal, name: key, params }: ApiRequest) -> Result<Response, ApiError> {
+async fn delete(
+    ApiRequest {
+        api,
+        principal,
+        name: key,
+        params,
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     let is_tree = params.has("recurse");
     authorize_deletion(&key, is_tree, &principal)?;
     refuse_locks(&params)?;
     let store = api.keys().store(&api).await?;
     if !is_tree {
         let companion = flags::companion(&key);
-        let keys = [key, companion].into_iter().filter(|key| store.get(key).is_some());
+        let keys = [key, companion]
+            .into_iter()
+            .filter(|key| store.get(key).is_some());
         let edits: Vec<Edit> = keys.map(|key| edit(key, Action::Delete)).collect();
         if !edits.is_empty() {
             store.write(edits).await.map_err(not_written)?;
@@ -410,7 +519,10 @@ async fn delete(ApiRequest { api, principal, name: key, params }: ApiRequest) ->
             let found = store.list_after(&prefix, after.as_deref(), limits::EDITS_MAX);
             let Some(last) = found.last() else { break };
             after = Some(Arc::clone(&last.key));
-            let edits = found.iter().map(|entry| edit(&*entry.key, Action::Delete)).collect();
+            let edits = found
+                .iter()
+                .map(|entry| edit(&*entry.key, Action::Delete))
+                .collect();
             store.write(edits).await.map_err(not_written)?;
         }
     }

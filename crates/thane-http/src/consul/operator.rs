@@ -82,8 +82,7 @@ async fn health(State(api): State<Api>) -> Result<Response, ApiError> {
         servers.push(entry);
     }
     let is_healthy = status.servers.iter().all(|server| server.is_healthy);
-    let body =
-        json!({ "Healthy": is_healthy, "FailureTolerance": status.failure_tolerance, "Servers": servers });
+    let body = json!({ "Healthy": is_healthy, "FailureTolerance": status.failure_tolerance, "Servers": servers });
     let mut response = blocking::json(&body)?;
     if !is_healthy {
         *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
@@ -102,5 +101,8 @@ async fn describe(api: &Api, server: &RaftServer) -> (Value, String) {
         "Voter": server.is_voter,
         "LastIndex": server.last_index,
     });
-    (entry, member.map_or_else(|| "none".to_owned(), |member| member.status.to_string()))
+    (
+        entry,
+        member.map_or_else(|| "none".to_owned(), |member| member.status.to_string()),
+    )
 }

@@ -31,12 +31,21 @@ pub(crate) struct Payload {
 impl Payload {
     pub(crate) fn new(status: StatusCode, content_type: &'static str, body: Bytes) -> Self {
         let encodings = (body.len() >= COMPRESSED_BYTES_MIN).then(Encodings::default);
-        Self { status, content_type, body, encodings, is_filtered: false }
+        Self {
+            status,
+            content_type,
+            body,
+            encodings,
+            is_filtered: false,
+        }
     }
 
     /// Records whether the principal's rules have hidden anything while this payload was built.
     pub(crate) fn filtered_by(self, principal: &Principal) -> Self {
-        Self { is_filtered: principal.take_hidden(), ..self }
+        Self {
+            is_filtered: principal.take_hidden(),
+            ..self
+        }
     }
 
     pub(crate) fn json(value: &impl Serialize) -> Result<Self, ApiError> {
@@ -61,7 +70,10 @@ impl Payload {
         }
         let headers = response.headers_mut();
         if !self.content_type.is_empty() {
-            headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(self.content_type));
+            headers.insert(
+                header::CONTENT_TYPE,
+                HeaderValue::from_static(self.content_type),
+            );
         }
         if self.is_filtered {
             headers.insert(FILTERED, HeaderValue::from_static("true"));
@@ -74,7 +86,12 @@ impl Payload {
 impl PartialEq for Payload {
     fn eq(&self, other: &Self) -> bool {
         (self.status, self.content_type, self.is_filtered, &self.body)
-            == (other.status, other.content_type, other.is_filtered, &other.body)
+            == (
+                other.status,
+                other.content_type,
+                other.is_filtered,
+                &other.body,
+            )
     }
 }
 

@@ -65,24 +65,44 @@ async fn create(
 ) -> Result<Response, ApiError> {
     let document = QueryDocument::parse(&body)?;
     if !document.id.is_empty() {
-        return Err(ApiError::internal("ID must be empty when creating a new prepared query"));
+        return Err(ApiError::internal(
+            "ID must be empty when creating a new prepared query",
+        ));
     }
     let definition = document.into_definition(api.settings().keys)?;
     principal.require(definition.need(Level::Write))?;
-    let id = queries(&api).create(definition).await.map_err(ApiError::internal)?;
+    let id = queries(&api)
+        .create(definition)
+        .await
+        .map_err(ApiError::internal)?;
     blocking::json(&json!({ "ID": id }))
 }
 
 async fn update(
-    ApiRequest { api, principal, name: id, .. }: ApiRequest,
+    ApiRequest {
+        api,
+        principal,
+        name: id,
+        ..
+    }: ApiRequest,
     Content(body): Content,
 ) -> Result<(), ApiError> {
     let definition = QueryDocument::parse(&body)?.into_definition(api.settings().keys)?;
     require_write(&api, &principal, &id, Some(definition.need(Level::Write))).await?;
-    queries(&api).update(&id, definition).await.map_err(ApiError::internal)
+    queries(&api)
+        .update(&id, definition)
+        .await
+        .map_err(ApiError::internal)
 }
 
-async fn delete(ApiRequest { api, principal, name: id, .. }: ApiRequest) -> Result<(), ApiError> {
+async fn delete(
+    ApiRequest {
+        api,
+        principal,
+        name: id,
+        ..
+    }: ApiRequest,
+) -> Result<(), ApiError> {
     require_write(&api, &principal, &id, None).await?;
     queries(&api).delete(&id).await.map_err(ApiError::internal)
 }
@@ -107,7 +127,14 @@ async fn require_write(
     Ok(principal.require_all(&needs)?)
 }
 
-async fn list(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
+async fn list(
+    ApiRequest {
+        api,
+        principal,
+        params,
+        ..
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     respond(&api, &params, |mut all| {
         all.retain(|query| principal.sees(Kind::Query, &query.definition.name));
         Ok(all)
@@ -115,10 +142,19 @@ async fn list(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<R
     .await
 }
 
-async fn read(ApiRequest { api, principal, name: id, params }: ApiRequest) -> Result<Response, ApiError> {
+async fn read(
+    ApiRequest {
+        api,
+        principal,
+        name: id,
+        params,
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     respond(&api, &params, |mut all| {
         all.retain(|query| query.id.eq_ignore_ascii_case(&id));
-        let query = all.first().ok_or_else(|| ApiError::not_found("Query not found"))?;
+        let query = all
+            .first()
+            .ok_or_else(|| ApiError::not_found("Query not found"))?;
         principal.require(query.definition.need(Level::Read))?;
         Ok(all)
     })
@@ -134,17 +170,31 @@ async fn respond(
     let services = api.node().services();
     let queries = queries(api);
     services.loaded().await.map_err(ApiError::internal)?;
-    let changes =
-        blocking::waits(params)?.then(|| queries.changes()).transpose().map_err(ApiError::internal)?;
+    let changes = blocking::waits(params)?
+        .then(|| queries.changes())
+        .transpose()
+        .map_err(ApiError::internal)?;
     let evaluate = || {
         let (all, changed) = queries.snapshot().map_err(ApiError::internal)?;
         let selected = select(all)?;
         let hash = selected.iter().fold(Fingerprint::new(), |hash, query| {
-            hash.text(&query.id).number(query.modified).number(query.is_shadowed.into())
+            hash.text(&query.id)
+                .number(query.modified)
+                .number(query.is_shadowed.into())
         });
-        Answer::json(&selected.into_iter().map(QueryDocument::of).collect::<Vec<_>>(), hash.finish(), changed)
+        Answer::json(
+            &selected
+                .into_iter()
+                .map(QueryDocument::of)
+                .collect::<Vec<_>>(),
+            hash.finish(),
+            changed,
+        )
     };
-    Ok(with_age(blocking::respond(params, changes.map(QueryChanges), evaluate).await?, services.catalog()))
+    Ok(with_age(
+        blocking::respond(params, changes.map(QueryChanges), evaluate).await?,
+        services.catalog(),
+    ))
 }
 
 struct QueryChanges(thane::kv::Watch);
@@ -158,7 +208,14 @@ impl Changes for QueryChanges {
     }
 }
 
-async fn explain(ApiRequest { api, principal, name, .. }: ApiRequest) -> Result<Response, ApiError> {
+async fn explain(
+    ApiRequest {
+        api,
+        principal,
+        name,
+        ..
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     let query = queries(&api).resolve(&name).await.map_err(lookup_error)?;
     principal.require(query.definition.need(Level::Read))?;
     unblockable(&api, &json!({ "Query": QueryDocument::of(query) }))
@@ -176,12 +233,20 @@ struct Execution<'a> {
 }
 
 async fn execute(
-    ApiRequest { api, principal, name, params }: ApiRequest,
+    ApiRequest {
+        api,
+        principal,
+        name,
+        params,
+    }: ApiRequest,
     client: Option<Extension<ClientIp>>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let mut options = Options::default();
-    params.get("near").unwrap_or_default().clone_into(&mut options.near);
+    params
+        .get("near")
+        .unwrap_or_default()
+        .clone_into(&mut options.near);
     options.limit = limit(&params)?;
     options.origin = match client {
         Some(Extension(ClientIp(ip))) => Origin::Client(forwarded_for(&headers).unwrap_or(ip)),
@@ -198,10 +263,17 @@ async fn execute(
         .execute_resolved(&query, &options, |instance| reader.sees_instance(instance))
         .await
         .map_err(ApiError::internal)?;
-    let datacenter = outcome.cell.as_deref().unwrap_or(&api.settings().datacenter);
+    let datacenter = outcome
+        .cell
+        .as_deref()
+        .unwrap_or(&api.settings().datacenter);
     let execution = Execution {
         service: &query.definition.service.name,
-        nodes: outcome.matches.iter().map(|found| HealthEntry::of_match(found, datacenter)).collect(),
+        nodes: outcome
+            .matches
+            .iter()
+            .map(|found| HealthEntry::of_match(found, datacenter))
+            .collect(),
         dns: DnsDocument::of(&query.definition),
         datacenter,
         failovers: outcome.failovers,
@@ -211,7 +283,9 @@ async fn execute(
 
 /// As in Consul, zero or less means no limit.
 fn limit(params: &Params) -> Result<Option<usize>, ApiError> {
-    let Some(text) = params.nonempty("limit") else { return Ok(None) };
+    let Some(text) = params.nonempty("limit") else {
+        return Ok(None);
+    };
     let limit = text
         .parse::<i64>()
         .map_err(|_malformed| ApiError::internal(format!("Bad limit: {text:?} is not a number")))?;
@@ -221,7 +295,15 @@ fn limit(params: &Params) -> Result<Option<usize>, ApiError> {
 /// Returns the address of the client behind a proxy. The address affects only the order of instances, so a forged
 /// header is harmless.
 fn forwarded_for(headers: &HeaderMap) -> Option<IpAddr> {
-    headers.get("x-forwarded-for")?.to_str().ok()?.split(',').next()?.trim().parse().ok()
+    headers
+        .get("x-forwarded-for")?
+        .to_str()
+        .ok()?
+        .split(',')
+        .next()?
+        .trim()
+        .parse()
+        .ok()
 }
 
 /// Adds the headers of a blocking query. Go's client requires them even on routes that cannot block in Consul.

@@ -19,8 +19,18 @@ use crate::server::size;
 use crate::{Api, ApiError, Params};
 
 /// Parameters that do not affect the response body.
-const WITHOUT_EFFECT: [&str; 10] =
-    ["index", "wait", "stale", "consistent", "cached", "pretty", "token", "dc", "ns", "partition"];
+const WITHOUT_EFFECT: [&str; 10] = [
+    "index",
+    "wait",
+    "stale",
+    "consistent",
+    "cached",
+    "pretty",
+    "token",
+    "dc",
+    "ns",
+    "partition",
+];
 
 /// Enough bytes for most cache keys, including the digest of the access rules.
 const KEY_CAPACITY: usize = 160;
@@ -49,7 +59,11 @@ impl FromRequestParts<Api> for Read {
                 key.push_str(pair);
             }
         }
-        Ok(Self { params: Params::parse(query), key: Some(principal.cache_key(key)), principal })
+        Ok(Self {
+            params: Params::parse(query),
+            key: Some(principal.cache_key(key)),
+            principal,
+        })
     }
 }
 
@@ -66,7 +80,11 @@ pub(crate) struct Found {
 impl Found {
     /// Encodes a single value.
     pub(crate) fn one(value: &impl Serialize, hash: u64) -> Result<Self, ApiError> {
-        Ok(Self { body: size::json(value)?, hash, is_empty: false })
+        Ok(Self {
+            body: size::json(value)?,
+            hash,
+            is_empty: false,
+        })
     }
 
     /// Encodes the elements that match the filter. Each comes with a hash of its contents.
@@ -89,13 +107,21 @@ impl Found {
         }
         let is_empty = body.len() == 1;
         body.push(b']');
-        Ok(Self { body: body.into(), hash, is_empty })
+        Ok(Self {
+            body: body.into(),
+            hash,
+            is_empty,
+        })
     }
 }
 
 /// The filter of a request, for elements with these fields.
 pub(crate) fn filter(params: &Params, fields: &'static Kind) -> Result<Option<Filter>, ApiError> {
-    if params.has("filter") { Filter::read(params, fields).map(Some) } else { Ok(None) }
+    if params.has("filter") {
+        Filter::read(params, fields).map(Some)
+    } else {
+        Ok(None)
+    }
 }
 
 /// Returns whether an element matches the filter. Without a filter, the element is not built.
@@ -104,7 +130,9 @@ pub(crate) fn fits<T: Serialize>(
     element: impl FnOnce() -> T,
 ) -> Result<bool, ApiError> {
     match filter {
-        Some(filter) => Ok(filter.fits(&serde_json::to_value(element()).map_err(ApiError::internal)?)),
+        Some(filter) => {
+            Ok(filter.fits(&serde_json::to_value(element()).map_err(ApiError::internal)?))
+        }
         None => Ok(true),
     }
 }
@@ -135,12 +163,27 @@ impl Read {
         let evaluate = || {
             // A member that started alone returns to the loading state when it meets other members.
             let index = catalog.read_loaded().map_err(ApiError::internal)?;
-            let changed = subjects.iter().map(|subject| index.changed(subject)).max().unwrap_or_default();
-            let version = Version { changed, outputs_changed: index.outputs_changed() };
-            if let Some(answer) = self.key.as_ref().and_then(|key| api.answers().get(key, version)) {
+            let changed = subjects
+                .iter()
+                .map(|subject| index.changed(subject))
+                .max()
+                .unwrap_or_default();
+            let version = Version {
+                changed,
+                outputs_changed: index.outputs_changed(),
+            };
+            if let Some(answer) = self
+                .key
+                .as_ref()
+                .and_then(|key| api.answers().get(key, version))
+            {
                 return Ok(answer);
             }
-            let Found { body, hash, is_empty } = find(&index)?;
+            let Found {
+                body,
+                hash,
+                is_empty,
+            } = find(&index)?;
             if is_empty {
                 index.ensure_complete().map_err(ApiError::internal)?;
             }
@@ -152,7 +195,10 @@ impl Read {
                 None => answer,
             })
         };
-        Ok(with_age(blocking::respond(&self.params, watched, evaluate).await?, catalog))
+        Ok(with_age(
+            blocking::respond(&self.params, watched, evaluate).await?,
+            catalog,
+        ))
     }
 }
 
@@ -167,7 +213,9 @@ pub(crate) fn with_age(response: Response, catalog: &Catalog) -> Response {
 /// Like [`with_age`], for any replica.
 pub(crate) fn with_freshness(mut response: Response, freshness: Freshness) -> Response {
     if let Freshness::Stale { age } = freshness {
-        response.headers_mut().insert(LAST_CONTACT, (age.as_millis() as u64).into());
+        response
+            .headers_mut()
+            .insert(LAST_CONTACT, (age.as_millis() as u64).into());
     }
     response
 }

@@ -8,7 +8,9 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use thane::services::external::ExternalNode;
 use thane::services::prepared::Match;
-use thane::services::{Check, Index, Instance, Locality, Service, ServiceAddress, Weights, catalog};
+use thane::services::{
+    Check, Index, Instance, Locality, Service, ServiceAddress, Weights, catalog,
+};
 
 use super::blocking::index;
 
@@ -19,7 +21,14 @@ pub(crate) fn node_id(name: &str) -> String {
     // Version 8 of RFC 9562: a custom UUID.
     (id[6], id[8]) = (id[6] & 0x0f | 0x80, id[8] & 0x3f | 0x80);
     let hex = format!("{:032x}", u128::from_be_bytes(id));
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+    [
+        &hex[..8],
+        &hex[8..12],
+        &hex[12..16],
+        &hex[16..20],
+        &hex[20..],
+    ]
+    .join("-")
 }
 
 /// A node, as `catalog/nodes` lists it.
@@ -59,7 +68,9 @@ impl<'a> NodeEntry<'a> {
             address: &node.address,
             datacenter,
             tagged_addresses: node_addresses(node, external),
-            locality: external.map(|external| &external.locality).filter(|locality| !locality.is_empty()),
+            locality: external
+                .map(|external| &external.locality)
+                .filter(|locality| !locality.is_empty()),
             meta: Some(&node.meta).filter(|meta| node.is_member() || !meta.is_empty()),
             create_index: index(node.created, 0),
             modify_index: index(node.changed, 0),
@@ -80,14 +91,25 @@ fn node_addresses<'a>(
     external: Option<&'a ExternalNode>,
 ) -> Option<BTreeMap<&'a str, &'a str>> {
     if let Some(external) = external.filter(|external| !external.tagged_addresses.is_empty()) {
-        return Some(external.tagged_addresses.iter().map(|(name, address)| (&**name, &**address)).collect());
+        return Some(
+            external
+                .tagged_addresses
+                .iter()
+                .map(|(name, address)| (&**name, &**address))
+                .collect(),
+        );
     }
     let names = match node.address.parse() {
         _ if !node.is_member() => return None,
         Ok(IpAddr::V6(_)) => ["lan", "lan_ipv6", "wan", "wan_ipv6"],
         _ => ["lan", "lan_ipv4", "wan", "wan_ipv4"],
     };
-    Some(names.into_iter().map(|name| (name, node.address.as_str())).collect())
+    Some(
+        names
+            .into_iter()
+            .map(|name| (name, node.address.as_str()))
+            .collect(),
+    )
 }
 
 /// An address with its port.
@@ -107,11 +129,25 @@ fn tagged_addresses(service: &Service) -> Addresses<'_> {
         Ok(IpAddr::V6(_)) => &["lan_ipv6", "wan_ipv6"],
         Err(_) => &[],
     };
-    let own =
-        names.iter().map(|name| (*name, AddressEntry { address: &service.address, port: service.port }));
+    let own = names.iter().map(|name| {
+        (
+            *name,
+            AddressEntry {
+                address: &service.address,
+                port: service.port,
+            },
+        )
+    });
     let given = service.named_addresses();
-    let given =
-        given.map(|(name, ServiceAddress { address, port })| (name, AddressEntry { address, port: *port }));
+    let given = given.map(|(name, ServiceAddress { address, port })| {
+        (
+            name,
+            AddressEntry {
+                address,
+                port: *port,
+            },
+        )
+    });
     own.chain(given).collect()
 }
 
@@ -147,7 +183,10 @@ struct Proxy {
     expose: Nothing,
 }
 
-const NO_PROXY: Proxy = Proxy { mesh_gateway: Nothing {}, expose: Nothing {} };
+const NO_PROXY: Proxy = Proxy {
+    mesh_gateway: Nothing {},
+    expose: Nothing {},
+};
 
 /// A service in the format of `agent/services` and `health/service`.
 #[derive(Debug, Serialize)]
@@ -197,7 +236,9 @@ impl<'a> ServiceEntry<'a> {
             address: &service.address,
             tagged_addresses: tagged_addresses(service),
             socket_path: service.socket_path(),
-            locality: service.locality().map(|Locality { region, zone }| LocalityEntry { region, zone }),
+            locality: service
+                .locality()
+                .map(|Locality { region, zone }| LocalityEntry { region, zone }),
             weights: service.weights.into(),
             enable_tag_override: service.enable_tag_override,
             listed: None,
@@ -211,10 +252,18 @@ impl<'a> ServiceEntry<'a> {
         let is_given = |name: &str| instance.service.tagged_addresses.contains_key(name);
         // Add derived tagged addresses only for services of members. For an external service, Terraform would report
         // them as an unexpected change.
-        own.tagged_addresses.retain(|name, _| instance.node.is_member() || is_given(name));
+        own.tagged_addresses
+            .retain(|name, _| instance.node.is_member() || is_given(name));
         Self {
-            meta: own.meta.filter(|meta| instance.node.is_member() || !meta.is_empty()),
-            listed: Some(Listed { proxy: NO_PROXY, connect: Nothing {}, create_index, modify_index }),
+            meta: own
+                .meta
+                .filter(|meta| instance.node.is_member() || !meta.is_empty()),
+            listed: Some(Listed {
+                proxy: NO_PROXY,
+                connect: Nothing {},
+                create_index,
+                modify_index,
+            }),
             ..own
         }
     }
@@ -268,15 +317,34 @@ impl<'a> CheckEntry<'a> {
         }
     }
 
-    pub(crate) fn of_node(catalog: &'a Index, node: &'a catalog::Node) -> impl Iterator<Item = Self> {
+    pub(crate) fn of_node(
+        catalog: &'a Index,
+        node: &'a catalog::Node,
+    ) -> impl Iterator<Item = Self> {
         let entry = |check| Self::new(check, &node.name, None, node.created, node.changed);
-        node.checks.iter().map(entry).map(|entry| entry.with_definition(catalog, node))
+        node.checks
+            .iter()
+            .map(entry)
+            .map(|entry| entry.with_definition(catalog, node))
     }
 
-    pub(crate) fn of_service(catalog: &'a Index, instance: &'a Instance) -> impl Iterator<Item = Self> {
-        let Instance { node, service, created, changed, .. } = instance;
+    pub(crate) fn of_service(
+        catalog: &'a Index,
+        instance: &'a Instance,
+    ) -> impl Iterator<Item = Self> {
+        let Instance {
+            node,
+            service,
+            created,
+            changed,
+            ..
+        } = instance;
         let entry = |check| Self::new(check, &node.name, Some(&**service), *created, *changed);
-        service.checks.iter().map(entry).map(|entry| entry.with_definition(catalog, node))
+        service
+            .checks
+            .iter()
+            .map(entry)
+            .map(|entry| entry.with_definition(catalog, node))
     }
 
     fn with_definition(mut self, catalog: &Index, node: &catalog::Node) -> Self {
@@ -308,14 +376,31 @@ impl<'a> HealthEntry<'a> {
     }
 
     /// Builds the entry for a result of a prepared query, which may come from the catalog of another cell.
-    pub(crate) fn of_match(Match { instance, external, .. }: &'a Match, datacenter: &'a str) -> Self {
-        let Instance { node, service, created, changed, .. } = instance;
+    pub(crate) fn of_match(
+        Match {
+            instance, external, ..
+        }: &'a Match,
+        datacenter: &'a str,
+    ) -> Self {
+        let Instance {
+            node,
+            service,
+            created,
+            changed,
+            ..
+        } = instance;
         let of_node = |check| CheckEntry::new(check, &node.name, None, node.created, node.changed);
-        let of_service = |check| CheckEntry::new(check, &node.name, Some(&**service), *created, *changed);
+        let of_service =
+            |check| CheckEntry::new(check, &node.name, Some(&**service), *created, *changed);
         Self {
             node: NodeEntry::with_details(node, external.as_ref(), datacenter),
             service: ServiceEntry::listed(instance),
-            checks: node.checks.iter().map(of_node).chain(service.checks.iter().map(of_service)).collect(),
+            checks: node
+                .checks
+                .iter()
+                .map(of_node)
+                .chain(service.checks.iter().map(of_service))
+                .collect(),
         }
     }
 }
@@ -354,8 +439,14 @@ pub(crate) struct CatalogEntry<'a> {
 
 impl<'a> CatalogEntry<'a> {
     pub(crate) fn new(catalog: &'a Index, instance: &'a Instance, datacenter: &'a str) -> Self {
-        let NodeEntry { id, node, address, tagged_addresses, meta, .. } =
-            NodeEntry::new(catalog, &instance.node, datacenter);
+        let NodeEntry {
+            id,
+            node,
+            address,
+            tagged_addresses,
+            meta,
+            ..
+        } = NodeEntry::new(catalog, &instance.node, datacenter);
         let service = ServiceEntry::listed(instance);
         Self {
             id,

@@ -27,17 +27,27 @@ type BySubjects = BTreeMap<Vec<Subject>, watch::Sender<u64>>;
 impl Relays {
     /// Subscribes to changes of any of these subjects, from now on.
     pub(crate) fn watch(&self, catalog: &Catalog, subjects: &[Subject]) -> watch::Receiver<u64> {
-        assert!(subjects.len() <= SUBJECTS_MAX, "{} subjects for one response", subjects.len());
+        assert!(
+            subjects.len() <= SUBJECTS_MAX,
+            "{} subjects for one response",
+            subjects.len()
+        );
         let mut relays = lock(&self.0);
         if let Some(queries) = relays.get(subjects) {
             return queries.subscribe();
         }
-        let sources =
-            std::array::from_fn(|at| subjects.get(at).map(|subject| catalog.watch(subject.clone())));
+        let sources = std::array::from_fn(|at| {
+            subjects
+                .get(at)
+                .map(|subject| catalog.watch(subject.clone()))
+        });
         let (queries, changes) = watch::channel(0);
         relays.insert(subjects.to_vec(), queries.clone());
         drop(relays);
-        tokio::spawn(self.clone().relay(catalog.clone(), subjects.to_vec(), sources, queries));
+        tokio::spawn(
+            self.clone()
+                .relay(catalog.clone(), subjects.to_vec(), sources, queries),
+        );
         changes
     }
 
@@ -82,14 +92,24 @@ mod tests {
         let agent = Agent::start().await;
         let relays = Relays::default();
         let services = agent.api.node().services();
-        let watch =
-            |name: &str| relays.watch(services.catalog(), &[Subject::service("db"), Subject::service(name)]);
+        let watch = |name: &str| {
+            relays.watch(
+                services.catalog(),
+                &[Subject::service("db"), Subject::service(name)],
+            )
+        };
         let mut first = watch("web");
         let mut second = watch("web");
         let other = watch("mail");
         assert_eq!(lock(&relays.0).len(), 2);
 
-        agent.register(Service { id: "web".into(), name: "web".into(), ..Service::default() }).await;
+        agent
+            .register(Service {
+                id: "web".into(),
+                name: "web".into(),
+                ..Service::default()
+            })
+            .await;
         first.changed().await.unwrap();
         second.changed().await.unwrap();
         assert!(!other.has_changed().unwrap());

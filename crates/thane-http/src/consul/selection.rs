@@ -21,16 +21,26 @@ pub(crate) struct Selection {
 
 impl Selection {
     pub(crate) fn read(params: &Params, principal: &Principal) -> Self {
-        let node_meta = params.all("node-meta").map(|it| it.split_once(':').unwrap_or((it, "")));
+        let node_meta = params
+            .all("node-meta")
+            .map(|it| it.split_once(':').unwrap_or((it, "")));
         Self {
-            tags: params.all("tag").filter(|it| !it.is_empty()).map(str::to_lowercase).collect(),
-            node_meta: node_meta.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            tags: params
+                .all("tag")
+                .filter(|it| !it.is_empty())
+                .map(str::to_lowercase)
+                .collect(),
+            node_meta: node_meta
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
             principal: principal.clone(),
         }
     }
 
     pub(crate) fn has_node(&self, node: &catalog::Node) -> bool {
-        self.node_meta.iter().all(|(name, value)| node.meta.get(name) == Some(value))
+        self.node_meta
+            .iter()
+            .all(|(name, value)| node.meta.get(name) == Some(value))
             && self.principal.sees(Kind::Node, &node.name)
     }
 
@@ -40,13 +50,22 @@ impl Selection {
     }
 
     pub(crate) fn has(&self, instance: &Instance) -> bool {
-        let has_tag = |wanted: &String| instance.service.tags.iter().any(|it| it.to_lowercase() == *wanted);
+        let has_tag = |wanted: &String| {
+            instance
+                .service
+                .tags
+                .iter()
+                .any(|it| it.to_lowercase() == *wanted)
+        };
         self.tags.iter().all(has_tag) && self.has_with_any_tags(instance)
     }
 
     /// Whether the selection depends on the nodes.
     pub(crate) fn is_about_nodes(&self) -> bool {
-        !self.node_meta.is_empty() || !self.principal.meets(&Need::prefix(Kind::Node, "", Level::Read))
+        !self.node_meta.is_empty()
+            || !self
+                .principal
+                .meets(&Need::prefix(Kind::Node, "", Level::Read))
     }
 }
 
@@ -56,8 +75,15 @@ pub(crate) struct Near(Option<BTreeMap<Arc<str>, Duration>>);
 
 impl Near {
     pub(crate) async fn read(api: &Api, read: &mut Read) -> Self {
-        let Some(from) = read.params.nonempty("near") else { return Self(None) };
-        let from = if from == "_agent" { api.node().name() } else { from }.to_owned();
+        let Some(from) = read.params.nonempty("near") else {
+            return Self(None);
+        };
+        let from = if from == "_agent" {
+            api.node().name()
+        } else {
+            from
+        }
+        .to_owned();
         read.disable_caching();
         Self(Some(api.node().round_trips(&from).await))
     }
@@ -66,7 +92,10 @@ impl Near {
     pub(crate) fn sort<T>(&self, found: &mut [T], node: impl Fn(&T) -> &catalog::Node) {
         if let Some(round_trips) = &self.0 {
             found.sort_by_key(|element| {
-                round_trips.get(&node(element).name).copied().unwrap_or(Duration::MAX)
+                round_trips
+                    .get(&node(element).name)
+                    .copied()
+                    .unwrap_or(Duration::MAX)
             });
         }
     }

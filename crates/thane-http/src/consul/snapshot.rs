@@ -25,7 +25,14 @@ pub(crate) fn routes() -> Router<Api> {
     Router::new().route("/v1/snapshot", get(save).put(restore))
 }
 
-async fn save(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
+async fn save(
+    ApiRequest {
+        api,
+        principal,
+        params,
+        ..
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     require_own_datacenter(&api, &params)?;
     principal.require_all(&Need::backup(Level::Read))?;
     let Snapshot { index, file } = api.control().save_snapshot(params.has("stale")).await?;
@@ -34,7 +41,15 @@ async fn save(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<R
     Ok(response)
 }
 
-async fn restore(ApiRequest { api, principal, params, .. }: ApiRequest, file: Body) -> Result<(), ApiError> {
+async fn restore(
+    ApiRequest {
+        api,
+        principal,
+        params,
+        ..
+    }: ApiRequest,
+    file: Body,
+) -> Result<(), ApiError> {
     require_own_datacenter(&api, &params)?;
     principal.require_all(&Need::backup(Level::Write))?;
     api.control().restore_snapshot(file).await

@@ -35,7 +35,9 @@ impl Operation {
             method,
             path: path.to_owned(),
             object: json!({ "operationId": id, "summary": summary, "tags": [group], "responses": {} }),
-            parameters: names.map(|name| parameter("path", name, string(), "")).collect(),
+            parameters: names
+                .map(|name| parameter("path", name, string(), ""))
+                .collect(),
             shared_parameters: Vec::new(),
             shared_errors: Vec::new(),
             status: 200,
@@ -58,14 +60,17 @@ impl Operation {
 
     /// Describes a path parameter, which is otherwise a string without a description.
     pub fn path(&mut self, name: &str, schema: Schema, description: &str) -> &mut Self {
-        self.parameters.retain(|known| known["in"] != "path" || known["name"] != name);
-        self.parameters.push(parameter("path", name, schema, description));
+        self.parameters
+            .retain(|known| known["in"] != "path" || known["name"] != name);
+        self.parameters
+            .push(parameter("path", name, schema, description));
         self
     }
 
     /// Adds an optional query parameter.
     pub fn query(&mut self, name: &str, schema: Schema, description: &str) -> &mut Self {
-        self.parameters.push(parameter("query", name, schema, description));
+        self.parameters
+            .push(parameter("query", name, schema, description));
         self
     }
 
@@ -79,13 +84,15 @@ impl Operation {
 
     /// Adds query parameters that [`Document::parameter`](super::Document::parameter) defines. Separate the names with spaces.
     pub fn params(&mut self, names: &str) -> &mut Self {
-        self.shared_parameters.extend(names.split_whitespace().map(str::to_owned));
+        self.shared_parameters
+            .extend(names.split_whitespace().map(str::to_owned));
         self
     }
 
     /// Adds an optional request header.
     pub fn header(&mut self, name: &str, description: &str) -> &mut Self {
-        self.parameters.push(parameter("header", name, string(), description));
+        self.parameters
+            .push(parameter("header", name, string(), description));
         self
     }
 
@@ -145,7 +152,8 @@ impl Operation {
     /// Adds error responses that [`Document::error`](super::Document::error) defines. Separate the names with spaces. A response
     /// that the operation describes itself takes precedence.
     pub fn errors(&mut self, names: &str) -> &mut Self {
-        self.shared_errors.extend(names.split_whitespace().map(str::to_owned));
+        self.shared_errors
+            .extend(names.split_whitespace().map(str::to_owned));
         self
     }
 
@@ -158,8 +166,13 @@ impl Operation {
     }
 
     /// Adds the operation to the document's paths. `status_of` looks up a shared error.
-    pub(super) fn add_to(mut self, paths: &mut Map<String, Value>, status_of: impl Fn(&str) -> Option<u16>) {
-        let reference = |kind: &str, name: &str| json!({ "$ref": format!("#/components/{kind}/{name}") });
+    pub(super) fn add_to(
+        mut self,
+        paths: &mut Map<String, Value>,
+        status_of: impl Fn(&str) -> Option<u16>,
+    ) {
+        let reference =
+            |kind: &str, name: &str| json!({ "$ref": format!("#/components/{kind}/{name}") });
         let responses = &mut self.object["responses"];
         if responses.get("200").is_none() && responses.get("204").is_none() {
             responses["200"] = json!({ "description": "Success." });
@@ -172,7 +185,11 @@ impl Operation {
             }
         }
         responses["default"] = reference("responses", "Error");
-        self.parameters.extend(self.shared_parameters.iter().map(|name| reference("parameters", name)));
+        self.parameters.extend(
+            self.shared_parameters
+                .iter()
+                .map(|name| reference("parameters", name)),
+        );
         self.object["parameters"] = self.parameters.into();
         paths.entry(self.path).or_insert(Value::Null)[self.method] = self.object;
     }

@@ -88,8 +88,14 @@ impl<T: Transport> Connection<T> {
         if phase == Phase::Idle || !self.framing.is_between_requests() {
             return Poll::Ready(Ok(()));
         }
-        let delay = if phase == Phase::WaitingToWrite { Duration::ZERO } else { PROBE_DELAY };
-        let check = self.liveness_check.get_or_insert_with(|| Box::pin(sleep(delay)));
+        let delay = if phase == Phase::WaitingToWrite {
+            Duration::ZERO
+        } else {
+            PROBE_DELAY
+        };
+        let check = self
+            .liveness_check
+            .get_or_insert_with(|| Box::pin(sleep(delay)));
         loop {
             ready!(check.as_mut().poll(context));
             match phase {
@@ -148,13 +154,21 @@ impl<T: Transport> AsyncRead for Connection<T> {
             buffer.set_filled(start);
             this.escaped = escaped.into();
         }
-        buffer.put_slice(&this.escaped.split_to(this.escaped.len().min(buffer.remaining())));
+        buffer.put_slice(
+            &this
+                .escaped
+                .split_to(this.escaped.len().min(buffer.remaining())),
+        );
         Poll::Ready(Ok(()))
     }
 }
 
 impl<T: Transport> AsyncWrite for Connection<T> {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
 
@@ -168,7 +182,9 @@ impl<T: Transport> AsyncWrite for Connection<T> {
             debug_assert!(parts.first().is_some_and(|head| head.starts_with(PROBE)));
             return Poll::Ready(Ok(PROBE.len()));
         }
-        let Poll::Ready(written) = Pin::new(&mut this.transport).poll_write_vectored(context, parts) else {
+        let Poll::Ready(written) =
+            Pin::new(&mut this.transport).poll_write_vectored(context, parts)
+        else {
             return this.poll_stalled(context);
         };
         let written = written.inspect_err(|error| this.silence.observe(error))?;

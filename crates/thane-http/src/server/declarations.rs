@@ -28,11 +28,15 @@ pub type DeclaredRoute = (&'static str, &'static str, Declaration);
 /// Returns the first declaration that matches a request.
 pub(crate) fn find(routes: &[DeclaredRoute], method: &Method, path: &str) -> Option<Declaration> {
     let matches = |(declared_method, pattern, _): &&DeclaredRoute| {
-        let has_path =
-            pattern.strip_suffix('*').map_or_else(|| path == *pattern, |prefix| path.starts_with(prefix));
+        let has_path = pattern
+            .strip_suffix('*')
+            .map_or_else(|| path == *pattern, |prefix| path.starts_with(prefix));
         has_path && (*declared_method == "*" || *declared_method == method.as_str())
     };
-    routes.iter().find(matches).map(|(.., declaration)| *declaration)
+    routes
+        .iter()
+        .find(matches)
+        .map(|(.., declaration)| *declaration)
 }
 
 impl Api {
@@ -46,9 +50,15 @@ impl Api {
     ) -> Result<(), ApiError> {
         let need = match declaration {
             Some(Declaration::Open | Declaration::Checked | Declaration::Constant) => return Ok(()),
-            Some(Declaration::Needs(kind, level)) => {
-                Need::new(kind, if kind.is_named() { self.node().name() } else { "" }, level)
-            }
+            Some(Declaration::Needs(kind, level)) => Need::new(
+                kind,
+                if kind.is_named() {
+                    self.node().name()
+                } else {
+                    ""
+                },
+                level,
+            ),
             // A list is never refused, so the check only matters for the audit log, which records anonymous reads.
             Some(Declaration::Lists(_)) if !principal.is_anonymous() => return Ok(()),
             Some(Declaration::Lists(kind)) => Need::list(kind, path),

@@ -45,7 +45,9 @@ impl Drain {
     /// If the write might not finish before the node stops.
     pub fn admit(&self) -> Result<InFlight, thane::Error> {
         // Count the write before the check, so that `run` cannot miss it.
-        let write = InFlight { _counted: self.0.writes.subscribe() };
+        let write = InFlight {
+            _counted: self.0.writes.subscribe(),
+        };
         self.0.has_had_writes.store(true, Ordering::Relaxed);
         if *self.0.stage.borrow() == Stage::Rejecting {
             // Earlier clients recognize the first words, and wait for the restart.
@@ -62,13 +64,26 @@ impl Drain {
     /// Waits until servers must close their listeners.
     pub async fn started(&self) {
         // This value holds the sender, so waiting cannot fail.
-        _ = self.0.stage.subscribe().wait_for(|stage| *stage != Stage::Serving).await;
+        _ = self
+            .0
+            .stage
+            .subscribe()
+            .wait_for(|stage| *stage != Stage::Serving)
+            .await;
     }
 
     /// Turns clients away, and waits up to `limit` for the writes in flight. Returns the number that did not finish.
     pub async fn run(&self, limit: Duration) -> usize {
-        let Shared { stage, writes, has_had_writes } = &*self.0;
-        let notice = if has_had_writes.load(Ordering::Relaxed) { NOTICE } else { Duration::ZERO };
+        let Shared {
+            stage,
+            writes,
+            has_had_writes,
+        } = &*self.0;
+        let notice = if has_had_writes.load(Ordering::Relaxed) {
+            NOTICE
+        } else {
+            Duration::ZERO
+        };
         stage.send_replace(Stage::Closing);
         sleep(notice).await;
         stage.send_replace(Stage::Rejecting);
@@ -94,10 +109,16 @@ mod tests {
         let write = drain.admit().unwrap();
         let client = async {
             drain.started().await;
-            assert!(drain.admit().is_ok(), "a request that was already on its way is served");
+            assert!(
+                drain.admit().is_ok(),
+                "a request that was already on its way is served"
+            );
             sleep(LIMIT / 2).await;
             let error = drain.admit().unwrap_err();
-            assert_eq!((error.kind(), error.code()), (ErrorKind::Unavailable, Some(ErrorCode::Stopped)));
+            assert_eq!(
+                (error.kind(), error.code()),
+                (ErrorKind::Unavailable, Some(ErrorCode::Stopped))
+            );
             drop(write);
         };
         assert_eq!(tokio::join!(drain.run(LIMIT), client).0, 0);

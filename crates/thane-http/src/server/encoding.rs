@@ -39,15 +39,27 @@ pub(super) struct Encoding {
 
 impl Encoding {
     pub(super) fn read(headers: &HeaderMap, params: &Params) -> Self {
-        Self { is_indented: params.has("pretty"), is_compressed: accepts_gzip(headers) }
+        Self {
+            is_indented: params.has("pretty"),
+            is_compressed: accepts_gzip(headers),
+        }
     }
 
     /// Encodes a body of known length. Streams stay as they are.
     pub(super) async fn apply(self, response: Response) -> Response {
-        let length = response.body().size_hint().exact().and_then(|length| usize::try_from(length).ok());
-        let Some(length) = length.filter(|length| *length <= ENCODED_BYTES_MAX) else { return response };
+        let length = response
+            .body()
+            .size_hint()
+            .exact()
+            .and_then(|length| usize::try_from(length).ok());
+        let Some(length) = length.filter(|length| *length <= ENCODED_BYTES_MAX) else {
+            return response;
+        };
         let headers = response.headers();
-        let indents = self.is_indented && headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == JSON);
+        let indents = self.is_indented
+            && headers
+                .get(header::CONTENT_TYPE)
+                .is_some_and(|kind| kind == JSON);
         let compresses = |length: usize| self.is_compressed && length >= COMPRESSED_BYTES_MIN;
         if !(indents || compresses(length)) || headers.contains_key(header::CONTENT_ENCODING) {
             return response;
@@ -56,13 +68,24 @@ impl Encoding {
         let mut body = to_bytes(body, length).await.unwrap_or_default();
         let Encodings(forms) = parts.extensions.remove().unwrap_or_default();
         if indents {
-            body = forms.indented.get_or_init(|| indent(&body).unwrap_or_else(|| body.clone())).clone();
+            body = forms
+                .indented
+                .get_or_init(|| indent(&body).unwrap_or_else(|| body.clone()))
+                .clone();
         }
         if compresses(body.len()) {
-            let form = if indents { &forms.indented_and_compressed } else { &forms.compressed };
+            let form = if indents {
+                &forms.indented_and_compressed
+            } else {
+                &forms.compressed
+            };
             body = form.get_or_init(|| gzip(&body)).clone();
-            parts.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-            parts.headers.append(header::VARY, HeaderValue::from_static("accept-encoding"));
+            parts
+                .headers
+                .insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+            parts
+                .headers
+                .append(header::VARY, HeaderValue::from_static("accept-encoding"));
         }
         parts.headers.remove(header::CONTENT_LENGTH);
         Response::from_parts(parts, body.into())
@@ -70,7 +93,10 @@ impl Encoding {
 }
 
 fn accepts_gzip(headers: &HeaderMap) -> bool {
-    let accepted = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
+    let accepted = headers
+        .get_all(header::ACCEPT_ENCODING)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
     accepted.flat_map(|value| value.split(',')).any(|coding| {
         let (name, weight) = coding.split_once(';').unwrap_or((coding, ""));
         let weight = weight.trim().strip_prefix("q=").map(str::parse::<f32>);

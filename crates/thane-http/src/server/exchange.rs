@@ -44,14 +44,29 @@ impl Exchange {
 
     pub(super) fn begin<B>(&self, request: &Request<B>) {
         let waits_to_write = request.method() != Method::GET
-            && request.uri().query().is_some_and(|query| Params::parse(query).has("wait"));
-        *lock(&self.0) = if waits_to_write { Phase::WaitingToWrite } else { Phase::Handling };
+            && request
+                .uri()
+                .query()
+                .is_some_and(|query| Params::parse(query).has("wait"));
+        *lock(&self.0) = if waits_to_write {
+            Phase::WaitingToWrite
+        } else {
+            Phase::Handling
+        };
     }
 
     pub(super) fn respond(&self, response: Response<Body>) -> Response<Outgoing> {
-        let is_stream = response.body().size_hint().exact().is_none() && is_event_stream(response.headers());
-        *lock(&self.0) = if is_stream { Phase::Streaming } else { Phase::Sending };
-        response.map(|body| Outgoing { body, exchange: self.clone() })
+        let is_stream =
+            response.body().size_hint().exact().is_none() && is_event_stream(response.headers());
+        *lock(&self.0) = if is_stream {
+            Phase::Streaming
+        } else {
+            Phase::Sending
+        };
+        response.map(|body| Outgoing {
+            body,
+            exchange: self.clone(),
+        })
     }
 
     /// Records that hyper's buffer is empty, and returns whether that completed a response.
@@ -121,5 +136,7 @@ impl Drop for Outgoing {
 pub const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
 
 pub(super) fn is_event_stream(headers: &HeaderMap) -> bool {
-    headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"))
+    headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"))
 }

@@ -51,7 +51,10 @@ struct Line {
 
 impl Default for Line {
     fn default() -> Self {
-        Self { bytes: [0; LINE_BYTES_MAX], length: 0 }
+        Self {
+            bytes: [0; LINE_BYTES_MAX],
+            length: 0,
+        }
     }
 }
 
@@ -99,18 +102,23 @@ impl Framing {
             State::BetweenRequests if matches!(input[0], b'\r' | b'\n') => (1, self.state),
             State::BetweenRequests => (1, State::Method),
             State::Method => find(b' ').map_or(unfinished, |end| (end + 1, State::Target)),
-            State::Target => match input.iter().position(|byte| *byte == b' ' || needs_escape(*byte)) {
+            State::Target => match input
+                .iter()
+                .position(|byte| *byte == b' ' || needs_escape(*byte))
+            {
                 Some(end) if input[end] == b' ' => (end + 1, State::Version),
                 Some(end) => (end, State::Target),
                 None => unfinished,
             },
-            State::Version => {
-                find(b'\n').map_or(unfinished, |end| (end + 1, State::Headers(BodyLength::Known(0))))
-            }
+            State::Version => find(b'\n').map_or(unfinished, |end| {
+                (end + 1, State::Headers(BodyLength::Known(0)))
+            }),
             State::Headers(_) | State::ChunkSize | State::Trailers => {
                 let end = find(b'\n');
                 self.line.extend(&input[..end.unwrap_or(input.len())]);
-                end.map_or(unfinished, |end| (end + 1, self.state.after_line(self.line.take())))
+                end.map_or(unfinished, |end| {
+                    (end + 1, self.state.after_line(self.line.take()))
+                })
             }
             State::Body { left } => match left.checked_sub(input.len() as u64) {
                 Some(left @ 1..) => (input.len(), State::Body { left }),
@@ -131,7 +139,9 @@ impl State {
     fn after_line(self, line: &[u8]) -> Self {
         let is_empty = matches!(line, b"" | b"\r");
         match self {
-            Self::Headers(BodyLength::Known(0)) | Self::Trailers if is_empty => Self::BetweenRequests,
+            Self::Headers(BodyLength::Known(0)) | Self::Trailers if is_empty => {
+                Self::BetweenRequests
+            }
             Self::Headers(BodyLength::Known(left)) if is_empty => Self::Body { left },
             Self::Headers(BodyLength::Chunked) if is_empty => Self::ChunkSize,
             // hyper closes the connection unless the last transfer encoding is `chunked`. If it is `chunked`, hyper
@@ -142,14 +152,21 @@ impl State {
             Self::Headers(BodyLength::Known(_)) => match value_of(line, b"content-length:") {
                 Some(value) => number(value, 10)
                     .filter(|_| line.len() < LINE_BYTES_MAX)
-                    .map_or(Self::Lost, |length| Self::Headers(BodyLength::Known(length))),
+                    .map_or(Self::Lost, |length| {
+                        Self::Headers(BodyLength::Known(length))
+                    }),
                 None => self,
             },
             Self::ChunkSize => {
-                let size = line.split(|byte| *byte == b';').next().filter(|size| size.len() < LINE_BYTES_MAX);
+                let size = line
+                    .split(|byte| *byte == b';')
+                    .next()
+                    .filter(|size| size.len() < LINE_BYTES_MAX);
                 match size.and_then(|size| number(size, 16)) {
                     Some(0) => Self::Trailers,
-                    Some(size) => Self::Chunk { left: size.saturating_add(CRLF_BYTES) },
+                    Some(size) => Self::Chunk {
+                        left: size.saturating_add(CRLF_BYTES),
+                    },
                     None => Self::Lost,
                 }
             }
@@ -195,21 +212,33 @@ mod tests {
         let chunks = format!("{length:x};a={padding}\r\n{DECOY}\r\n{length:X}\r\n{DECOY}\r\n0\r\n");
         let after_target = [
             " HTTP/1.1\r\nIf-None-Match: \"<a>\"\r\n\r\n".to_owned(),
-            format!(" HTTP/1.1\r\nX-Long: {padding}\r\ncontent-LENGTH:  {length} \r\n\r\n{DECOY}\r\n"),
-            format!(" HTTP/1.1\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n{chunks}\r\n"),
+            format!(
+                " HTTP/1.1\r\nX-Long: {padding}\r\ncontent-LENGTH:  {length} \r\n\r\n{DECOY}\r\n"
+            ),
+            format!(
+                " HTTP/1.1\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n{chunks}\r\n"
+            ),
             format!(
                 " HTTP/1.1\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}A: \"b\"\r\n\r\n"
             ),
             " HTTP/1.0\nX-Content-Length: 9\n\n".to_owned(),
         ];
-        let requests =
-            |target: &str| after_target.each_ref().map(|rest| format!("PUT {target}{rest}")).concat();
+        let requests = |target: &str| {
+            after_target
+                .each_ref()
+                .map(|rest| format!("PUT {target}{rest}"))
+                .concat()
+        };
         let input = requests("/<ä>?a=\"b\"#`");
         let expected = requests("/%3C%C3%A4%3E?a=%22b%22%23%60");
         for read_bytes in 1..=input.len() {
             let mut framing = Framing::default();
             let output = escape(&mut framing, input.as_bytes(), read_bytes);
-            assert_eq!(String::from_utf8_lossy(&output), expected, "{read_bytes} bytes per read");
+            assert_eq!(
+                String::from_utf8_lossy(&output),
+                expected,
+                "{read_bytes} bytes per read"
+            );
             assert!(framing.is_between_requests());
         }
     }
@@ -223,7 +252,11 @@ mod tests {
             format!("Transfer-Encoding: chunked\r\n\r\n{zeros}19\r\n"),
         ] {
             let input = format!("PUT / HTTP/1.1\r\n{headers}{DECOY}");
-            assert_eq!(Framing::default().escape(input.as_bytes()), None, "{headers}");
+            assert_eq!(
+                Framing::default().escape(input.as_bytes()),
+                None,
+                "{headers}"
+            );
         }
     }
 

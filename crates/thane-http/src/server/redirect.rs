@@ -28,7 +28,13 @@ impl Redirect {
         if !location.starts_with("/v1/") || location.starts_with("/v1/thane/") {
             return None;
         }
-        location.extend(request.uri.query().into_iter().flat_map(|query| ["?", query]));
+        location.extend(
+            request
+                .uri
+                .query()
+                .into_iter()
+                .flat_map(|query| ["?", query]),
+        );
         // Differs from Consul: after its 301, Go's client repeats a write as a GET, and the write is silently lost.
         let status = if request.method == Method::GET {
             StatusCode::MOVED_PERMANENTLY
@@ -63,7 +69,10 @@ impl Redirect {
 }
 
 fn names_nothing(response: &Response) -> bool {
-    matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::FORBIDDEN)
+    matches!(
+        response.status(),
+        StatusCode::NOT_FOUND | StatusCode::FORBIDDEN
+    )
 }
 
 /// Turns a blocking query into a plain read. Returns `None` for any other request.
@@ -85,7 +94,11 @@ fn canonical(path: &str) -> Option<String> {
     if path == "/v1/kv" {
         return Some("/v1/kv/".to_owned());
     }
-    if !path.as_bytes().windows(2).any(|pair| matches!(pair, b"//" | b"/.")) {
+    if !path
+        .as_bytes()
+        .windows(2)
+        .any(|pair| matches!(pair, b"//" | b"/."))
+    {
         return None;
     }
     let mut segments = Vec::new();

@@ -27,8 +27,12 @@ pub enum Refusal {
 
 impl Refusal {
     /// Every reason.
-    pub const ALL: &[Self] =
-        &[Self::Connections, Self::ConnectionsPerAddress, Self::ReadTimeout, Self::WriteTimeout];
+    pub const ALL: &[Self] = &[
+        Self::Connections,
+        Self::ConnectionsPerAddress,
+        Self::ReadTimeout,
+        Self::WriteTimeout,
+    ];
 
     /// A stable name, for metrics and logs.
     pub const fn name(self) -> &'static str {

@@ -30,7 +30,12 @@ pub(super) fn limit_stream(principal: &Principal, response: Response) -> Respons
     let is_event_stream = super::exchange::is_event_stream(response.headers());
     let principal = principal.clone();
     let changed = Box::pin(async move { principal.changed().await });
-    response.map(|body| Body::new(LimitedBody { live: Some((body, changed)), is_event_stream }))
+    response.map(|body| {
+        Body::new(LimitedBody {
+            live: Some((body, changed)),
+            is_event_stream,
+        })
+    })
 }
 
 struct LimitedBody {
@@ -47,12 +52,17 @@ impl HttpBody for LimitedBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let Some((body, changed)) = &mut self.live else { return Poll::Ready(None) };
+        let Some((body, changed)) = &mut self.live else {
+            return Poll::Ready(None);
+        };
         if changed.as_mut().poll(context).is_pending() {
             return Pin::new(body).poll_frame(context);
         }
         self.live = None;
         // An error aborts the connection, so that the client cannot mistake a partial document for a complete one.
-        Poll::Ready((!self.is_event_stream).then(|| Err(axum::Error::new("the client's access has changed"))))
+        Poll::Ready(
+            (!self.is_event_stream)
+                .then(|| Err(axum::Error::new("the client's access has changed"))),
+        )
     }
 }

@@ -54,7 +54,10 @@ impl Site {
     /// Reports every request that [`serve`](super::serve) passes to this site, including those that the guard rejects.
     #[must_use]
     pub fn observed_by(self, observer: Arc<dyn Observer>) -> Self {
-        Self { observer: Some(observer), ..self }
+        Self {
+            observer: Some(observer),
+            ..self
+        }
     }
 
     /// Lets a [`Drain`] close the listeners of [`serve`](super::serve), and wait for this site's writes.
@@ -67,7 +70,10 @@ impl Site {
     /// has no declaration. Handlers find the [`Principal`] in the request's extensions.
     #[must_use]
     pub fn declaring(self, declarations: &'static [DeclaredRoute]) -> Self {
-        Self { declarations, ..self }
+        Self {
+            declarations,
+            ..self
+        }
     }
 
     pub(super) fn observer(&self) -> Option<&dyn Observer> {
@@ -82,7 +88,11 @@ impl Site {
     pub(super) async fn respond(&self, request: Request, caller: &Caller) -> Response {
         let api = &self.served.0;
         let (parts, body) = request.into_parts();
-        let declaration = api.authorizer().checks_requests().then(|| self.declaration(&parts)).flatten();
+        let declaration = api
+            .authorizer()
+            .checks_requests()
+            .then(|| self.declaration(&parts))
+            .flatten();
         let principal = match api.admit(&parts, declaration, caller) {
             Ok(principal) => principal,
             Err(refused) => return refused.into_response(),
@@ -92,7 +102,8 @@ impl Site {
         {
             Box::pin(self.block(&principal, declaration, parts, plain_read)).await
         } else {
-            self.redirect_or_route(&principal, declaration, parts, body).await
+            self.redirect_or_route(&principal, declaration, parts, body)
+                .await
         };
         revocation::limit_stream(&principal, response)
     }
@@ -108,10 +119,15 @@ impl Site {
             // A layer needs at least one route.
             let routes = self.served.1.clone().route("/.probe", any(async || ()));
             let found = from_fn(async |_: Request, _: Next| StatusCode::FORBIDDEN);
-            let routes = routes.route_layer(found).fallback(async || StatusCode::NOT_FOUND);
+            let routes = routes
+                .route_layer(found)
+                .fallback(async || StatusCode::NOT_FOUND);
             routes.method_not_allowed_fallback(async || StatusCode::METHOD_NOT_ALLOWED)
         });
-        let Ok(response) = probe.clone().call(Request::from_parts(request.clone(), Body::empty())).await;
+        let Ok(response) = probe
+            .clone()
+            .call(Request::from_parts(request.clone(), Body::empty()))
+            .await;
         match response.status() {
             StatusCode::NOT_FOUND => Some(response),
             StatusCode::METHOD_NOT_ALLOWED => Some(wrong_method(&request.method, &response)),
@@ -134,7 +150,10 @@ impl Site {
         }
         let mut principal = principal.clone();
         match principal.refresh() {
-            Ok(()) => self.redirect_or_route(&principal, declaration, *plain_read, Body::empty()).await,
+            Ok(()) => {
+                self.redirect_or_route(&principal, declaration, *plain_read, Body::empty())
+                    .await
+            }
             Err(refused) => ApiError::from(refused).into_response(),
         }
     }
@@ -194,10 +213,14 @@ impl Site {
             parts.method = Method::TRACE;
         }
         if parts.uri.path() == openapi::PATH {
-            parts.extensions.insert(openapi::ServedRoutes(routes.clone()));
+            parts
+                .extensions
+                .insert(openapi::ServedRoutes(routes.clone()));
         }
         let answered = match &common.other_cell {
-            Some(cell) => Ok(Box::pin(api.forward(principal, cell, &parts, body)).await.into_response()),
+            Some(cell) => Ok(Box::pin(api.forward(principal, cell, &parts, body))
+                .await
+                .into_response()),
             None => routes.clone().call(Request::from_parts(parts, body)).await,
         };
         let mut response = answered.unwrap_or_else(|never: Infallible| match never {});
@@ -218,14 +241,28 @@ impl Site {
 
 /// Consul's response to a method that a path does not support.
 fn wrong_method(method: &Method, response: &Response) -> Response {
-    let allowed =
-        response.headers().get(header::ALLOW).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let methods = METHODS.into_iter().filter(|method| allowed.split(',').any(|allowed| allowed == *method));
-    let allow = ["OPTIONS"].into_iter().chain(methods).collect::<Vec<_>>().join(",");
+    let allowed = response
+        .headers()
+        .get(header::ALLOW)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
+    let methods = METHODS
+        .into_iter()
+        .filter(|method| allowed.split(',').any(|allowed| allowed == *method));
+    let allow = ["OPTIONS"]
+        .into_iter()
+        .chain(methods)
+        .collect::<Vec<_>>()
+        .join(",");
     let allow = [(header::ALLOW, allow)];
     if method == Method::OPTIONS {
         (allow, ()).into_response()
     } else {
-        (StatusCode::METHOD_NOT_ALLOWED, allow, format!("method {method} not allowed")).into_response()
+        (
+            StatusCode::METHOD_NOT_ALLOWED,
+            allow,
+            format!("method {method} not allowed"),
+        )
+            .into_response()
     }
 }

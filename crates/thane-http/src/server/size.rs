@@ -12,7 +12,11 @@ const RESPONSE_BYTES_MAX: usize = 128 << 20;
 
 /// Checks the size of a complete or growing body.
 pub(crate) fn check(bytes: usize) -> Result<(), ApiError> {
-    if bytes <= RESPONSE_BYTES_MAX { Ok(()) } else { Err(too_large()) }
+    if bytes <= RESPONSE_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(too_large())
+    }
 }
 
 /// Encodes a body, and stops as soon as it exceeds the limit.

@@ -48,7 +48,10 @@ impl Listener {
         poll_fn(|cx| self.poll_accept(cx)).await
     }
 
-    pub(super) fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(Socket, SocketAddr)>> {
+    pub(super) fn poll_accept(
+        &self,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<(Socket, SocketAddr)>> {
         match self {
             Self::Tcp(listener) => listener.poll_accept(cx).map_ok(|(stream, peer)| {
                 // Responses are written whole, and the client waits for their last packet.
@@ -57,9 +60,9 @@ impl Listener {
                 (Socket::Tcp(stream), peer)
             }),
             #[cfg(unix)]
-            Self::Unix(listener) => listener
-                .poll_accept(cx)
-                .map_ok(|(stream, _unnamed)| (Socket::Unix(stream), (Ipv4Addr::LOCALHOST, 0).into())),
+            Self::Unix(listener) => listener.poll_accept(cx).map_ok(|(stream, _unnamed)| {
+                (Socket::Unix(stream), (Ipv4Addr::LOCALHOST, 0).into())
+            }),
         }
     }
 
@@ -114,7 +117,11 @@ impl AsyncRead for Socket {
 }
 
 impl AsyncWrite for Socket {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         either!(self.get_mut(), stream => Pin::new(stream).poll_write(context, bytes))
     }
 

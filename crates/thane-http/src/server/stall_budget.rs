@@ -20,7 +20,11 @@ pub(super) struct StallBudget {
 
 impl StallBudget {
     pub(super) const fn new(stall_max: Duration) -> Self {
-        Self { stall_max, left: stall_max, timer: None }
+        Self {
+            stall_max,
+            left: stall_max,
+            timer: None,
+        }
     }
 
     pub(super) const fn is_waiting(&self) -> bool {
@@ -29,7 +33,10 @@ impl StallBudget {
 
     /// Starts or continues a wait. Ready once the budget is spent.
     pub(super) fn poll_exhausted(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        self.timer.get_or_insert_with(|| Box::pin(sleep(self.left))).as_mut().poll(context)
+        self.timer
+            .get_or_insert_with(|| Box::pin(sleep(self.left)))
+            .as_mut()
+            .poll(context)
     }
 
     /// Ends the current wait, and credits the bytes that were transferred.
@@ -53,9 +60,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_transfer_ends_only_if_it_stalls_or_trickles() {
         const STEPS: usize = 100;
-        for (name, pause_seconds, bytes, steps_completed) in
-            [("slow but steady", 20, 20 << 10, STEPS), ("stalled", 31, 1 << 20, 0), ("trickling", 9, 1, 3)]
-        {
+        for (name, pause_seconds, bytes, steps_completed) in [
+            ("slow but steady", 20, 20 << 10, STEPS),
+            ("stalled", 31, 1 << 20, 0),
+            ("trickling", 9, 1, 3),
+        ] {
             let mut budget = StallBudget::new(Duration::from_secs(30));
             let mut steps = 0;
             while steps < STEPS {

@@ -36,8 +36,9 @@ impl Tls {
     /// # Errors
     /// If a file cannot be read or used. The message names the file.
     pub fn read(certificate: &Path, key: &Path) -> Result<Self, String> {
-        let cannot =
-            |path: &Path, why: &dyn std::fmt::Display| format!("cannot use {}: {why}", path.display());
+        let cannot = |path: &Path, why: &dyn std::fmt::Display| {
+            format!("cannot use {}: {why}", path.display())
+        };
         let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
         let chain: Vec<_> = chain.map_err(|error| cannot(certificate, &error))?;
         let Some(validity) = chain.first().map(|leaf| validity(leaf)) else {
@@ -87,7 +88,9 @@ fn take_value<'a>(der: &mut &'a [u8]) -> Option<&'a [u8]> {
         [_tag, short @ ..=0x7f] => usize::from(short),
         [_tag, long @ 0x81..=0x83] => {
             let digits = der.split_off(..usize::from(long - 0x80))?;
-            digits.iter().fold(0, |length, digit| length << 8 | usize::from(*digit))
+            digits
+                .iter()
+                .fold(0, |length, digit| length << 8 | usize::from(*digit))
         }
         _ => return None,
     };
@@ -100,7 +103,10 @@ fn time(value: &[u8]) -> Option<SystemTime> {
         (_, b'5'..) => "19",
         _ => "20",
     };
-    let text = format!("{century}{}+0000", str::from_utf8(value).ok()?.strip_suffix('Z')?);
+    let text = format!(
+        "{century}{}+0000",
+        str::from_utf8(value).ok()?.strip_suffix('Z')?
+    );
     let parsed = jiff::fmt::strtime::parse("%Y%m%d%H%M%S%z", text).ok()?;
     // The date for "never expires" is just beyond the range of a timestamp.
     Some(parsed.to_timestamp().unwrap_or(Timestamp::MAX).into())
@@ -113,16 +119,29 @@ mod tests {
     use super::*;
 
     fn value(tag: u8, contents: &[u8]) -> Vec<u8> {
-        [&[tag, 0x82][..], &(contents.len() as u16).to_be_bytes(), contents].concat()
+        [
+            &[tag, 0x82][..],
+            &(contents.len() as u16).to_be_bytes(),
+            contents,
+        ]
+        .concat()
     }
 
     #[test]
     fn both_forms_of_time_are_read_and_no_truncated_certificate_is() {
-        let times = [b"\x17\x0d700101000010Z", &value(0x18, b"20500101000000Z")[..]].concat();
-        let fields = [&b"\xa0\x01v\x02\x01s\x30\x00\x30\x00"[..], &value(0x30, &times)].concat();
+        let times = [
+            b"\x17\x0d700101000010Z",
+            &value(0x18, b"20500101000000Z")[..],
+        ]
+        .concat();
+        let fields = [
+            &b"\xa0\x01v\x02\x01s\x30\x00\x30\x00"[..],
+            &value(0x30, &times),
+        ]
+        .concat();
         let certificate = value(0x30, &value(0x30, &fields));
-        let [start, end] =
-            [10, 2_524_608_000].map(|seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
+        let [start, end] = [10, 2_524_608_000]
+            .map(|seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
         assert_eq!(validity(&certificate), Some(start..end));
         assert!((0..certificate.len()).all(|length| validity(&certificate[..length]).is_none()));
         assert!(time(b"99991231235959Z") > Some(end));

@@ -41,7 +41,11 @@ struct State {
 
 impl Upload {
     fn new(body: Incoming) -> Self {
-        let state = State { body, budget: StallBudget::new(READ_STALL_MAX), has_timed_out: false };
+        let state = State {
+            body,
+            budget: StallBudget::new(READ_STALL_MAX),
+            has_timed_out: false,
+        };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -63,15 +67,25 @@ impl HttpBody for Upload {
     type Data = Bytes;
     type Error = io::Error;
 
-    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let mut state = lock(&self.0);
-        let Poll::Ready(frame) = Pin::new(&mut state.body).poll_frame(context).map_err(io::Error::other)?
+        let Poll::Ready(frame) = Pin::new(&mut state.body)
+            .poll_frame(context)
+            .map_err(io::Error::other)?
         else {
             ready!(state.budget.poll_exhausted(context));
             state.has_timed_out = true;
             return Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into())));
         };
-        state.budget.progress(frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len));
+        state.budget.progress(
+            frame
+                .as_ref()
+                .and_then(Frame::data_ref)
+                .map_or(0, Bytes::len),
+        );
         Poll::Ready(frame.map(Ok))
     }
 
@@ -100,8 +114,14 @@ pub(super) async fn respond<F: Future<Output = Response>>(
         // The route can tell only that the body was incomplete, not that it timed out.
         response = ApiError::body_timeout().into_response();
     }
-    if has_timed_out || !tokio::time::timeout(DRAIN_TIME_MAX, upload.drain()).await.unwrap_or_default() {
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    if has_timed_out
+        || !tokio::time::timeout(DRAIN_TIME_MAX, upload.drain())
+            .await
+            .unwrap_or_default()
+    {
+        response
+            .headers_mut()
+            .insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     response
 }

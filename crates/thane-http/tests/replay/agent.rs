@@ -43,26 +43,65 @@ impl Agent {
     }
 
     pub async fn start_with(name: &str, settings: Settings, limits: Limits, own: Router) -> Self {
-        let node = thane::Node::builder().name(name).tag("rack", "r1").bind("127.0.0.1:0");
-        let node = node.services(true).topics(true).kv(true).start().await.unwrap();
+        let node = thane::Node::builder()
+            .name(name)
+            .tag("rack", "r1")
+            .bind("127.0.0.1:0");
+        let node = node
+            .services(true)
+            .topics(true)
+            .kv(true)
+            .start()
+            .await
+            .unwrap();
         let registry = Registry::start(&node).await.unwrap();
-        let api = Api::new(node.clone(), registry.clone(), Arc::new(Program(node.clone())), settings);
+        let api = Api::new(
+            node.clone(),
+            registry.clone(),
+            Arc::new(Program(node.clone())),
+            settings,
+        );
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let http = listener.local_addr().unwrap();
         let site = api.guard(api.router().merge(own));
-        let mut tasks = vec![tokio::spawn(thane_http::serve(listener, site.clone(), limits, None))];
-        tasks.push(tokio::spawn(thane_http::answer_members(node.clone(), registry.clone())));
+        let mut tasks = vec![tokio::spawn(thane_http::serve(
+            listener,
+            site.clone(),
+            limits,
+            None,
+        ))];
+        tasks.push(tokio::spawn(thane_http::answer_members(
+            node.clone(),
+            registry.clone(),
+        )));
         let backend = Backend::start().await;
-        Self { node, registry, http, site, backend, tasks, voter: None }
+        Self {
+            node,
+            registry,
+            http,
+            site,
+            backend,
+            tasks,
+            voter: None,
+        }
     }
 
     /// Starts an agent whose keys are replicated by its own voter.
     pub async fn start_with_voter(name: &str, test: &str) -> Self {
-        let settings = Settings { keys: KeysFrom::Order, ..Settings::default() };
+        let settings = Settings {
+            keys: KeysFrom::Order,
+            ..Settings::default()
+        };
         let mut agent = Self::start_with(name, settings, Limits::default(), Router::new()).await;
         let folder = std::env::temp_dir().join(format!("thane-http-{test}-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
-        agent.voter = Some((Order::voters([name]).data_dir(&folder).start(&agent.node).unwrap(), folder));
+        agent.voter = Some((
+            Order::voters([name])
+                .data_dir(&folder)
+                .start(&agent.node)
+                .unwrap(),
+            folder,
+        ));
         agent
     }
 
@@ -84,7 +123,13 @@ impl Control for Program {
     }
 
     fn join(&self, address: String) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async { self.0.join(address).await.map(drop).map_err(|error| error.to_string()) })
+        Box::pin(async {
+            self.0
+                .join(address)
+                .await
+                .map(drop)
+                .map_err(|error| error.to_string())
+        })
     }
 
     fn leave(&self) -> BoxFuture<'_, Result<(), String>> {
@@ -93,7 +138,12 @@ impl Control for Program {
 
     fn force_leave(&self, name: String, prune: bool) -> BoxFuture<'_, Result<(), String>> {
         let prune = if prune { Prune::Erase } else { Prune::Keep };
-        Box::pin(async move { self.0.force_leave(&name, prune).await.map_err(|error| error.to_string()) })
+        Box::pin(async move {
+            self.0
+                .force_leave(&name, prune)
+                .await
+                .map_err(|error| error.to_string())
+        })
     }
 
     fn user_event(&self, name: String, payload: Vec<u8>) -> BoxFuture<'_, Result<(), String>> {
@@ -133,11 +183,18 @@ impl Backend {
         let shown = Arc::clone(&status);
         let answer = async move || {
             let status = shown.load(Ordering::Relaxed);
-            (StatusCode::from_u16(status).unwrap(), format!("it says {status}"))
+            (
+                StatusCode::from_u16(status).unwrap(),
+                format!("it says {status}"),
+            )
         };
         let router = Router::new().fallback(answer);
         let task = tokio::spawn(async move { drop(axum::serve(listener, router).await) });
-        Self { address, status, task }
+        Self {
+            address,
+            status,
+            task,
+        }
     }
 
     /// Sets the response to future requests.

@@ -20,7 +20,11 @@ pub struct Request {
 
 impl Request {
     pub fn new(method: &str, target: &str) -> Self {
-        Self { method: method.to_owned(), target: target.to_owned(), ..Self::default() }
+        Self {
+            method: method.to_owned(),
+            target: target.to_owned(),
+            ..Self::default()
+        }
     }
 
     pub fn get(target: &str) -> Self {
@@ -28,7 +32,10 @@ impl Request {
     }
 
     pub fn put(target: &str, body: &str) -> Self {
-        Self { body: Some(body.as_bytes().to_vec()), ..Self::new("PUT", target) }
+        Self {
+            body: Some(body.as_bytes().to_vec()),
+            ..Self::new("PUT", target)
+        }
     }
 
     pub fn with(mut self, name: &str, value: &str) -> Self {
@@ -40,7 +47,9 @@ impl Request {
     pub fn read(step: &Value, names: &Names) -> Self {
         let headers = step["headers"].as_object().into_iter().flatten();
         let body = match &step["body"] {
-            Value::Null => step["body_bytes"].as_u64().map(|bytes| vec![b'x'; bytes as usize]),
+            Value::Null => step["body_bytes"]
+                .as_u64()
+                .map(|bytes| vec![b'x'; bytes as usize]),
             Value::String(text) => Some(names.fill(text).into()),
             json => Some(names.fill(&json.to_string()).into()),
         };
@@ -55,15 +64,30 @@ impl Request {
     }
 
     fn bytes(&self, to: SocketAddr) -> Vec<u8> {
-        let mut head =
-            vec![format!("{} {} HTTP/1.1", self.method, self.target), "Connection: close".to_owned()];
+        let mut head = vec![
+            format!("{} {} HTTP/1.1", self.method, self.target),
+            "Connection: close".to_owned(),
+        ];
         if !self.headers.iter().any(|(name, _)| name == "Host") {
             head.push(format!("Host: {to}"));
         }
-        head.extend(self.headers.iter().map(|(name, value)| format!("{name}: {value}")));
-        head.extend(self.body.as_ref().map(|body| format!("Content-Length: {}", body.len())));
+        head.extend(
+            self.headers
+                .iter()
+                .map(|(name, value)| format!("{name}: {value}")),
+        );
+        head.extend(
+            self.body
+                .as_ref()
+                .map(|body| format!("Content-Length: {}", body.len())),
+        );
         let head = head.join("\r\n");
-        [head.as_bytes(), b"\r\n\r\n", self.body.as_deref().unwrap_or_default()].concat()
+        [
+            head.as_bytes(),
+            b"\r\n\r\n",
+            self.body.as_deref().unwrap_or_default(),
+        ]
+        .concat()
     }
 }
 
@@ -82,22 +106,30 @@ impl Answer {
     }
 
     pub fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.text()))
+        serde_json::from_slice(&self.body)
+            .unwrap_or_else(|error| panic!("{error}: {}", self.text()))
     }
 
     /// Parses a response that was terminated by the end of its connection.
     pub fn read(bytes: &[u8]) -> Self {
-        let end = bytes.windows(4).position(|window| window == b"\r\n\r\n").expect("a response has headers");
+        let end = bytes
+            .windows(4)
+            .position(|window| window == b"\r\n\r\n")
+            .expect("a response has headers");
         let head = String::from_utf8_lossy(&bytes[..end]).into_owned();
         let (first, headers) = head.split_once("\r\n").unwrap_or((&head, ""));
-        let headers = headers.split("\r\n").filter_map(|line| line.split_once(": "));
+        let headers = headers
+            .split("\r\n")
+            .filter_map(|line| line.split_once(": "));
         Self {
             status: first
                 .split(' ')
                 .nth(1)
                 .and_then(|code| code.parse().ok())
                 .expect("a response has a status"),
-            headers: headers.map(|(name, value)| (name.to_lowercase(), value.to_owned())).collect(),
+            headers: headers
+                .map(|(name, value)| (name.to_lowercase(), value.to_owned()))
+                .collect(),
             body: bytes[end + 4..].to_vec(),
         }
     }

@@ -27,7 +27,12 @@ impl Names {
     /// Substitutes `$name` and `${name}`. Type placeholders such as `$uint` are left unchanged.
     pub fn fill(&self, text: &str) -> String {
         let name = Regex::new(r"\$\{?(\w+)\}?").unwrap();
-        let replace = |found: &Captures<'_>| self.0.get(&found[1]).cloned().unwrap_or(found[0].to_owned());
+        let replace = |found: &Captures<'_>| {
+            self.0
+                .get(&found[1])
+                .cloned()
+                .unwrap_or(found[0].to_owned())
+        };
         name.replace_all(text, replace).into_owned()
     }
 
@@ -39,13 +44,19 @@ impl Names {
                 let got = got.as_str().map_or_else(|| got.to_string(), str::to_owned);
                 self.is_like(want, &got)
             }
-            (Value::Object(want), Value::Object(got)) if !want.is_empty() => want
-                .iter()
-                .all(|(key, want)| got.get(&self.fill(key)).is_some_and(|got| self.fits(want, got))),
+            (Value::Object(want), Value::Object(got)) if !want.is_empty() => {
+                want.iter().all(|(key, want)| {
+                    got.get(&self.fill(key))
+                        .is_some_and(|got| self.fits(want, got))
+                })
+            }
             (Value::Array(want), Value::Array(got)) => {
                 let mut left: Vec<_> = got.iter().collect();
                 let mut find = |want: &Value| {
-                    left.iter().position(|got| self.fits(want, got)).map(|at| left.remove(at)).is_some()
+                    left.iter()
+                        .position(|got| self.fits(want, got))
+                        .map(|at| left.remove(at))
+                        .is_some()
                 };
                 want.iter().all(&mut find) && want.len() == got.len()
             }
@@ -61,7 +72,9 @@ impl Names {
             "uuid" => "[0-9a-f-]{36}",
             _ => "(?s).*",
         });
-        Regex::new(&format!("^(?:{pattern})$")).unwrap().is_match(got)
+        Regex::new(&format!("^(?:{pattern})$"))
+            .unwrap()
+            .is_match(got)
     }
 }
 
@@ -72,7 +85,10 @@ impl Names {
 pub async fn replay(topic: &str) {
     let agent = Agent::start("node-1").await;
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/vectors/{topic}.json"));
-    replay_file(&path, &agent, &|step, _| Err(format!("an unknown step: {step}"))).await;
+    replay_file(&path, &agent, &|step, _| {
+        Err(format!("an unknown step: {step}"))
+    })
+    .await;
 }
 
 /// Like [`replay`], but with an agent whose keys are replicated by its own voter.
@@ -82,7 +98,10 @@ pub async fn replay(topic: &str) {
 pub async fn replay_ordered(topic: &str) {
     let agent = Agent::start_with_voter("node-1", topic).await;
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/vectors/{topic}.json"));
-    replay_file(&path, &agent, &|step, _| Err(format!("an unknown step: {step}"))).await;
+    replay_file(&path, &agent, &|step, _| {
+        Err(format!("an unknown step: {step}"))
+    })
+    .await;
 }
 
 /// Replays a file against an agent.
@@ -106,13 +125,27 @@ pub async fn replay_file(path: &Path, agent: &Agent, other: Other<'_>) {
     let steps = topic["steps"].as_array().unwrap();
     for (number, step) in steps.iter().enumerate() {
         if let Err(why) = play(step, agent, &mut names, other).await {
-            wrong.push(format!("step {number}: {}\n   but: {why}", &step["request"]));
+            wrong.push(format!(
+                "step {number}: {}\n   but: {why}",
+                &step["request"]
+            ));
         }
     }
-    assert!(wrong.is_empty(), "{} of {} steps:\n{}", wrong.len(), steps.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} of {} steps:\n{}",
+        wrong.len(),
+        steps.len(),
+        wrong.join("\n")
+    );
 }
 
-async fn play(step: &Value, agent: &Agent, names: &mut Names, other: Other<'_>) -> Result<(), String> {
+async fn play(
+    step: &Value,
+    agent: &Agent,
+    names: &mut Names,
+    other: Other<'_>,
+) -> Result<(), String> {
     if let Some(pause) = step["pause_ms"].as_u64() {
         tokio::time::sleep(Duration::from_millis(pause)).await;
     } else if let Some(status) = step["backend"].as_u64() {
@@ -121,9 +154,14 @@ async fn play(step: &Value, agent: &Agent, names: &mut Names, other: Other<'_>) 
         return wait_until(until, step["took_ms"].as_u64().unwrap_or_default(), agent).await;
     } else if let Some(range) = step["repeat"]["i"].as_array() {
         for i in range[0].as_u64().unwrap()..=range[1].as_u64().unwrap() {
-            let mut body = step["request"]["body"].to_string().replace("${i}", &i.to_string());
+            let mut body = step["request"]["body"]
+                .to_string()
+                .replace("${i}", &i.to_string());
             body.insert_str(1, &format!("\"Port\": {}, ", 1000 + i));
-            let request = Request { body: Some(body.into()), ..Request::read(&step["request"], names) };
+            let request = Request {
+                body: Some(body.into()),
+                ..Request::read(&step["request"], names)
+            };
             ask(agent.http, &request).await;
         }
     } else if step["request"].is_object() {
@@ -141,7 +179,11 @@ async fn wait_until(
 ) -> Result<(), String> {
     let begun = Instant::now();
     while begun.elapsed() < 2 * Duration::from_millis(took_ms) + SLOWNESS {
-        let path = if until.contains_key("check") { "/v1/agent/checks" } else { "/v1/agent/services" };
+        let path = if until.contains_key("check") {
+            "/v1/agent/checks"
+        } else {
+            "/v1/agent/services"
+        };
         let found = ask(agent.http, &Request::get(path)).await.json();
         let is_there = match until.get("check") {
             Some(check) => found[check.as_str().unwrap()]["Status"] == until["status"],
@@ -157,7 +199,11 @@ async fn wait_until(
 
 async fn ask_and_compare(step: &Value, agent: &Agent, names: &mut Names) -> Result<(), String> {
     let thane = &step["thane"];
-    let want = if thane["status"].is_number() { thane } else { &step["answer"] };
+    let want = if thane["status"].is_number() {
+        thane
+    } else {
+        &step["answer"]
+    };
     let request = Request::read(&step["request"], names);
     let meanwhile = step["meanwhile"].as_object().map(|meanwhile| {
         let http = agent.http;
@@ -195,24 +241,36 @@ async fn ask_and_compare(step: &Value, agent: &Agent, names: &mut Names) -> Resu
     compare_indexes(step, &answer, names)
 }
 
-fn compare_body(step: &Value, want: &Value, answer: &Answer, names: &mut Names) -> Result<(), String> {
+fn compare_body(
+    step: &Value,
+    want: &Value,
+    answer: &Answer,
+    names: &mut Names,
+) -> Result<(), String> {
     if let Some(wanted) = want.get("json") {
         let json = answer.json();
         let first = json.get(0).unwrap_or(&json);
         for (name, field) in step["keep"].as_object().into_iter().flatten() {
             let field = field.as_str().unwrap();
             if !field.starts_with("x-") {
-                let kept = first[field].as_str().map_or_else(|| first[field].to_string(), str::to_owned);
+                let kept = first[field]
+                    .as_str()
+                    .map_or_else(|| first[field].to_string(), str::to_owned);
                 names.0.insert(name.clone(), kept);
             }
         }
-        let part = want["part"].as_str().map_or_else(|| json.clone(), |path| pick(&json, path));
+        let part = want["part"]
+            .as_str()
+            .map_or_else(|| json.clone(), |path| pick(&json, path));
         if !names.fits(wanted, &part) {
             return Err(part.to_string());
         }
     } else if let Some(wanted) = want["text"].as_str() {
-        let is_right =
-            if answer.status < 300 { answer.text() == names.fill(wanted) } else { !answer.body.is_empty() };
+        let is_right = if answer.status < 300 {
+            answer.text() == names.fill(wanted)
+        } else {
+            !answer.body.is_empty()
+        };
         if !is_right {
             return Err(format!("{:?}", answer.text()));
         }
@@ -228,7 +286,9 @@ fn compare_indexes(step: &Value, answer: &Answer, names: &mut Names) -> Result<(
             names.0.insert(name.clone(), value.clone());
         }
     }
-    let Some(relation) = step["index"].as_str() else { return Ok(()) };
+    let Some(relation) = step["index"].as_str() else {
+        return Ok(());
+    };
     let words: Vec<_> = relation.split(' ').collect();
     let [left, right] = [words[0], words[2]].map(|name| names.0[name].parse::<u64>().unwrap());
     let holds = match words[1] {
@@ -236,7 +296,11 @@ fn compare_indexes(step: &Value, answer: &Answer, names: &mut Names) -> Result<(
         "=" => left == right,
         _ => left != right,
     };
-    if holds { Ok(()) } else { Err(format!("{relation}: {left}, {right}")) }
+    if holds {
+        Ok(())
+    } else {
+        Err(format!("{relation}: {left}, {right}"))
+    }
 }
 
 /// Extracts part of a response: `count`, `keys`, or a path that is applied to each element.
@@ -257,8 +321,9 @@ fn pick(json: &Value, path: &str) -> Value {
 }
 
 fn get(value: &Value, path: &str) -> Value {
-    path.split('.').fold(value.clone(), |value, key| match value {
-        Value::Array(list) => list.iter().map(|element| element[key].clone()).collect(),
-        value => value[key].clone(),
-    })
+    path.split('.')
+        .fold(value.clone(), |value, key| match value {
+            Value::Array(list) => list.iter().map(|element| element[key].clone()).collect(),
+            value => value[key].clone(),
+        })
 }

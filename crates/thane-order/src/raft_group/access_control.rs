@@ -71,8 +71,12 @@ impl<M: Member> RaftGroup<M> {
         let stored = self.with_metrics(|metrics| metrics.membership_config.clone());
         let term = self.term();
         let configuration = stored.membership();
-        let is_other =
-            |disk| disk == self.own || configuration.get_node(&disk).is_some_and(|node| node.addr != by);
+        let is_other = |disk| {
+            disk == self.own
+                || configuration
+                    .get_node(&disk)
+                    .is_some_and(|node| node.addr != by)
+        };
         match request {
             // This request changes nothing, and is sent before there is a membership.
             VoterRequest::Hello { .. } => return true,
@@ -85,11 +89,14 @@ impl<M: Member> RaftGroup<M> {
                 return false;
             }
             // A leader looks for a recovery only among the voters that it cannot reach.
-            VoterRequest::Heartbeat { term: theirs } if is_superseded(*theirs, term) => return false,
+            VoterRequest::Heartbeat { term: theirs } if is_superseded(*theirs, term) => {
+                return false;
+            }
             _ => {}
         }
-        let voters =
-            configuration.voter_ids().filter_map(|id| Some(configuration.get_node(&id)?.addr.clone()));
+        let voters = configuration
+            .voter_ids()
+            .filter_map(|id| Some(configuration.get_node(&id)?.addr.clone()));
         let mut voters: BTreeSet<String> = voters.collect();
         if voters.is_empty() {
             voters.extend(self.setup.voters.iter().cloned());
@@ -119,10 +126,20 @@ pub(crate) async fn is_voter_elsewhere<M: Member>(
 ) -> bool {
     let is_alone = voters.is_empty();
     let mut answers = JoinSet::new();
-    for voter in voters.into_iter().filter(|voter| voter != by && *voter != member.name()) {
+    for voter in voters
+        .into_iter()
+        .filter(|voter| voter != by && *voter != member.name())
+    {
         let member = member.clone();
         answers.spawn(async move {
-            let answer = member.call(&voter, service(group), Question::Status.encode(), RPC_TIMEOUT).await;
+            let answer = member
+                .call(
+                    &voter,
+                    service(group),
+                    Question::Status.encode(),
+                    RPC_TIMEOUT,
+                )
+                .await;
             match Answer::decode(&answer.ok()?) {
                 Ok(Answer::Status(status)) => Some(*status),
                 _ => None,
@@ -131,8 +148,13 @@ pub(crate) async fn is_voter_elsewhere<M: Member>(
     }
     let mut is_unknown = false;
     while let Some(answer) = answers.join_next().await {
-        let Ok(Some(VoterStatus { leader, voters, .. })) = answer else { continue };
-        if voters.iter().any(|voter| voter.has_vote && voter.name == by) {
+        let Ok(Some(VoterStatus { leader, voters, .. })) = answer else {
+            continue;
+        };
+        if voters
+            .iter()
+            .any(|voter| voter.has_vote && voter.name == by)
+        {
             return true;
         }
         // A voter without a leader may have been removed, in which case its configuration is stale.
@@ -142,7 +164,9 @@ pub(crate) async fn is_voter_elsewhere<M: Member>(
         return false;
     }
     match member.tell_topics(Request::Routes(Vec::new())).await {
-        Ok(Reply::Routes { card: Some(card), .. }) => card.voters.iter().any(|voter| voter == by),
+        Ok(Reply::Routes {
+            card: Some(card), ..
+        }) => card.voters.iter().any(|voter| voter == by),
         _ => is_alone,
     }
 }

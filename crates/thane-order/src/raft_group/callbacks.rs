@@ -29,7 +29,8 @@ impl<M: Member> RaftGroup<M> {
             let metrics = self.metrics();
             let mut followers = self.others(&metrics);
             let voters = followers.len() + 1;
-            followers.retain(|(disk, _)| self.network.last_contact.is_reached(*disk, REACHABLE_FOR));
+            followers
+                .retain(|(disk, _)| self.network.last_contact.is_reached(*disk, REACHABLE_FOR));
             // The followers have to elect the successor without this voter.
             let needed = voters / 2 + 1;
             if !self.leads(&metrics)
@@ -61,7 +62,12 @@ impl<M: Member> RaftGroup<M> {
         for (disk, name) in followers.iter().cloned() {
             let network = self.network.clone();
             calls.spawn(Box::pin(async move {
-                (network.call(&name, disk, &VoterRequest::CallBack, 2 * CALL_TIMEOUT).await, name)
+                (
+                    network
+                        .call(&name, disk, &VoterRequest::CallBack, 2 * CALL_TIMEOUT)
+                        .await,
+                    name,
+                )
             }));
         }
         for (response, name) in calls.join_all().await {
@@ -77,7 +83,14 @@ impl<M: Member> RaftGroup<M> {
     /// Reports whether this follower can call the leader, which rejects the empty request immediately. The call uses the same
     /// connection as relayed requests, so it also keeps that connection open if the leader accepts no new ones.
     pub(super) async fn call_back(&self, leader: &str) -> VoterResponse {
-        let response = self.member.call(leader, service(self.group), Bytes::new(), CALL_TIMEOUT).await;
-        if response.is_ok() { VoterResponse::Yes } else { VoterResponse::No }
+        let response = self
+            .member
+            .call(leader, service(self.group), Bytes::new(), CALL_TIMEOUT)
+            .await;
+        if response.is_ok() {
+            VoterResponse::Yes
+        } else {
+            VoterResponse::No
+        }
     }
 }

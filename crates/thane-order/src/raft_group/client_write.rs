@@ -34,7 +34,10 @@ pub(super) struct CommitProgress {
 
 impl Default for CommitProgress {
     fn default() -> Self {
-        Self { reached: 0, since: Instant::now() }
+        Self {
+            reached: 0,
+            since: Instant::now(),
+        }
     }
 }
 
@@ -59,13 +62,20 @@ impl<M: Member> RaftGroup<M> {
     }
 
     /// Raft rejects writes while the leader's lease has lapsed, which one late heartbeat can cause.
-    async fn write_with_lease(&self, command: Arc<LogCommand>) -> Result<Vec<Outcome>, NotCommitted> {
+    async fn write_with_lease(
+        &self,
+        command: Arc<LogCommand>,
+    ) -> Result<Vec<Outcome>, NotCommitted> {
         loop {
             match self.raft.client_write(Arc::clone(&command)).await {
                 Ok(response) => return Ok(response.data),
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(leader))) => {
-                    if !self.with_metrics(|metrics| self.can_commit(metrics)) || self.is_transferring() {
-                        return Err(NotCommitted::NotLeader(leader.leader_node.map(|node| node.addr)));
+                    if !self.with_metrics(|metrics| self.can_commit(metrics))
+                        || self.is_transferring()
+                    {
+                        return Err(NotCommitted::NotLeader(
+                            leader.leader_node.map(|node| node.addr),
+                        ));
                     }
                 }
                 Err(_) => return Err(NotCommitted::Unknown),
@@ -83,13 +93,21 @@ impl<M: Member> RaftGroup<M> {
     /// voter is elected in the meantime.
     pub(super) fn detect_stall(&self, metrics: &Metrics, progress: &mut CommitProgress) {
         let applied = metrics.last_applied.map_or(0, |it| it.index);
-        let replicated = metrics.replication.iter().flat_map(|progress| progress.values().flatten());
+        let replicated = metrics
+            .replication
+            .iter()
+            .flat_map(|progress| progress.values().flatten());
         let reached = applied + replicated.map(|it| it.index).sum::<u64>();
         let waits = Arc::strong_count(&self.pending_writes) > 1;
         if !waits || reached != progress.reached || !self.can_commit(metrics) {
-            *progress = CommitProgress { reached, since: Instant::now() };
+            *progress = CommitProgress {
+                reached,
+                since: Instant::now(),
+            };
         } else if progress.since.elapsed() > STALL {
-            self.give_up(format!("nothing was committed for {STALL:?}, although a quorum is reachable"));
+            self.give_up(format!(
+                "nothing was committed for {STALL:?}, although a quorum is reachable"
+            ));
         }
     }
 }

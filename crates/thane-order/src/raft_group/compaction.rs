@@ -77,12 +77,17 @@ impl<M: Member> RaftGroup<M> {
     /// The first entry that a follower is going to need, unless keeping it would make the log too long.
     fn first_needed(&self, metrics: &Metrics) -> Option<u64> {
         let contact = &self.network.last_contact;
-        let followers = metrics.membership_config.membership().nodes().map(|(disk, _)| *disk);
+        let followers = metrics
+            .membership_config
+            .membership()
+            .nodes()
+            .map(|(disk, _)| *disk);
         let states = followers
             .filter(|disk| contact.is_reached(*disk, REACHABLE_FOR))
             .map(|disk| contact.follower(disk));
         // After a snapshot, Raft continues from the one on disk.
-        let positions = states.filter_map(|state| state.receiving.and(metrics.purged).or(state.acknowledged));
+        let positions =
+            states.filter_map(|state| state.receiving.and(metrics.purged).or(state.acknowledged));
         let first = positions.map(|last| last.index + 1).min();
         first.filter(|_| self.log.size().1 <= self.held_bytes_max())
     }
@@ -106,22 +111,34 @@ impl<M: Member> RaftGroup<M> {
     }
 
     async fn is_any_saving(&self, voters: &[(DiskId, String)]) -> bool {
-        let responses = voters.iter().map(|(disk, name)| self.agrees(name, *disk, &VoterRequest::IsSaving));
-        futures_util::future::join_all(responses).await.contains(&true)
+        let responses = voters
+            .iter()
+            .map(|(disk, name)| self.agrees(name, *disk, &VoterRequest::IsSaving));
+        futures_util::future::join_all(responses)
+            .await
+            .contains(&true)
     }
 
     /// Entries are retained until this member's topics layer has persisted their messages.
     async fn compact_log(&self) {
         let topics = self.shared.unpersisted_topics();
         let places = topics.iter().map(|topic| (self.group, *topic)).collect();
-        let Ok(Reply::Progress(progress)) = self.member.tell_topics(Request::Progress(places)).await else {
+        let Ok(Reply::Progress(progress)) =
+            self.member.tell_topics(Request::Progress(places)).await
+        else {
             return;
         };
-        let ends = topics.into_iter().zip(progress).map(|(topic, progress)| (topic, progress.kept)).collect();
+        let ends = topics
+            .into_iter()
+            .zip(progress)
+            .map(|(topic, progress)| (topic, progress.kept))
+            .collect();
         self.shared.set_persisted(&ends);
         let metrics = self.metrics();
         let saved = metrics.snapshot;
-        let first_retained = self.log.first_to_keep(LOG_ENTRIES_RETAINED, LOG_BYTES_RETAINED);
+        let first_retained = self
+            .log
+            .first_to_keep(LOG_ENTRIES_RETAINED, LOG_BYTES_RETAINED);
         let first_retained = first_retained.min(self.first_needed(&metrics).unwrap_or(u64::MAX));
         let is_outdated = saved < metrics.last_applied
             && (saved.is_none_or(|saved| saved.index + 1 < first_retained) || self.has_shrunk());
@@ -139,7 +156,11 @@ impl<M: Member> RaftGroup<M> {
         }
         if let Some(saved) = self.metrics().snapshot {
             // Under load, a snapshot is always a bit older than the entries to keep.
-            _ = self.raft.trigger().purge_log(saved.index.min(first_retained.saturating_sub(1))).await;
+            _ = self
+                .raft
+                .trigger()
+                .purge_log(saved.index.min(first_retained.saturating_sub(1)))
+                .await;
         }
     }
 }

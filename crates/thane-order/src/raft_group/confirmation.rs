@@ -36,7 +36,12 @@ impl Confirmation {
 
     pub(super) fn assurance(self) -> Assurance {
         let age_ms = self.age().as_millis() as u64;
-        Assurance { leader: self.leader, revision: self.revision, age_ms, is_diverged: false }
+        Assurance {
+            leader: self.leader,
+            revision: self.revision,
+            age_ms,
+            is_diverged: false,
+        }
     }
 }
 
@@ -54,7 +59,11 @@ pub(super) struct Confirmations {
 impl<M: Member> RaftGroup<M> {
     /// Waits until the replica has every command that was committed before the call.
     pub(super) async fn confirm(self: &Arc<Self>) -> Confirmed {
-        let Confirmations { started, last_round, last_success } = &self.confirmations;
+        let Confirmations {
+            started,
+            last_round,
+            last_success,
+        } = &self.confirmations;
         let too_early = started.load(Ordering::SeqCst);
         let mut last_round = last_round.lock().await;
         if let Some((_, result)) = last_round.as_ref().filter(|(round, _)| *round > too_early) {
@@ -80,7 +89,9 @@ impl<M: Member> RaftGroup<M> {
 
     /// Whether a leader has confirmed the keys since this voter started.
     pub(super) fn was_confirmed(&self) -> bool {
-        lock(&self.confirmations.last_success).as_ref().is_some_and(|last| last.revision > 0)
+        lock(&self.confirmations.last_success)
+            .as_ref()
+            .is_some_and(|last| last.revision > 0)
     }
 
     /// Starts a round in the background, unless one is running.
@@ -101,11 +112,21 @@ impl<M: Member> RaftGroup<M> {
             });
         }
         match self.cannot_lead() {
-            None => Ok(Confirmation { leader: self.member.name(), revision: self.ask_quorum().await?, at }),
+            None => Ok(Confirmation {
+                leader: self.member.name(),
+                revision: self.ask_quorum().await?,
+                at,
+            }),
             Some(Answer::Led(Some(leader))) => {
                 let revision = self.ask_leader(&leader).await.ok_or(Answer::Led(None))?;
                 let applied = timeout(ROUND_TIMEOUT, self.shared.replica.reaches(revision)).await;
-                applied.map(|()| Confirmation { leader, revision, at }).map_err(|_behind| Answer::Led(None))
+                applied
+                    .map(|()| Confirmation {
+                        leader,
+                        revision,
+                        at,
+                    })
+                    .map_err(|_behind| Answer::Led(None))
             }
             Some(refusal) => Err(refusal),
         }
@@ -113,7 +134,14 @@ impl<M: Member> RaftGroup<M> {
 
     /// Whether a quorum confirms in time that this voter leads, and it has applied everything that was committed before.
     pub(super) async fn is_up_to_date(&self, time_limit: Duration) -> bool {
-        matches!(timeout(time_limit, self.raft.ensure_linearizable(ReadPolicy::ReadIndex)).await, Ok(Ok(_)))
+        matches!(
+            timeout(
+                time_limit,
+                self.raft.ensure_linearizable(ReadPolicy::ReadIndex)
+            )
+            .await,
+            Ok(Ok(_))
+        )
     }
 
     async fn ask_quorum(self: &Arc<Self>) -> Result<u64, Answer> {
@@ -131,9 +159,16 @@ impl<M: Member> RaftGroup<M> {
     }
 
     async fn ask_leader(&self, leader: &str) -> Option<u64> {
-        let hints = Hints { highest_revision: self.highest_revision(), ..Hints::default() };
+        let hints = Hints {
+            highest_revision: self.highest_revision(),
+            ..Hints::default()
+        };
         let question = hints.after(&Question::Ends(vec![KEYS_TOPIC]));
-        let response = self.member.call(leader, service(self.group), question, LEADER_TIMEOUT).await.ok()?;
+        let response = self
+            .member
+            .call(leader, service(self.group), question, LEADER_TIMEOUT)
+            .await
+            .ok()?;
         match Answer::decode(&response) {
             Ok(Answer::Ends(ends)) => ends.first().map(|next| next.saturating_sub(1)),
             _ => None,

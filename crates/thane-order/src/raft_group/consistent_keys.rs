@@ -42,7 +42,11 @@ pub(super) struct KeysState {
 
 impl History {
     const fn of_term(term: u64) -> Self {
-        if term >= RECOVERED_TERM_MIN { Self::Recovered } else { Self::Original }
+        if term >= RECOVERED_TERM_MIN {
+            Self::Recovered
+        } else {
+            Self::Original
+        }
     }
 }
 
@@ -56,7 +60,10 @@ impl<M: Member> RaftGroup<M> {
     }
 
     pub(super) fn highest_revision(&self) -> u64 {
-        self.keys.reported.load(Ordering::Relaxed).max(self.shared.replica.revision())
+        self.keys
+            .reported
+            .load(Ordering::Relaxed)
+            .max(self.shared.replica.revision())
     }
 
     fn has_epoch(&self, term: u64) -> bool {
@@ -67,7 +74,9 @@ impl<M: Member> RaftGroup<M> {
     /// Returns why this leader does not accept commands for the consistent keys yet. If it has no epoch, starts one.
     pub(super) fn cannot_decide(self: &Arc<Self>) -> Option<Answer> {
         if self.group > 0 {
-            return Some(Answer::Refused("only the first group handles consistent keys".to_owned()));
+            return Some(Answer::Refused(
+                "only the first group handles consistent keys".to_owned(),
+            ));
         }
         let term = self.term();
         if self.has_epoch(term) {
@@ -84,7 +93,9 @@ impl<M: Member> RaftGroup<M> {
     }
 
     async fn begin_epoch(&self, term: u64) {
-        let Ok(_one_at_a_time) = self.keys.begins.try_lock() else { return };
+        let Ok(_one_at_a_time) = self.keys.begins.try_lock() else {
+            return;
+        };
         // The decisions below need every committed command.
         let is_applied = self.is_up_to_date(APPLY_TIMEOUT).await;
         if !is_applied || self.has_epoch(term) {
@@ -99,23 +110,38 @@ impl<M: Member> RaftGroup<M> {
         if (is_used || History::of_term(term) == History::Recovered) && !self.was_confirmed() {
             tokio::time::sleep_until(self.since + REPORTS_DUE).await;
         }
-        let capacity = (!is_used && self.ensure_resizable().await.is_ok()).then_some(DEFAULT_CAPACITY);
+        let capacity =
+            (!is_used && self.ensure_resizable().await.is_ok()).then_some(DEFAULT_CAPACITY);
         self.commit_epoch(term, capacity).await;
     }
 
     /// Returns whether the epoch was committed.
     async fn commit_epoch(&self, term: u64, capacity: Option<usize>) -> bool {
         let time = self.member.clock();
-        let epoch = thane_wire::gossip::digest(&[self.own, term, time].map(u64::to_be_bytes).concat());
+        let epoch =
+            thane_wire::gossip::digest(&[self.own, term, time].map(u64::to_be_bytes).concat());
         // If any revision exists, it is already above the numbers that an operator has reserved.
-        let reserved =
-            if self.shared.replica.revision() > 0 { 0 } else { self.shared.sequencer().reserved() };
-        let floor = epoch_floor(time, self.highest_revision().max(reserved), History::of_term(term));
-        let above = if self.member.has_bug(PlantedBug::FencesFall) { 0 } else { floor };
+        let reserved = if self.shared.replica.revision() > 0 {
+            0
+        } else {
+            self.shared.sequencer().reserved()
+        };
+        let floor = epoch_floor(
+            time,
+            self.highest_revision().max(reserved),
+            History::of_term(term),
+        );
+        let above = if self.member.has_bug(PlantedBug::FencesFall) {
+            0
+        } else {
+            floor
+        };
         let is_committed = match capacity {
             Some(bytes) => {
                 let own = Command::lead_with_capacity(epoch, bytes);
-                self.write(LogCommand::Resize { time, own, above }).await.is_ok()
+                self.write(LogCommand::Resize { time, own, above })
+                    .await
+                    .is_ok()
             }
             None => self.decide(vec![Command::Lead { epoch }], above).await,
         };
@@ -132,7 +158,9 @@ impl<M: Member> RaftGroup<M> {
             Support::Complete => {}
             Support::MissingOn(name) => _ = older.insert(name),
             Support::Unknown => {
-                return Err(Error::unavailable("a voter has not reported its release; try again"));
+                return Err(Error::unavailable(
+                    "a voter has not reported its release; try again",
+                ));
             }
         }
         if older.is_empty() {
@@ -176,17 +204,25 @@ impl<M: Member> RaftGroup<M> {
         if self.commit_epoch(term, Some(bytes)).await {
             Ok(())
         } else {
-            Err(Error::in_doubt("the leader changed before the voters had agreed; try again"))
+            Err(Error::in_doubt(
+                "the leader changed before the voters had agreed; try again",
+            ))
         }
     }
 
     /// Describes a voter that may not support consistent keys, if there is one. The first command requires support from
     /// all voters.
     async fn earlier_voter(&self) -> Option<String> {
-        let hello = VoterRequest::Hello { joins: false, groups: self.setup.groups };
+        let hello = VoterRequest::Hello {
+            joins: false,
+            groups: self.setup.groups,
+        };
         for (disk, name) in self.others(&self.metrics()) {
             match self.network.call(&name, disk, &hello, RPC_TIMEOUT).await {
-                Ok(VoterResponse::Hello { commands: COMMANDS.., .. }) => {}
+                Ok(VoterResponse::Hello {
+                    commands: COMMANDS..,
+                    ..
+                }) => {}
                 Ok(_) => {
                     return Some(format!(
                         "{name} runs a version of thane without locks and consistent keys; upgrade it"
@@ -207,6 +243,13 @@ impl<M: Member> RaftGroup<M> {
     pub(super) async fn decide(&self, commands: Vec<Command>, above: u64) -> bool {
         let own = commands.iter().map(Command::encode).collect();
         let time = self.member.clock();
-        self.write(LogCommand::Decide { time, proposals: Vec::new(), own, above }).await.is_ok()
+        self.write(LogCommand::Decide {
+            time,
+            proposals: Vec::new(),
+            own,
+            above,
+        })
+        .await
+        .is_ok()
     }
 }

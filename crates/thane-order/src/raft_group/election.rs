@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use super::client_write::CommitProgress;
 use super::{
-    DISK_TIMEOUT, ELECTION_TIMEOUT, Metrics, PRE_VOTE_SILENCE, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, TICK,
-    stopped,
+    DISK_TIMEOUT, ELECTION_TIMEOUT, Metrics, PRE_VOTE_SILENCE, REACHABLE_FOR, RPC_TIMEOUT,
+    RaftGroup, TICK, stopped,
 };
 use crate::member::Member;
 use crate::types::{ANY_DISK, LogId, TypeConfig, Vote};
@@ -55,12 +55,17 @@ impl<M: Member> RaftGroup<M> {
                 rests_until = Instant::now() + self.disk.busy_for().min(DISK_TIMEOUT) * 2;
             }
             let silence = self.network.last_contact.leader_silence();
-            if silence <= ELECTION_TIMEOUT || Instant::now() < rests_until || self.is_transferring() {
+            if silence <= ELECTION_TIMEOUT || Instant::now() < rests_until || self.is_transferring()
+            {
                 continue;
             }
             // The check waits for voters that are down, so an ordinary failover skips it.
             let is_outage = silence > 5 * ELECTION_TIMEOUT && self.is_voter(&metrics);
-            if is_outage && self.stops_if_superseded(self.others(&metrics).into_iter().map(|it| it.1)).await {
+            if is_outage
+                && self
+                    .stops_if_superseded(self.others(&metrics).into_iter().map(|it| it.1))
+                    .await
+            {
                 return;
             }
             if !self.may_vote_for(self.log.last()) {
@@ -78,7 +83,11 @@ impl<M: Member> RaftGroup<M> {
 
     /// Logs when this voter gains or loses leadership, and when it loses or regains the quorum.
     fn log_changes(&self, metrics: &Metrics, leads: bool, logged: &mut LoggedState) {
-        let group = if self.group == 0 { String::new() } else { format!(" of group {}", self.group) };
+        let group = if self.group == 0 {
+            String::new()
+        } else {
+            format!(" of group {}", self.group)
+        };
         if std::mem::replace(&mut logged.leads, leads) != leads {
             let term = metrics.current_term;
             let what = if leads { "leads" } else { "no longer leads" };
@@ -87,8 +96,10 @@ impl<M: Member> RaftGroup<M> {
         let (reached, voters) = self.reached(metrics);
         // A follower makes no calls, but receives them from its leader.
         let has_leader = !leads && self.network.last_contact.leader_silence() < REACHABLE_FOR;
-        let is_cut_off =
-            voters > 1 && !has_leader && reached <= voters / 2 && self.since.elapsed() > REACHABLE_FOR;
+        let is_cut_off = voters > 1
+            && !has_leader
+            && reached <= voters / 2
+            && self.since.elapsed() > REACHABLE_FOR;
         if std::mem::replace(&mut logged.is_cut_off, is_cut_off) != is_cut_off {
             if is_cut_off {
                 tracing::warn!(target: "thane::order", kind = "order_no_quorum", "no quorum, so this voter cannot order writes: {reached} of {voters} voters{group} can be reached");
@@ -120,10 +131,16 @@ impl<M: Member> RaftGroup<M> {
     /// Whether this voter grants a pre-vote to a candidate whose log ends here.
     pub(super) async fn would_vote(&self, last: Option<LogId>) -> Result<bool, Error> {
         // Raft's lease does not cover the heartbeats of an earlier release, or a vote that was just granted.
-        if self.network.last_contact.leader_silence() < PRE_VOTE_SILENCE || !self.may_vote_for(last) {
+        if self.network.last_contact.leader_silence() < PRE_VOTE_SILENCE || !self.may_vote_for(last)
+        {
             return Ok(false);
         }
         let request = VoteRequest::new(Vote::new(self.term() + 1, ANY_DISK), last);
-        Ok(self.raft.pre_vote(request).await.map_err(stopped)?.vote_granted)
+        Ok(self
+            .raft
+            .pre_vote(request)
+            .await
+            .map_err(stopped)?
+            .vote_granted)
     }
 }

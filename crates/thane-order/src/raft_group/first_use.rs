@@ -29,7 +29,15 @@ impl<M: Member> RaftGroup<M> {
             }
             // The state machine does this too, but possibly later. Until then, the group's key would look like a
             // predecessor's.
-            if self.member.tell_topics(Request::Keys { group: self.group, keys }).await.is_err() {
+            if self
+                .member
+                .tell_topics(Request::Keys {
+                    group: self.group,
+                    keys,
+                })
+                .await
+                .is_err()
+            {
                 return Lineage::Unknown;
             }
             self.has_shared_keys.store(true, Ordering::Relaxed);
@@ -50,7 +58,9 @@ impl<M: Member> RaftGroup<M> {
                 Lineage::HasPredecessor if self.cannot_lead().is_none() => {
                     return Some(Answer::Refused(SUPERSEDED.to_owned()));
                 }
-                Lineage::Unknown if Instant::now() < deadline => sleep(COMPARISON_CHECK_INTERVAL).await,
+                Lineage::Unknown if Instant::now() < deadline => {
+                    sleep(COMPARISON_CHECK_INTERVAL).await
+                }
                 Lineage::HasPredecessor | Lineage::Unknown => return Some(Answer::Led(None)),
             }
         }

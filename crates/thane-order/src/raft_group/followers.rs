@@ -40,7 +40,9 @@ struct Snapshot {
 impl Snapshot {
     fn part(&mut self, offset: usize, bytes_max: usize) -> Answer {
         self.used = Instant::now();
-        let part = self.bytes.slice(offset..self.bytes.len().min(offset + bytes_max));
+        let part = self
+            .bytes
+            .slice(offset..self.bytes.len().min(offset + bytes_max));
         Answer::Snapshot {
             revision: self.position.revision,
             offset: offset as u64,
@@ -74,7 +76,12 @@ impl<M: Member> RaftGroup<M> {
 
     /// Rejects a member whose release would refuse writes that the voters have applied.
     fn ensure_can_follow(&self, hints: &Hints) -> Result<(), Answer> {
-        if hints.applies_capacity || self.shared.replica.read(ConsistentStore::suits_earlier_releases) {
+        if hints.applies_capacity
+            || self
+                .shared
+                .replica
+                .read(ConsistentStore::suits_earlier_releases)
+        {
             return Ok(());
         }
         Err(Answer::Refused(
@@ -96,7 +103,12 @@ impl<M: Member> RaftGroup<M> {
             let confirmation = self.confirm().await?;
             if !self.can_continue(position) {
                 let answer = if hints.can_share {
-                    Answer::Snapshot { revision: replica.revision(), offset: 0, size: 0, part: Bytes::new() }
+                    Answer::Snapshot {
+                        revision: replica.revision(),
+                        offset: 0,
+                        size: 0,
+                        part: Bytes::new(),
+                    }
                 } else {
                     self.first_part(0).await
                 };
@@ -104,22 +116,34 @@ impl<M: Member> RaftGroup<M> {
             }
         }
         self.confirmed_within(CONFIRMATION_AGE_MAX).await?;
-        let is_idle =
-            timeout(wait.min(WAIT_MAX), replica.reaches(position.revision.saturating_add(1))).await.is_err();
+        let is_idle = timeout(
+            wait.min(WAIT_MAX),
+            replica.reaches(position.revision.saturating_add(1)),
+        )
+        .await
+        .is_err();
         // New commands must not wait for a round trip to the leader.
-        let confirmation = self.confirmed_within(if is_idle { RENEW_AFTER } else { Duration::MAX }).await?;
+        let confirmation = self
+            .confirmed_within(if is_idle { RENEW_AFTER } else { Duration::MAX })
+            .await?;
         if confirmation.age() > RENEW_AFTER {
             self.confirm_soon();
         }
         // If a snapshot has replaced the commands meanwhile, the next poll gets it.
-        let commands = replica.commands_after(position, POLL_BYTES).unwrap_or_default();
+        let commands = replica
+            .commands_after(position, POLL_BYTES)
+            .unwrap_or_default();
         self.ensure_can_follow(hints)?;
-        if commands.last().is_some_and(|last| last.revision < replica.revision()) {
+        if commands
+            .last()
+            .is_some_and(|last| last.revision < replica.revision())
+        {
             replica.extend_retention();
         }
         // An earlier release would refuse a large transaction that the voters have applied, so it loads the result instead.
-        let unreadable =
-            commands.iter().rfind(|decided| !hints.applies_large && Command::is_admitted(&decided.command));
+        let unreadable = commands
+            .iter()
+            .rfind(|decided| !hints.applies_large && Command::is_admitted(&decided.command));
         let answer = match unreadable {
             Some(decided) => self.first_part(decided.revision).await,
             None => Answer::Commands(commands),
@@ -131,9 +155,13 @@ impl<M: Member> RaftGroup<M> {
     pub(super) async fn confirm_for(self: &Arc<Self>, position: Position) -> Result<Bytes, Answer> {
         let confirmation = self.confirm().await?;
         let answer = Answer::Ends(vec![confirmation.revision + 1]);
-        let is_diverged =
-            position != Position::default() && !self.shared.replica.read(|store| store.includes(position));
-        Ok(Assurance { is_diverged, ..confirmation.assurance() }.after(&answer))
+        let is_diverged = position != Position::default()
+            && !self.shared.replica.read(|store| store.includes(position));
+        Ok(Assurance {
+            is_diverged,
+            ..confirmation.assurance()
+        }
+        .after(&answer))
     }
 
     /// Returns a later part of a snapshot. If that snapshot is gone, the download starts over.
@@ -169,7 +197,11 @@ impl<M: Member> RaftGroup<M> {
             (store.position(), store.encode())
         };
         let (position, bytes) = self.member.offload(encode).await;
-        let mut snapshot = Snapshot { position, bytes, used: Instant::now() };
+        let mut snapshot = Snapshot {
+            position,
+            bytes,
+            used: Instant::now(),
+        };
         let part = snapshot.part(0, POLL_BYTES);
         let mut snapshots = lock(&self.snapshots.encoded);
         if snapshots.len() == SNAPSHOTS_MAX {

@@ -34,7 +34,10 @@ impl<M: Member> RaftGroup<M> {
         let members = metrics.membership_config.membership().clone();
         let voters: BTreeSet<DiskId> = members.voter_ids().collect();
         let named = |name: &str| {
-            members.nodes().find(|(id, node)| node.addr == name && voters.contains(id)).map(|(id, _)| *id)
+            members
+                .nodes()
+                .find(|(id, node)| node.addr == name && voters.contains(id))
+                .map(|(id, _)| *id)
         };
         match change {
             Change::Add(name) if named(&name).is_some() => {
@@ -52,12 +55,13 @@ impl<M: Member> RaftGroup<M> {
                     return Err(Error::not_found(format!("{name} is no voter")));
                 }
                 match voter {
-                    Some(_) if voters.len() == 1 => {
-                        Err(Error::conflict(format!("{name} is the only voter; add another one first")))
-                    }
+                    Some(_) if voters.len() == 1 => Err(Error::conflict(format!(
+                        "{name} is the only voter; add another one first"
+                    ))),
                     Some(disk) => {
                         let others = self.others(&metrics);
-                        self.change_voters(|voters| _ = voters.remove(&disk)).await?;
+                        self.change_voters(|voters| _ = voters.remove(&disk))
+                            .await?;
                         if disk == self.own {
                             // The removal is committed either way.
                             _ = timeout(SUCCESSION_TIMEOUT, self.successor_elected(&others)).await;
@@ -69,7 +73,8 @@ impl<M: Member> RaftGroup<M> {
             }
             Change::Resize(bytes) => self.resize(bytes).await,
             Change::Lead(name) => {
-                let disk = named(&name).ok_or_else(|| Error::not_found(format!("{name} is no voter")))?;
+                let disk =
+                    named(&name).ok_or_else(|| Error::not_found(format!("{name} is no voter")))?;
                 if disk == self.own {
                     return Ok(());
                 }
@@ -88,17 +93,30 @@ impl<M: Member> RaftGroup<M> {
             return Ok(false);
         }
         let _changing = self.begin_change().await?;
-        self.in_time(self.raft.change_membership(ChangeMembers::RemoveNodes(learners), false)).await?;
+        self.in_time(
+            self.raft
+                .change_membership(ChangeMembers::RemoveNodes(learners), false),
+        )
+        .await?;
         Ok(true)
     }
 
     /// Waits until one of these voters leads, so that the operator's next command does not run into the election.
     async fn successor_elected(&self, voters: &[(DiskId, String)]) {
         for (_, name) in voters.iter().cycle() {
-            let status =
-                self.member.call(name, service(self.group), Question::Status.encode(), RPC_TIMEOUT).await;
+            let status = self
+                .member
+                .call(
+                    name,
+                    service(self.group),
+                    Question::Status.encode(),
+                    RPC_TIMEOUT,
+                )
+                .await;
             if let Ok(Ok(Answer::Status(status))) = status.as_deref().map(Answer::decode)
-                && status.leader.is_some_and(|leader| voters.iter().any(|(_, name)| *name == leader))
+                && status
+                    .leader
+                    .is_some_and(|leader| voters.iter().any(|(_, name)| *name == leader))
             {
                 return;
             }
@@ -109,7 +127,10 @@ impl<M: Member> RaftGroup<M> {
     /// Invites a member to start as a voter, and returns its disk ID. Retries for a while, because the member may have
     /// just started.
     async fn invite(&self, name: &str, until: Instant) -> Result<DiskId, Error> {
-        let hello = VoterRequest::Hello { joins: true, groups: self.setup.groups };
+        let hello = VoterRequest::Hello {
+            joins: true,
+            groups: self.setup.groups,
+        };
         let tries_until = until.min(Instant::now() + DISK_TIMEOUT);
         loop {
             if let Err(error) = self.member.ensure_may_vote(name).await
@@ -117,23 +138,29 @@ impl<M: Member> RaftGroup<M> {
             {
                 return Err(error);
             }
-            match self.network.call(name, ANY_DISK, &hello, until - Instant::now()).await {
+            match self
+                .network
+                .call(name, ANY_DISK, &hello, until - Instant::now())
+                .await
+            {
                 Ok(VoterResponse::Hello { setup, .. }) if setup.groups != self.setup.groups => {
                     return Err(Error::conflict(format!(
                         "{name} has order_groups={}, but the others have {}",
                         setup.groups, self.setup.groups
                     )));
                 }
-                Ok(VoterResponse::Hello { commands: ..COMMANDS, .. })
-                    if self.shared.replica.revision() > 0 =>
-                {
+                Ok(VoterResponse::Hello {
+                    commands: ..COMMANDS,
+                    ..
+                }) if self.shared.replica.revision() > 0 => {
                     return Err(Error::conflict(format!(
                         "{name} runs a version of thane without locks and consistent keys, which are in use; upgrade it"
                     )));
                 }
-                Ok(VoterResponse::Hello { commands: ..CAPACITIES, .. })
-                    if self.shared.replica.read(ConsistentStore::is_resized) =>
-                {
+                Ok(VoterResponse::Hello {
+                    commands: ..CAPACITIES,
+                    ..
+                }) if self.shared.replica.read(ConsistentStore::is_resized) => {
                     return Err(Error::conflict(format!(
                         "{name} runs a release that does not support the capacity of this cluster's consistent keys; upgrade it"
                     )));
@@ -157,10 +184,17 @@ impl<M: Member> RaftGroup<M> {
     /// Adds a disk as a learner, and waits until it has caught up. As a voter, it would delay commits while it catches
     /// up.
     async fn add_learner(&self, disk: DiskId, name: &str, until: Instant) -> Result<(), Error> {
-        let is_known = |metrics: &Metrics| metrics.membership_config.membership().get_node(&disk).is_some();
+        let is_known = |metrics: &Metrics| {
+            metrics
+                .membership_config
+                .membership()
+                .get_node(&disk)
+                .is_some()
+        };
         if !is_known(&self.metrics()) {
             let _changing = self.begin_change().await?;
-            self.in_time(self.raft.add_learner(disk, BasicNode::new(name), false)).await?;
+            self.in_time(self.raft.add_learner(disk, BasicNode::new(name), false))
+                .await?;
         }
         let mut goal = None;
         let mut begun = Instant::now();
@@ -172,7 +206,10 @@ impl<M: Member> RaftGroup<M> {
                 )));
             }
             let last = metrics.last_log_index.unwrap_or_default();
-            let replicated = metrics.replication.as_ref().and_then(|progress| *progress.get(&disk)?);
+            let replicated = metrics
+                .replication
+                .as_ref()
+                .and_then(|progress| *progress.get(&disk)?);
             let has = replicated.map_or(0, |it| it.index);
             if has >= *goal.get_or_insert(last) && replicated.is_some() {
                 if begun.elapsed() < ROUND {
@@ -199,20 +236,27 @@ impl<M: Member> RaftGroup<M> {
                 Err(Error::unavailable("the leader has no quorum; try again"))
             }
             Ok(_) => Err(Error::unavailable("the leader has changed; try again")),
-            Err(_late) => {
-                Err(Error::unavailable("another change of the voters is still in progress; try again"))
-            }
+            Err(_late) => Err(Error::unavailable(
+                "another change of the voters is still in progress; try again",
+            )),
         }
     }
 
     async fn change_voters(&self, change: impl FnOnce(&mut BTreeSet<DiskId>)) -> Result<(), Error> {
         let _changing = self.begin_change().await?;
         let metrics = self.metrics();
-        let mut voters =
-            metrics.membership_config.membership().get_joint_config().last().cloned().unwrap_or_default();
+        let mut voters = metrics
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .last()
+            .cloned()
+            .unwrap_or_default();
         change(&mut voters);
         if voters.is_empty() {
-            return Err(Error::conflict("the last voter cannot be removed; add another one first"));
+            return Err(Error::conflict(
+                "the last voter cannot be removed; add another one first",
+            ));
         }
         let reached = self.count_reached(&metrics, &voters).await;
         if reached <= voters.len() / 2 {
@@ -223,7 +267,8 @@ impl<M: Member> RaftGroup<M> {
             )));
         }
         let replaced = ChangeMembers::ReplaceAllVoters(voters.clone());
-        self.in_time(self.raft.change_membership(replaced, false)).await?;
+        self.in_time(self.raft.change_membership(replaced, false))
+            .await?;
         // Announce immediately: this voter may fail next, and a voter that missed the change may have no other way to
         // learn of the new voters. `maintain` retries on failure.
         _ = self.announce_voters(&metrics, &voters).await;
@@ -232,18 +277,34 @@ impl<M: Member> RaftGroup<M> {
 
     /// Gossips the names of the voters to all members. All groups have the same voters, so only the first group does
     /// this.
-    async fn announce_voters(&self, metrics: &Metrics, voters: &BTreeSet<DiskId>) -> Result<(), Error> {
+    async fn announce_voters(
+        &self,
+        metrics: &Metrics,
+        voters: &BTreeSet<DiskId>,
+    ) -> Result<(), Error> {
         if self.group > 0 {
             return Ok(());
         }
-        let nodes = metrics.membership_config.membership().nodes().filter(|(id, _)| voters.contains(id));
+        let nodes = metrics
+            .membership_config
+            .membership()
+            .nodes()
+            .filter(|(id, _)| voters.contains(id));
         let mut names: Vec<String> = nodes.map(|(_, node)| node.addr.clone()).collect();
         names.sort_unstable();
-        let card = Card { voters: names, groups: self.setup.groups };
+        let card = Card {
+            voters: names,
+            groups: self.setup.groups,
+        };
         let announced = self.member.tell_topics(Request::Announce(card)).await;
         announced.map_err(|reason| Error::unavailable(reason.unwrap_or_default()))?;
         // An agent that is its own only voter may still join a cluster while it has nothing to lose.
-        let created = self.shared.sequencer().keys().first().map(|(_seed, made)| *made);
+        let created = self
+            .shared
+            .sequencer()
+            .keys()
+            .first()
+            .map(|(_seed, made)| *made);
         if let Some(created) = created.filter(|_| voters.len() > 1 || !self.is_unused()) {
             _ = self.member.tell_topics(Request::Identify(created)).await;
         }
@@ -255,13 +316,23 @@ impl<M: Member> RaftGroup<M> {
         let members = metrics.membership_config.membership();
         let mut answers = JoinSet::new();
         for id in voters.iter().copied().filter(|id| *id != self.own) {
-            let Some(node) = members.get_node(&id) else { continue };
+            let Some(node) = members.get_node(&id) else {
+                continue;
+            };
             let network = self.network.clone();
             let name = node.addr.clone();
-            let alive = VoterRequest::Heartbeat { term: metrics.current_term };
-            answers.spawn(async move { network.call(&name, id, &alive, REACHABLE_FOR).await.is_ok() });
+            let alive = VoterRequest::Heartbeat {
+                term: metrics.current_term,
+            };
+            answers
+                .spawn(async move { network.call(&name, id, &alive, REACHABLE_FOR).await.is_ok() });
         }
-        let answered = answers.join_all().await.into_iter().filter(|it| *it).count();
+        let answered = answers
+            .join_all()
+            .await
+            .into_iter()
+            .filter(|it| *it)
+            .count();
         answered + usize::from(voters.contains(&self.own))
     }
 
@@ -272,11 +343,15 @@ impl<M: Member> RaftGroup<M> {
         match timeout(CHANGE_TIMEOUT, change).await {
             Ok(Ok(_)) => Ok(()),
             // A change of voters takes two entries, and the leader can fail between them.
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => Err(Error::in_doubt(
-                "the leader changed before the voters had agreed; check 'thane voters status', and try again",
-            )),
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
+                Err(Error::in_doubt(
+                    "the leader changed before the voters had agreed; check 'thane voters status', and try again",
+                ))
+            }
             Ok(Err(error)) => Err(Error::in_doubt(error.to_string())),
-            Err(_late) => Err(Error::in_doubt(format!("the voters did not agree within {CHANGE_TIMEOUT:?}"))),
+            Err(_late) => Err(Error::in_doubt(format!(
+                "the voters did not agree within {CHANGE_TIMEOUT:?}"
+            ))),
         }
     }
 
@@ -292,13 +367,17 @@ impl<M: Member> RaftGroup<M> {
         {
             return Ok(());
         }
-        let is_reached =
-            |id: &&DiskId| **id == self.own || self.network.last_contact.is_reached(**id, REACHABLE_FOR);
-        let can_commit =
-            |voters: &&BTreeSet<DiskId>| voters.iter().filter(is_reached).count() > voters.len() / 2;
+        let is_reached = |id: &&DiskId| {
+            **id == self.own || self.network.last_contact.is_reached(**id, REACHABLE_FOR)
+        };
+        let can_commit = |voters: &&BTreeSet<DiskId>| {
+            voters.iter().filter(is_reached).count() > voters.len() / 2
+        };
         match sets.iter().rev().find(can_commit) {
             Some(voters) => {
-                let ended = self.change_voters(|current| current.clone_from(voters)).await;
+                let ended = self
+                    .change_voters(|current| current.clone_from(voters))
+                    .await;
                 ended.map_err(|error| {
                     Error::unavailable(format!(
                         "a change of the voters is half done, and cannot be completed yet: {error}"
@@ -313,18 +392,22 @@ impl<M: Member> RaftGroup<M> {
         let mut logged = String::new();
         let mut rivals = Vec::new();
         loop {
-            tokio::time::sleep(Duration::from_millis(if self.shared.sequencer().keys().is_empty() {
-                50
-            } else {
-                1000
-            }))
+            tokio::time::sleep(Duration::from_millis(
+                if self.shared.sequencer().keys().is_empty() {
+                    50
+                } else {
+                    1000
+                },
+            ))
             .await;
             let metrics = self.metrics();
             if !self.leads(&metrics) {
                 continue;
             }
             let members = metrics.membership_config.membership();
-            self.network.last_contact.retain_followers(|disk| members.get_node(&disk).is_some());
+            self.network
+                .last_contact
+                .retain_followers(|disk| members.get_node(&disk).is_some());
             if self.group == 0 && self.yields_to_other_voters(&metrics, &mut rivals).await {
                 return;
             }
@@ -341,17 +424,28 @@ impl<M: Member> RaftGroup<M> {
         if self.shared.sequencer().keys().is_empty() {
             let seed = self.member.host().random()?;
             // If this fails, the next round retries.
-            _ = self.write(LogCommand::Key { seed, made: self.member.clock() }).await;
+            _ = self
+                .write(LogCommand::Key {
+                    seed,
+                    made: self.member.clock(),
+                })
+                .await;
         }
         let mut unreachable = self.others(metrics);
         unreachable.retain(|(disk, _)| !self.network.last_contact.is_reached(*disk, REACHABLE_FOR));
-        if self.stops_if_superseded(unreachable.iter().map(|(_, name)| name.clone())).await {
+        if self
+            .stops_if_superseded(unreachable.iter().map(|(_, name)| name.clone()))
+            .await
+        {
             return Ok(());
         }
         for (disk, node) in metrics.membership_config.membership().nodes() {
             if self.network.last_contact.follower(*disk).is_reverted {
                 // It fails if the voter has stopped already, or runs an earlier release.
-                _ = self.network.call(&node.addr, *disk, &VoterRequest::Retire, RPC_TIMEOUT).await;
+                _ = self
+                    .network
+                    .call(&node.addr, *disk, &VoterRequest::Retire, RPC_TIMEOUT)
+                    .await;
             }
         }
         let voters = metrics.membership_config.membership().voter_ids().collect();
@@ -366,13 +460,22 @@ impl<M: Member> RaftGroup<M> {
     /// Replaces a voter that has returned with an empty disk: the new disk joins as a learner, and then takes over the
     /// old disk's vote.
     async fn replace_lost_disk(&self, old: DiskId, name: &str) -> Result<(), Error> {
-        let hello = VoterRequest::Hello { joins: true, groups: self.setup.groups };
-        let Ok(VoterResponse::Hello { disk, has_members, .. }) =
-            self.network.call(name, ANY_DISK, &hello, RPC_TIMEOUT).await
+        let hello = VoterRequest::Hello {
+            joins: true,
+            groups: self.setup.groups,
+        };
+        let Ok(VoterResponse::Hello {
+            disk, has_members, ..
+        }) = self.network.call(name, ANY_DISK, &hello, RPC_TIMEOUT).await
         else {
             return Ok(());
         };
-        let learns = self.metrics().membership_config.membership().get_node(&disk).is_some();
+        let learns = self
+            .metrics()
+            .membership_config
+            .membership()
+            .get_node(&disk)
+            .is_some();
         if disk == old && self.network.last_contact.follower(old).is_reverted {
             return Err(Error::unavailable(format!(
                 "{name} was restored from an older copy of its disk, and its release cannot rejoin by itself; upgrade it, or \
@@ -383,8 +486,9 @@ impl<M: Member> RaftGroup<M> {
         if disk == old || has_members && !learns {
             return Ok(());
         }
-        let waits =
-            format!("{name} has lost its Raft log, and will become a voter again once it has caught up");
+        let waits = format!(
+            "{name} has lost its Raft log, and will become a voter again once it has caught up"
+        );
         self.add_learner(disk, name, Instant::now() + ROUND)
             .await
             .map_err(|not_yet| not_yet.with_message(waits))?;

@@ -44,7 +44,9 @@ impl<M: Member> RaftGroup<M> {
         let refused = if proposal.has_commands() == (is_for == IsFor::Keys) {
             self.refuses(&proposal)
         } else {
-            Some(Answer::Refused("consistent keys accept only commands".to_owned()))
+            Some(Answer::Refused(
+                "consistent keys accept only commands".to_owned(),
+            ))
         };
         match refused {
             Some(refused) => back(refused.encode()),
@@ -78,18 +80,34 @@ impl<M: Member> RaftGroup<M> {
     pub(super) fn cannot_lead(&self) -> Option<Answer> {
         if self.with_metrics(|metrics| self.can_commit(metrics)) {
             let is_ready = !self.is_transferring() && !self.shared.sequencer().keys().is_empty();
-            return if is_ready { None } else { Some(Answer::Led(None)) };
+            return if is_ready {
+                None
+            } else {
+                Some(Answer::Led(None))
+            };
         }
         let metrics = self.metrics();
         let (reached, voters) = self.reached(&metrics);
         let has_leader =
             !self.leads(&metrics) && self.network.last_contact.leader_silence() < ELECTION_TIMEOUT;
         let leader = self.leader(&metrics).filter(|_| has_leader);
-        let leader =
-            leader.and_then(|id| Some(metrics.membership_config.membership().get_node(&id)?.addr.clone()));
+        let leader = leader.and_then(|id| {
+            Some(
+                metrics
+                    .membership_config
+                    .membership()
+                    .get_node(&id)?
+                    .addr
+                    .clone(),
+            )
+        });
         // A leader that has removed itself is no longer in the configuration.
         let is_cut_off = !has_leader && reached <= voters / 2 && self.is_voter(&metrics);
-        Some(if is_cut_off { Answer::NoQuorum { reached, voters } } else { Answer::Led(leader) })
+        Some(if is_cut_off {
+            Answer::NoQuorum { reached, voters }
+        } else {
+            Answer::Led(leader)
+        })
     }
 
     fn refuses(self: &Arc<Self>, proposal: &Proposal) -> Option<Answer> {
@@ -109,7 +127,13 @@ impl<M: Member> RaftGroup<M> {
         if log_bytes > LOG_BYTES_FULL && log_bytes - LOG_BYTES_FULL > self.held_bytes_max() {
             return Some(Answer::Busy);
         }
-        self.cannot_lead().or_else(|| if proposal.has_commands() { self.cannot_decide() } else { None })
+        self.cannot_lead().or_else(|| {
+            if proposal.has_commands() {
+                self.cannot_decide()
+            } else {
+                None
+            }
+        })
     }
 
     /// Takes proposals from the queue, and writes them in batches.
@@ -118,7 +142,9 @@ impl<M: Member> RaftGroup<M> {
         let mut next = None;
         let mut batching = Batching::default();
         loop {
-            let Ok(permit) = Arc::clone(&open).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&open).acquire_owned().await else {
+                return;
+            };
             let first = match next.take() {
                 Some(next) => Some(next),
                 None => waiting.recv().await,
@@ -145,7 +171,11 @@ impl<M: Member> RaftGroup<M> {
             let mut write = Box::pin(Arc::clone(&self).propose(together, permit));
             // Under light load, one entry for all members is faster than overlapping entries.
             if batching.waits_for(messages) && timeout(OVERLAP_AFTER, &mut write).await.is_ok() {
-                batching.responded(members, waiting.len() + usize::from(next.is_some()), Instant::now());
+                batching.responded(
+                    members,
+                    waiting.len() + usize::from(next.is_some()),
+                    Instant::now(),
+                );
             } else {
                 tokio::spawn(write);
                 batching.responded(0, 0, Instant::now());
@@ -154,15 +184,21 @@ impl<M: Member> RaftGroup<M> {
     }
 
     async fn propose(self: Arc<Self>, proposals: Vec<Proposal>, _open: OwnedSemaphorePermit) {
-        let keys: Vec<(Sender, u64)> =
-            proposals.iter().map(|proposal| (proposal.sender.clone(), proposal.number)).collect();
+        let keys: Vec<(Sender, u64)> = proposals
+            .iter()
+            .map(|proposal| (proposal.sender.clone(), proposal.number))
+            .collect();
         let command = LogCommand::of_proposals(self.member.clock(), proposals);
         let membership = self.with_metrics(|metrics| Arc::clone(&metrics.membership_config));
-        self.network.last_contact.set_audience(membership, self.shared.replica.read(has_waiters));
+        self.network
+            .last_contact
+            .set_audience(membership, self.shared.replica.read(has_waiters));
         let written = self.write(command).await;
         let asked: Vec<Vec<Respond>> = {
             let mut waiting_callers = self.waiting_callers();
-            keys.iter().map(|key| waiting_callers.remove(key).unwrap_or_default()).collect()
+            keys.iter()
+                .map(|key| waiting_callers.remove(key).unwrap_or_default())
+                .collect()
         };
         match written {
             Ok(outcomes) => {

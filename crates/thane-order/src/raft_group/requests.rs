@@ -53,16 +53,27 @@ impl<M: Member> RaftGroup<M> {
     pub(super) async fn serve_members(self: Arc<Self>) {
         let mut calls = self.member.serve(service(self.group));
         let mut tasks = JoinSet::new();
-        while let Some(IncomingCall { by, role, body, answer }) = calls.recv().await {
+        while let Some(IncomingCall {
+            by,
+            role,
+            body,
+            answer,
+        }) = calls.recv().await
+        {
             while tasks.try_join_next().is_some() {}
             let original = relayed(&body);
             if original.is_some() && !self.is_in_group(&by) {
-                answer(Answer::Refused(format!("{by} is not a voter, and cannot relay requests")).encode());
+                answer(
+                    Answer::Refused(format!("{by} is not a voter, and cannot relay requests"))
+                        .encode(),
+                );
                 continue;
             }
             let request = Hints::split(original.as_ref().unwrap_or(&body));
-            let needed =
-                roles::needed(request.as_ref().ok().map(|(question, _)| question), original.is_some());
+            let needed = roles::needed(
+                request.as_ref().ok().map(|(question, _)| question),
+                original.is_some(),
+            );
             if let Err(denied) = roles::require(&by, role, needed) {
                 answer(Answer::encode_refusal(&denied));
                 continue;
@@ -79,12 +90,13 @@ impl<M: Member> RaftGroup<M> {
             };
             // A reported revision can raise the fencing tokens, so it is dropped unless the caller's role permits
             // locks.
-            let body = if hints.highest_revision > 0 && roles::require(&by, role, Role::Locks).is_err() {
-                hints.highest_revision = 0;
-                hints.after(&question)
-            } else {
-                body
-            };
+            let body =
+                if hints.highest_revision > 0 && roles::require(&by, role, Role::Locks).is_err() {
+                    hints.highest_revision = 0;
+                    hints.after(&question)
+                } else {
+                    body
+                };
             self.note_reported(hints.highest_revision);
             if matches!(question, Question::Follow { .. }) && by == self.member.name() {
                 self.network.last_contact.polled_by_own_replica();
@@ -93,7 +105,10 @@ impl<M: Member> RaftGroup<M> {
                 answer(response.encode());
                 continue;
             }
-            if let Some(leader) = self.relay_target(&question, &hints).filter(|_| original.is_none()) {
+            if let Some(leader) = self
+                .relay_target(&question, &hints)
+                .filter(|_| original.is_none())
+            {
                 tasks.spawn(Box::pin(Arc::clone(&self).relay(
                     leader,
                     body,
@@ -102,12 +117,39 @@ impl<M: Member> RaftGroup<M> {
                 continue;
             }
             match question {
-                Question::Publish { sender, number, is_again, items } => {
-                    self.offer(Proposal { sender, number, is_again, items }, IsFor::Topics, answer);
+                Question::Publish {
+                    sender,
+                    number,
+                    is_again,
+                    items,
+                } => {
+                    self.offer(
+                        Proposal {
+                            sender,
+                            number,
+                            is_again,
+                            items,
+                        },
+                        IsFor::Topics,
+                        answer,
+                    );
                 }
-                Question::Decide { sender, number, is_again, items } => {
-                    let proposal = Proposal { sender, number, is_again, items };
-                    if proposal.commands().any(|command| Command::needs_admission(command)) {
+                Question::Decide {
+                    sender,
+                    number,
+                    is_again,
+                    items,
+                } => {
+                    let proposal = Proposal {
+                        sender,
+                        number,
+                        is_again,
+                        items,
+                    };
+                    if proposal
+                        .commands()
+                        .any(|command| Command::needs_admission(command))
+                    {
                         tasks.spawn(Box::pin(Arc::clone(&self).offer_large(proposal, answer)));
                     } else {
                         self.offer(proposal, IsFor::Keys, answer);
@@ -115,10 +157,19 @@ impl<M: Member> RaftGroup<M> {
                 }
                 question => {
                     let is_write = matches!(question, Question::Change(_));
-                    let answer = if is_write { self.in_doubt_if_dropped(answer) } else { answer };
+                    let answer = if is_write {
+                        self.in_doubt_if_dropped(answer)
+                    } else {
+                        answer
+                    };
                     let raft_group = Arc::clone(&self);
                     tasks.spawn(Box::pin(async move {
-                        answer(raft_group.respond(question, &hints).await.unwrap_or_else(|it| it.encode()));
+                        answer(
+                            raft_group
+                                .respond(question, &hints)
+                                .await
+                                .unwrap_or_else(|it| it.encode()),
+                        );
                     }));
                 }
             }
@@ -127,7 +178,11 @@ impl<M: Member> RaftGroup<M> {
 
     fn is_in_group(&self, name: &str) -> bool {
         self.with_metrics(|metrics| {
-            metrics.membership_config.membership().nodes().any(|(_, node)| node.addr == name)
+            metrics
+                .membership_config
+                .membership()
+                .nodes()
+                .any(|(_, node)| node.addr == name)
         })
     }
 
@@ -135,16 +190,29 @@ impl<M: Member> RaftGroup<M> {
     /// the leader.
     fn relay_target(&self, question: &Question, hints: &Hints) -> Option<String> {
         let unreachable = hints.unreachable.as_ref()?;
-        let needs_leader =
-            matches!(question, Question::Publish { .. } | Question::Decide { .. } | Question::Ends(_));
+        let needs_leader = matches!(
+            question,
+            Question::Publish { .. } | Question::Decide { .. } | Question::Ends(_)
+        );
         match self.cannot_lead() {
-            Some(Answer::Led(Some(leader))) if needs_leader && leader == *unreachable => Some(leader),
+            Some(Answer::Led(Some(leader))) if needs_leader && leader == *unreachable => {
+                Some(leader)
+            }
             _ => None,
         }
     }
 
     async fn relay(self: Arc<Self>, leader: String, question: Bytes, respond: Respond) {
-        match self.member.call(&leader, service(self.group), relay(&question), RELAY_TIMEOUT).await {
+        match self
+            .member
+            .call(
+                &leader,
+                service(self.group),
+                relay(&question),
+                RELAY_TIMEOUT,
+            )
+            .await
+        {
             // A leader on an earlier release rejects the relay envelope. Any other rejection recurs when the member
             // contacts the leader directly.
             Ok(response) if matches!(Answer::decode(&response), Ok(Answer::Refused(_))) => {
@@ -162,9 +230,12 @@ impl<M: Member> RaftGroup<M> {
         Ok(match question {
             Question::Status => Answer::Status(Box::new(self.status().await)).encode(),
             Question::Follow { position, wait_ms } => {
-                self.follow(position, Duration::from_millis(wait_ms), hints).await?
+                self.follow(position, Duration::from_millis(wait_ms), hints)
+                    .await?
             }
-            Question::Snapshot { revision, offset } => self.snapshot_part(revision, offset).await.encode(),
+            Question::Snapshot { revision, offset } => {
+                self.snapshot_part(revision, offset).await.encode()
+            }
             Question::Ends(topics) if topics == [KEYS_TOPIC] => {
                 // Voters do not send a position, so two voters that each believe the other is the leader never wait for
                 // each other.
@@ -189,13 +260,18 @@ impl<M: Member> RaftGroup<M> {
                 match self.change(change).await {
                     Ok(()) => Answer::Done.encode(),
                     // The member repeats the request at the new leader, which continues where this voter has stopped.
-                    Err(error) if error.kind() == ErrorKind::Unavailable && !self.leads(&self.metrics()) => {
+                    Err(error)
+                        if error.kind() == ErrorKind::Unavailable
+                            && !self.leads(&self.metrics()) =>
+                    {
                         return Err(Answer::Led(None));
                     }
                     Err(error) => Answer::encode_refusal(&error),
                 }
             }
-            Question::Publish { .. } | Question::Decide { .. } => unreachable!("proposals are queued"),
+            Question::Publish { .. } | Question::Decide { .. } => {
+                unreachable!("proposals are queued")
+            }
         })
     }
 }

@@ -29,7 +29,11 @@ impl<M: Member> RaftGroup<M> {
             Some(answer) => return Ok(RestoreReply::General(answer)),
             None => {}
         }
-        if let RestoreStep::Commit { above: above @ REVISION_MAX.., .. } = step {
+        if let RestoreStep::Commit {
+            above: above @ REVISION_MAX..,
+            ..
+        } = step
+        {
             return Err(Error::invalid(format!(
                 "revisions cannot continue above {above}: the number must be below {REVISION_MAX}"
             )));
@@ -37,10 +41,19 @@ impl<M: Member> RaftGroup<M> {
         if let RestoreStep::Commit { above, .. } = &mut step {
             *above = restore_floor(self.member.clock(), self.shared.replica.revision(), *above);
         }
-        if matches!(step, RestoreStep::Part { offset: 0, .. }) && !self.all_voters_can_restore().await? {
+        if matches!(step, RestoreStep::Part { offset: 0, .. })
+            && !self.all_voters_can_restore().await?
+        {
             return Ok(RestoreReply::General(Answer::Busy));
         }
-        if self.write(LogCommand::Restore { time: self.member.clock(), step: step.clone() }).await.is_err() {
+        if self
+            .write(LogCommand::Restore {
+                time: self.member.clock(),
+                step: step.clone(),
+            })
+            .await
+            .is_err()
+        {
             return Ok(RestoreReply::General(Answer::Led(None)));
         }
         match step {

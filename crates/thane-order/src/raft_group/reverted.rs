@@ -44,18 +44,24 @@ impl<M: Member> RaftGroup<M> {
             for (disk, name) in self.others(&self.metrics()) {
                 let network = self.network.clone();
                 queries.spawn(async move {
-                    network.call(&name, disk, &VoterRequest::Progress, RPC_TIMEOUT).await
+                    network
+                        .call(&name, disk, &VoterRequest::Progress, RPC_TIMEOUT)
+                        .await
                 });
             }
             let mut last = None;
             for response in queries.join_all().await {
-                if let Ok(VoterResponse::Progress { last: theirs, committed: known }) = response {
+                if let Ok(VoterResponse::Progress {
+                    last: theirs,
+                    committed: known,
+                }) = response
+                {
                     last = last.max(theirs);
                     committed = committed.max(known);
                 }
             }
-            let has_leader =
-                self.network.last_contact.leader_silence() < ELECTION_TIMEOUT || self.leads(&self.metrics());
+            let has_leader = self.network.last_contact.leader_silence() < ELECTION_TIMEOUT
+                || self.leads(&self.metrics());
             if has_leader && self.log.last() >= committed {
                 *lock(&self.floor) = Some(VotingFloor::default());
                 return;
@@ -68,15 +74,23 @@ impl<M: Member> RaftGroup<M> {
     /// Whether a candidate whose log ends here, which may be this voter, is as far as the others have reported.
     pub(super) fn may_vote_for(&self, candidate: Option<LogId>) -> bool {
         let is_early = self.since.elapsed() < UNCOMMITTED_FOR;
-        let is_enough =
-            |floor: VotingFloor| candidate >= floor.committed && (candidate >= floor.last || !is_early);
+        let is_enough = |floor: VotingFloor| {
+            candidate >= floor.committed && (candidate >= floor.last || !is_early)
+        };
         lock(&self.floor).is_some_and(is_enough) || self.member.has_bug(PlantedBug::TrustsItsDisk)
     }
 
     /// Gives up this disk's ID, which takes effect when the groups restart.
     pub(super) async fn retire(&self, leader: &str) -> Result<VoterResponse, Error> {
-        let mark = Write::Set { group: 0, name: REVERTED, value: wire::encode(&self.own).into() };
-        self.disk.write_and_wait(vec![mark]).await.map_err(stopped)?;
+        let mark = Write::Set {
+            group: 0,
+            name: REVERTED,
+            value: wire::encode(&self.own).into(),
+        };
+        self.disk
+            .write_and_wait(vec![mark])
+            .await
+            .map_err(stopped)?;
         self.give_up(format!(
             "its disk was restored from an older copy, and is missing entries that it had acknowledged to {leader}; it \
              will rejoin as a new voter"
@@ -85,7 +99,11 @@ impl<M: Member> RaftGroup<M> {
     }
 
     /// Stops this voter if a leader's request would replace entries that were committed.
-    pub(super) fn ensure_same_history(&self, leader: &str, request: &VoterRequest) -> Result<(), Error> {
+    pub(super) fn ensure_same_history(
+        &self,
+        leader: &str,
+        request: &VoterRequest,
+    ) -> Result<(), Error> {
         if !request.log_ids().any(|log_id| self.log.contradicts(log_id)) {
             return Ok(());
         }

@@ -30,11 +30,15 @@ impl<M: Member> RaftGroup<M> {
                 leases = Leases::default();
                 continue;
             }
-            let mut due = self.shared.replica.read(|store| leases.due(store, Instant::now()));
+            let mut due = self
+                .shared
+                .replica
+                .read(|store| leases.due(store, Instant::now()));
             if self.member.has_bug(PlantedBug::EndsSessionsByClock) {
                 let now = self.member.clock();
                 due = self.shared.replica.read(|store| {
-                    let is_over = |session: &Session| now.saturating_sub(session.since) > session.lease_ms;
+                    let is_over =
+                        |session: &Session| now.saturating_sub(session.since) > session.lease_ms;
                     store
                         .sessions()
                         .filter(|(_, session)| is_over(session))
@@ -43,7 +47,12 @@ impl<M: Member> RaftGroup<M> {
                 });
             }
             if look % LOOKS_FOR_MEMBERS == 0 {
-                due.extend(self.sessions_of_lost_members(&mut leases).await.into_iter().map(Command::End));
+                due.extend(
+                    self.sessions_of_lost_members(&mut leases)
+                        .await
+                        .into_iter()
+                        .map(Command::End),
+                );
             }
             if !due.is_empty() {
                 // If this fails, the next round retries.
@@ -57,12 +66,21 @@ impl<M: Member> RaftGroup<M> {
             let sessions = store
                 .sessions()
                 .filter(|(_, session)| session.checks.iter().any(|check| check == MEMBER_CHECK));
-            sessions.map(|(id, session)| (id, session.member.clone())).collect::<Vec<_>>()
+            sessions
+                .map(|(id, session)| (id, session.member.clone()))
+                .collect::<Vec<_>>()
         });
         // If this process stalls during the lookup, the stall must not count as absence.
         let now = Instant::now();
-        let absent = self.member.lost(bound.iter().map(|(_, member)| member.clone()).collect()).await;
+        let absent = self
+            .member
+            .lost(bound.iter().map(|(_, member)| member.clone()).collect())
+            .await;
         let lost = leases.gone(absent, now);
-        bound.into_iter().filter(|(_, member)| lost.contains(member)).map(|(id, _)| id).collect()
+        bound
+            .into_iter()
+            .filter(|(_, member)| lost.contains(member))
+            .map(|(id, _)| id)
+            .collect()
     }
 }

@@ -29,9 +29,13 @@ impl<M: Member> RaftGroup<M> {
             }
             for (id, name) in self.others(&metrics) {
                 let network = self.network.clone();
-                let hello = VoterRequest::Hello { joins: false, groups: self.setup.groups };
-                probes
-                    .spawn(Box::pin(async move { drop(network.call(&name, id, &hello, PROBED_FOR).await) }));
+                let hello = VoterRequest::Hello {
+                    joins: false,
+                    groups: self.setup.groups,
+                };
+                probes.spawn(Box::pin(async move {
+                    drop(network.call(&name, id, &hello, PROBED_FOR).await)
+                }));
             }
         }
     }
@@ -41,11 +45,21 @@ impl<M: Member> RaftGroup<M> {
         let members = metrics.membership_config.membership();
         let leads = self.leads(&metrics);
         let has_leader = leads || self.network.last_contact.leader_silence() < ELECTION_TIMEOUT;
-        let leader = self.leader(&metrics).filter(|_| has_leader).and_then(|id| members.get_node(&id));
-        let within = if has_leader && !leads { PROBED_FOR } else { REACHABLE_FOR };
+        let leader = self
+            .leader(&metrics)
+            .filter(|_| has_leader)
+            .and_then(|id| members.get_node(&id));
+        let within = if has_leader && !leads {
+            PROBED_FOR
+        } else {
+            REACHABLE_FOR
+        };
         let last = metrics.last_log_index.unwrap_or_default();
         let voter = |(id, node): (&DiskId, &BasicNode)| {
-            let replicated = metrics.replication.as_ref().and_then(|progress| progress.get(id).copied());
+            let replicated = metrics
+                .replication
+                .as_ref()
+                .and_then(|progress| progress.get(id).copied());
             let behind = match replicated {
                 Some(log_id) => Some(last - log_id.map_or(0, |it| it.index).min(last)),
                 None => (*id == self.own).then_some(0),
@@ -55,9 +69,15 @@ impl<M: Member> RaftGroup<M> {
             let is_reached = *id == self.own || self.network.last_contact.is_reached(*id, within);
             // During a change, both configurations need a quorum. A voter that is in only one of them is counted
             // if it is down, but not if it is up, so that the list is no more tolerant than either configuration.
-            let mut memberships = members.get_joint_config().iter().map(|voters| voters.contains(id));
-            let has_vote =
-                if leads && is_reached { memberships.all(|it| it) } else { memberships.any(|it| it) };
+            let mut memberships = members
+                .get_joint_config()
+                .iter()
+                .map(|voters| voters.contains(id));
+            let has_vote = if leads && is_reached {
+                memberships.all(|it| it)
+            } else {
+                memberships.any(|it| it)
+            };
             Voter {
                 name: node.addr.clone(),
                 has_vote,

@@ -23,7 +23,10 @@ impl<M: Member> RaftGroup<M> {
     pub(super) async fn stops_if_superseded(&self, voters: impl Iterator<Item = String>) -> bool {
         let statuses = self.statuses(voters).await;
         let own = self.metrics().current_term;
-        let Some((name, _)) = statuses.iter().find(|(_, status)| is_superseded(own, status.term)) else {
+        let Some((name, _)) = statuses
+            .iter()
+            .find(|(_, status)| is_superseded(own, status.term))
+        else {
             return false;
         };
         self.give_up(format!(
@@ -40,11 +43,17 @@ impl<M: Member> RaftGroup<M> {
     /// Both leaders would otherwise keep announcing their own voters, and members would split their writes between two logs.
     /// In a tie, neither side stops, because nothing shows which of them is the newcomer. `reported` has the other voters
     /// that were last logged.
-    pub(super) async fn yields_to_other_voters(&self, metrics: &Metrics, reported: &mut Vec<String>) -> bool {
+    pub(super) async fn yields_to_other_voters(
+        &self,
+        metrics: &Metrics,
+        reported: &mut Vec<String>,
+    ) -> bool {
         let nodes = || metrics.membership_config.membership().nodes();
         let is_ours = |name: &String| nodes().any(|(_, node)| node.addr == *name);
         let card = match self.member.tell_topics(Request::Routes(Vec::new())).await {
-            Ok(Reply::Routes { card: Some(card), .. }) if !card.voters.iter().any(is_ours) => card,
+            Ok(Reply::Routes {
+                card: Some(card), ..
+            }) if !card.voters.iter().any(is_ours) => card,
             _ => return false,
         };
         let is_rival = |(_, theirs): &(String, Box<VoterStatus>)| {
@@ -52,7 +61,11 @@ impl<M: Member> RaftGroup<M> {
                 && !theirs.voters.iter().any(|voter| is_ours(&voter.name))
                 && !is_superseded(theirs.term, metrics.current_term)
         };
-        let Some((_, rival)) = self.statuses(card.voters.iter().cloned()).await.into_iter().find(is_rival)
+        let Some((_, rival)) = self
+            .statuses(card.voters.iter().cloned())
+            .await
+            .into_iter()
+            .find(is_rival)
         else {
             return false;
         };
@@ -74,15 +87,26 @@ impl<M: Member> RaftGroup<M> {
     }
 
     /// The status of each of these voters that responds.
-    async fn statuses(&self, voters: impl Iterator<Item = String>) -> Vec<(String, Box<VoterStatus>)> {
+    async fn statuses(
+        &self,
+        voters: impl Iterator<Item = String>,
+    ) -> Vec<(String, Box<VoterStatus>)> {
         let mut statuses = JoinSet::new();
         for name in voters {
             let member = self.member.clone();
             let group = self.group;
             statuses.spawn(Box::pin(async move {
-                let response =
-                    member.call(&name, service(group), Question::Status.encode(), RPC_TIMEOUT).await;
-                let Ok(Answer::Status(status)) = Answer::decode(&response.ok()?) else { return None };
+                let response = member
+                    .call(
+                        &name,
+                        service(group),
+                        Question::Status.encode(),
+                        RPC_TIMEOUT,
+                    )
+                    .await;
+                let Ok(Answer::Status(status)) = Answer::decode(&response.ok()?) else {
+                    return None;
+                };
                 Some((name, status))
             }));
         }

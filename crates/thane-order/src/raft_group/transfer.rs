@@ -27,21 +27,35 @@ const FASTER_BY: u32 = 4;
 const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
 
 impl<M: Member> RaftGroup<M> {
-    pub(super) async fn transfer_leadership(&self, successor: DiskId, name: &str) -> Result<(), Error> {
-        let heartbeat = VoterRequest::Heartbeat { term: self.metrics().current_term };
+    pub(super) async fn transfer_leadership(
+        &self,
+        successor: DiskId,
+        name: &str,
+    ) -> Result<(), Error> {
+        let heartbeat = VoterRequest::Heartbeat {
+            term: self.metrics().current_term,
+        };
         if !self.agrees(name, successor, &heartbeat).await {
             return Err(Error::in_doubt(format!("{name} does not respond")));
         }
         if self.shared.replica.revision() > 0 {
             // Without a confirmation, a successor that has just restarted would pause writes to wait for reports.
-            let hints = Hints { replica: Some(Position::default()), ..Hints::default() };
+            let hints = Hints {
+                replica: Some(Position::default()),
+                ..Hints::default()
+            };
             let confirm = hints.after(&Question::Ends(vec![KEYS_TOPIC]));
-            _ = self.member.call(name, service(self.group), confirm, RPC_TIMEOUT).await;
+            _ = self
+                .member
+                .call(name, service(self.group), confirm, RPC_TIMEOUT)
+                .await;
         }
         *lock(&self.successor) = Some(successor);
         wait_until(RPC_TIMEOUT, || self.has_replicated_everything(successor)).await;
         if self.agrees(name, successor, &VoterRequest::Campaign).await
-            || self.agrees(name, successor, &VoterRequest::TimeoutNow).await
+            || self
+                .agrees(name, successor, &VoterRequest::TimeoutNow)
+                .await
         {
             wait_until(5 * ELECTION_TIMEOUT, || self.other_leader().is_some()).await;
         }
@@ -49,14 +63,18 @@ impl<M: Member> RaftGroup<M> {
         if self.other_leader() == Some(successor) {
             Ok(())
         } else {
-            Err(Error::unavailable(format!("{name} was not elected; try again")))
+            Err(Error::unavailable(format!(
+                "{name} was not elected; try again"
+            )))
         }
     }
 
     /// Whether every accepted write has its response, and the successor has the whole log.
     fn has_replicated_everything(&self, successor: DiskId) -> bool {
         let metrics = self.metrics();
-        let replicated = metrics.replication.and_then(|progress| *progress.get(&successor)?);
+        let replicated = metrics
+            .replication
+            .and_then(|progress| *progress.get(&successor)?);
         replicated == self.log.last()
             && Arc::strong_count(&self.pending_writes) == 1
             && self.waiting_callers().is_empty()
@@ -73,12 +91,19 @@ impl<M: Member> RaftGroup<M> {
     /// Campaigns at the request of the leader.
     pub(super) async fn take_over(&self, by: &str) -> Result<VoterResponse, Error> {
         let metrics = self.metrics();
-        let leader = metrics.membership_config.membership().get_node(&metrics.vote.leader_id.node_id);
+        let leader = metrics
+            .membership_config
+            .membership()
+            .get_node(&metrics.vote.leader_id.node_id);
         if !metrics.vote.committed {
             self.raft.trigger().elect(false).await.map_err(stopped)?;
         } else if leader.is_some_and(|leader| leader.addr == by) {
             let request = TransferLeaderRequest::new(metrics.vote, self.own, None);
-            self.raft.handle_transfer_leader(request).await.map_err(stopped)?.map_err(stopped)?;
+            self.raft
+                .handle_transfer_leader(request)
+                .await
+                .map_err(stopped)?
+                .map_err(stopped)?;
         }
         Ok(VoterResponse::Yes)
     }
@@ -88,7 +113,11 @@ impl<M: Member> RaftGroup<M> {
         let vote = self.with_metrics(|metrics| metrics.vote);
         if vote.leader_id.term == term {
             let request = TransferLeaderRequest::new(vote, ANY_DISK, None);
-            self.raft.handle_transfer_leader(request).await.map_err(stopped)?.map_err(stopped)?;
+            self.raft
+                .handle_transfer_leader(request)
+                .await
+                .map_err(stopped)?
+                .map_err(stopped)?;
         }
         Ok(VoterResponse::Yes)
     }
@@ -113,7 +142,11 @@ impl<M: Member> RaftGroup<M> {
             }
         }
         let is_majority = faster.len() > voters / 2;
-        faster.into_iter().min().filter(|_| is_majority).map(|(_, name)| name)
+        faster
+            .into_iter()
+            .min()
+            .filter(|_| is_majority)
+            .map(|(_, name)| name)
     }
 
     pub(super) async fn hand_over_to_faster(self: Arc<Self>, name: String) {
@@ -128,7 +161,8 @@ impl<M: Member> RaftGroup<M> {
     }
 
     fn other_leader(&self) -> Option<DiskId> {
-        self.with_metrics(|metrics| self.leader(metrics)).filter(|id| *id != self.own)
+        self.with_metrics(|metrics| self.leader(metrics))
+            .filter(|id| *id != self.own)
     }
 }
 

@@ -38,13 +38,18 @@ pub(super) struct Admission(Mutex<Option<Instant>>);
 
 impl<M: Member> RaftGroup<M> {
     pub(super) async fn support_for(&self, version: u32) -> Support {
-        let hello = VoterRequest::Hello { joins: false, groups: self.setup.groups };
+        let hello = VoterRequest::Hello {
+            joins: false,
+            groups: self.setup.groups,
+        };
         let mut support = Support::Complete;
         for (disk, name) in self.others(&self.metrics()) {
             match self.network.call(&name, disk, &hello, HELLO_TIMEOUT).await {
                 Ok(VoterResponse::Hello { commands, .. }) if commands >= version => {}
                 Ok(VoterResponse::Hello { .. }) => return Support::MissingOn(name),
-                _ if self.network.last_contact.is_reached(disk, HELLO_TIMEOUT) => support = Support::Unknown,
+                _ if self.network.last_contact.is_reached(disk, HELLO_TIMEOUT) => {
+                    support = Support::Unknown
+                }
                 _ => {}
             }
         }

@@ -36,11 +36,19 @@ impl Pair {
         let operator = OperatorKey::generate().unwrap();
         let start = async |name: &str, identity: Option<(Mode, Role)>| {
             let own = directory.join(name);
-            let builder = Node::builder().name(name).bind("127.0.0.1:0").topics(true).typed_errors(true);
+            let builder = Node::builder()
+                .name(name)
+                .bind("127.0.0.1:0")
+                .topics(true)
+                .typed_errors(true);
             let mut builder = builder.own_thread().storage(DataDir::open(&own).unwrap());
             if let Some((mode, role)) = identity {
-                let token = operator.join_token(&Grant::new(name, role).unwrap(), SystemTime::now()).unwrap();
-                builder = builder.operator_keys([operator.public_key()]).identity(mode, own.join("identity"));
+                let token = operator
+                    .join_token(&Grant::new(name, role).unwrap(), SystemTime::now())
+                    .unwrap();
+                builder = builder
+                    .operator_keys([operator.public_key()])
+                    .identity(mode, own.join("identity"));
                 builder = builder.join_token(token);
             }
             let node = builder.start().await.unwrap();
@@ -55,13 +63,28 @@ impl Pair {
             assert!(Instant::now() < until, "the voter does not lead");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        voter.consistent_kv().await.unwrap().put("secret", "sesame").await.unwrap();
-        Self { voter, member, _orders: [first, second], directory }
+        voter
+            .consistent_kv()
+            .await
+            .unwrap()
+            .put("secret", "sesame")
+            .await
+            .unwrap();
+        Self {
+            voter,
+            member,
+            _orders: [first, second],
+            directory,
+        }
     }
 
     /// Returns whether the voter refuses a request because of the member's role.
     async fn refuses(&self, request: impl Into<Bytes>) -> bool {
-        let response = self.member.call("voter", service(0), request, TIMEOUT).await.unwrap();
+        let response = self
+            .member
+            .call("voter", service(0), request, TIMEOUT)
+            .await
+            .unwrap();
         matches!(Answer::decode(&response), Ok(Answer::Refused(reason)) if reason.contains("requires the role"))
     }
 }
@@ -74,18 +97,44 @@ impl Drop for Pair {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consistent_keys_need_the_role_locks() {
-    for (role, is_refused) in [(None, false), (Some(Role::Locks), false), (Some(Role::Member), true)] {
+    for (role, is_refused) in [
+        (None, false),
+        (Some(Role::Locks), false),
+        (Some(Role::Member), true),
+    ] {
         let pair = Pair::start("keys", role).await;
-        let sender = thane::topics::Sender { member: "member".into(), life: 1 };
+        let sender = thane::topics::Sender {
+            member: "member".into(),
+            life: 1,
+        };
         for question in [
-            Question::Follow { position: Position::default(), wait_ms: 0 },
-            Question::Snapshot { revision: 0, offset: 0 },
+            Question::Follow {
+                position: Position::default(),
+                wait_ms: 0,
+            },
+            Question::Snapshot {
+                revision: 0,
+                offset: 0,
+            },
             Question::Ends(vec![7, KEYS_TOPIC]),
-            Question::Decide { sender, number: 1, is_again: false, items: Vec::new() },
+            Question::Decide {
+                sender,
+                number: 1,
+                is_again: false,
+                items: Vec::new(),
+            },
         ] {
-            assert_eq!(pair.refuses(question.encode()).await, is_refused, "{role:?}: {question:?}");
+            assert_eq!(
+                pair.refuses(question.encode()).await,
+                is_refused,
+                "{role:?}: {question:?}"
+            );
         }
-        let restore = wire::encode(&RestoreStep::Part { id: 1, offset: 0, bytes: Bytes::new() });
+        let restore = wire::encode(&RestoreStep::Part {
+            id: 1,
+            offset: 0,
+            bytes: Bytes::new(),
+        });
         assert_eq!(pair.refuses(restore).await, is_refused, "{role:?}");
         if !is_refused {
             let kv = pair.member.consistent_kv().await.unwrap();
@@ -93,8 +142,19 @@ async fn consistent_keys_need_the_role_locks() {
             kv.put("secret", "changed").await.unwrap();
         }
         // Every role may publish to an ordered topic.
-        pair.member.create_topic("ledger", [("order", "total")]).await.unwrap();
-        assert_eq!(pair.member.topic("ledger").publish("one").await.unwrap().first, 1);
+        pair.member
+            .create_topic("ledger", [("order", "total")])
+            .await
+            .unwrap();
+        assert_eq!(
+            pair.member
+                .topic("ledger")
+                .publish("one")
+                .await
+                .unwrap()
+                .first,
+            1
+        );
     }
 }
 
@@ -105,22 +165,50 @@ async fn a_member_cannot_move_the_fencing_tokens() {
         let pair = Pair::start("fences", role).await;
         assert!(
             !pair
-                .refuses(Hints { highest_revision: CLAIMED, ..Hints::default() }.after(&Question::Status))
+                .refuses(
+                    Hints {
+                        highest_revision: CLAIMED,
+                        ..Hints::default()
+                    }
+                    .after(&Question::Status)
+                )
                 .await
         );
-        let written = pair.voter.consistent_kv().await.unwrap().put("key", "value").await.unwrap();
+        let written = pair
+            .voter
+            .consistent_kv()
+            .await
+            .unwrap()
+            .put("key", "value")
+            .await
+            .unwrap();
         assert_eq!(written.modified > CLAIMED, moves, "{role:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_role_voter_can_change_the_voters_or_become_one() {
-    for (role, is_refused) in [(None, false), (Some(Role::Voter), false), (Some(Role::Locks), true)] {
+    for (role, is_refused) in [
+        (None, false),
+        (Some(Role::Voter), false),
+        (Some(Role::Locks), true),
+    ] {
         let pair = Pair::start("voters", role).await;
-        let invitation = VoterRequest::Hello { joins: true, groups: 1 }.encode(ANY_DISK);
-        let response = pair.member.call("voter", network::service(0), invitation, TIMEOUT).await.unwrap();
+        let invitation = VoterRequest::Hello {
+            joins: true,
+            groups: 1,
+        }
+        .encode(ANY_DISK);
+        let response = pair
+            .member
+            .call("voter", network::service(0), invitation, TIMEOUT)
+            .await
+            .unwrap();
         assert_eq!(
-            matches!(VoterResponse::decode(&response), Ok(VoterResponse::Failed(_))),
+            matches!(
+                VoterResponse::decode(&response),
+                Ok(VoterResponse::Failed(_))
+            ),
             is_refused,
             "{role:?}"
         );
@@ -128,10 +216,16 @@ async fn only_the_role_voter_can_change_the_voters_or_become_one() {
         let add = Question::Change(Change::Add("member".to_owned()));
         assert_eq!(pair.refuses(add.encode()).await, is_refused, "{role:?}");
         if is_refused {
-            let error = pair.voter.ask_authority(0, &add).await.unwrap_err().to_string();
+            let error = pair
+                .voter
+                .ask_authority(0, &add)
+                .await
+                .unwrap_err()
+                .to_string();
             assert!(error.contains("member has the role locks"), "{error}");
         }
-        let Ok(Answer::Status(status)) = pair.voter.ask_authority(0, &Question::Status).await else {
+        let Ok(Answer::Status(status)) = pair.voter.ask_authority(0, &Question::Status).await
+        else {
             panic!()
         };
         assert_eq!(
@@ -148,7 +242,10 @@ async fn a_member_that_poses_as_a_voter_is_never_asked() {
         for service in [service(0), network::service(3)] {
             let mut calls = pair.member.answer_calls(service);
             tokio::spawn(async move { calls.next().await.unwrap().answer(Answer::Done.encode()) });
-            let response = pair.voter.call("member", service, Question::Status.encode(), TIMEOUT).await;
+            let response = pair
+                .voter
+                .call("member", service, Question::Status.encode(), TIMEOUT)
+                .await;
             assert_eq!(response.is_ok(), is_asked, "{role:?}: {response:?}");
         }
     }

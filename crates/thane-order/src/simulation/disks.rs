@@ -43,7 +43,13 @@ pub(super) struct Writer {
 
 impl SimDisk {
     pub(super) fn new(content: Content, bug: Bug) -> Self {
-        Self { state: Arc::new(Mutex::new(State { content, ..State::default() })), bug }
+        Self {
+            state: Arc::new(Mutex::new(State {
+                content,
+                ..State::default()
+            })),
+            bug,
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -69,7 +75,12 @@ impl SimDisk {
     /// The size of each set of voters according to this disk. Joint consensus has two sets.
     pub(super) fn voter_sets(&self) -> Vec<usize> {
         let state = self.state();
-        let entries = state.content.log.values().rev().filter_map(|bytes| decode::<Entry>(bytes).ok());
+        let entries = state
+            .content
+            .log
+            .values()
+            .rev()
+            .filter_map(|bytes| decode::<Entry>(bytes).ok());
         let changed = entries.into_iter().find_map(|entry| match entry.payload {
             EntryPayload::Membership(members) => Some(members),
             _ => None,
@@ -77,7 +88,13 @@ impl SimDisk {
         let members = changed.or_else(|| {
             // A snapshot begins with its metadata.
             let snapshot = state.content.state.get(&(0, SNAPSHOT.to_owned()))?;
-            Some(decode::<SnapshotMeta>(snapshot).ok()?.last_membership.membership().clone())
+            Some(
+                decode::<SnapshotMeta>(snapshot)
+                    .ok()?
+                    .last_membership
+                    .membership()
+                    .clone(),
+            )
         });
         members
             .iter()
@@ -91,18 +108,31 @@ impl SimDisk {
     }
 
     pub(super) fn has_message(&self, text: &str) -> bool {
-        let contains = |entry: &bytes::Bytes| entry.windows(text.len()).any(|part| part == text.as_bytes());
+        let contains = |entry: &bytes::Bytes| {
+            entry
+                .windows(text.len())
+                .any(|part| part == text.as_bytes())
+        };
         self.state().content.log.values().any(contains)
     }
 
     /// Purges the log without writing the snapshot, as a crash of an earlier version could.
     pub(super) fn lose_state(&self) {
         let mut state = self.state();
-        let last = state.content.log.values().next_back().and_then(|bytes| decode::<Entry>(bytes).ok());
+        let last = state
+            .content
+            .log
+            .values()
+            .next_back()
+            .and_then(|bytes| decode::<Entry>(bytes).ok());
         let value = encode(&last.map(|it| it.log_id));
         state.content.log.clear();
         state.content.state.remove(&(0, SNAPSHOT.to_owned()));
-        state.content.apply(&Write::Set { group: 0, name: PURGED, value });
+        state.content.apply(&Write::Set {
+            group: 0,
+            name: PURGED,
+            value,
+        });
     }
 
     /// Returns a copy of the disk's contents.
@@ -134,7 +164,13 @@ impl SimDisk {
         state.life = life;
         state.fuse = None;
         state.unflushed.clear();
-        (state.content.clone(), Writer { disk: self.clone(), life })
+        (
+            state.content.clone(),
+            Writer {
+                disk: self.clone(),
+                life,
+            },
+        )
     }
 
     pub(super) fn delay(&self, mut rng: SimRng) -> impl FnMut() -> Duration + Send + 'static {
@@ -166,7 +202,11 @@ impl Store for Writer {
             }
         }
         let unflushed = std::mem::take(&mut state.unflushed);
-        let writes = if unflushed.is_empty() { writes } else { &unflushed };
+        let writes = if unflushed.is_empty() {
+            writes
+        } else {
+            &unflushed
+        };
         for write in writes {
             state.content.apply(write);
         }

@@ -38,12 +38,18 @@ async fn commit_at_b(world: &Arc<World>, publisher: &Publisher) -> Vec<String> {
     }
     sleep(PEACE).await;
     let delivered = world.delivered();
-    assert!(delivered["c"].iter().any(|it| it.text == "appended"), "b did not commit the proposal");
+    assert!(
+        delivered["c"].iter().any(|it| it.text == "appended"),
+        "b did not commit the proposal"
+    );
     one_order(&publisher.wanted, &delivered)
 }
 
 fn assert_is_caught(findings: &[String]) {
-    assert_eq!(findings, ["\"appended\" was delivered, but never published"]);
+    assert_eq!(
+        findings,
+        ["\"appended\" was delivered, but never published"]
+    );
 }
 
 #[test]
@@ -53,7 +59,11 @@ fn a_write_stays_in_doubt_when_the_deposed_leader_rejects_the_retries() {
         for name in ["c", "d", "e"] {
             world.crash(name);
         }
-        assert!(!publisher.publish(vec![("appended".to_owned(), authority)]).await);
+        assert!(
+            !publisher
+                .publish(vec![("appended".to_owned(), authority)])
+                .await
+        );
         commit_at_b(&world, &publisher).await
     };
     for authority in [Authority::Required, Authority::Preferred] {
@@ -80,12 +90,16 @@ fn a_write_is_in_doubt_when_the_disk_of_the_leader_fails_after_the_append() {
             assert!(!world.serves("a", service(0)));
             world.crash("a");
         };
-        let (is_acknowledged, ()) =
-            tokio::join!(publisher.publish(vec![("appended".to_owned(), Authority::Required)]), fail);
+        let (is_acknowledged, ()) = tokio::join!(
+            publisher.publish(vec![("appended".to_owned(), Authority::Required)]),
+            fail
+        );
         assert!(!is_acknowledged);
         sleep(PEACE).await;
         commit_at_b(&world, &publisher).await
     };
     assert_eq!(in_virtual_time(findings(Bug::None)), [""; 0]);
-    assert_is_caught(&in_virtual_time(findings(Bug::InVoters(PlantedBug::RejectsAppended))));
+    assert_is_caught(&in_virtual_time(findings(Bug::InVoters(
+        PlantedBug::RejectsAppended,
+    ))));
 }

@@ -33,10 +33,17 @@ fn a_member_leaves_a_useless_voter_before_a_lease_suffers() {
             world.cut(&[voter], &VOTERS);
             world.cut(&VOTERS, &[voter]);
         }),
-        ("cut from the members", |world, voter| world.cut(&NON_VOTERS, &[voter])),
-        ("unable to respond to the members", |world, voter| world.cut(&[voter], &NON_VOTERS)),
+        ("cut from the members", |world, voter| {
+            world.cut(&NON_VOTERS, &[voter])
+        }),
+        ("unable to respond to the members", |world, voter| {
+            world.cut(&[voter], &NON_VOTERS)
+        }),
     ];
-    for ((what, fault), voter) in faults.into_iter().flat_map(|fault| VOTERS.map(|voter| (fault, voter))) {
+    for ((what, fault), voter) in faults
+        .into_iter()
+        .flat_map(|fault| VOTERS.map(|voter| (fault, voter)))
+    {
         in_virtual_time(async {
             let (world, _) = three_voters(Bug::None).await;
             let [mut x, mut y] = NON_VOTERS.map(|home| Client::new(&world, home, home));
@@ -59,7 +66,10 @@ fn a_view_is_stale_without_a_quorum_and_loading_after_a_restart() {
         round_trip(&mut client, 1).await;
         let (leader, _) = leader(&world).await.expect("there is a leader");
         let followers = VOTERS.into_iter().filter(|name| *name != leader);
-        followers.clone().chain(["y"]).for_each(|name| world.crash(name));
+        followers
+            .clone()
+            .chain(["y"])
+            .for_each(|name| world.crash(name));
         world.start("y");
         sleep(Duration::from_secs(6)).await;
         for member in [&*leader, "x"] {
@@ -70,7 +80,14 @@ fn a_view_is_stale_without_a_quorum_and_loading_after_a_restart() {
             );
             assert_eq!(view.leader(), None);
         }
-        assert_eq!(world.views.get("y").expect("the process is running").freshness(), Freshness::Loading);
+        assert_eq!(
+            world
+                .views
+                .get("y")
+                .expect("the process is running")
+                .freshness(),
+            Freshness::Loading
+        );
         assert_eq!(client.read().await, None);
         followers.for_each(|name| world.start(name));
         sleep(Duration::from_secs(5)).await;
@@ -113,23 +130,43 @@ fn fencing_tokens_rise_and_views_follow_after_a_restore() {
         round_trip(&mut client, 1).await;
         let backups = VOTERS.map(|name| (name, world.disk(name).backup()));
         restart_voters(&world, |voter| world.set_clock(voter, clock_error)).await;
-        fences.push(fence(&world, "a", "second").await.expect("the lock is free"));
+        fences.push(
+            fence(&world, "a", "second")
+                .await
+                .expect("the lock is free"),
+        );
         round_trip(&mut client, 2).await;
         restart_voters(&world, |voter| {
             world.set_clock(voter, Duration::ZERO);
-            let (_, backup) = backups.iter().find(|(name, _)| *name == voter).expect("each has a backup");
+            let (_, backup) = backups
+                .iter()
+                .find(|(name, _)| *name == voter)
+                .expect("each has a backup");
             world.disk(voter).restore(backup.clone());
         })
         .await;
         // On a restored voter, which has not seen the higher tokens itself.
         fences.push(fence(&world, "a", "third").await.expect("the lock is free"));
-        assert_eq!(client.read().await, Some(Some(1)), "the member must drop the lost write");
+        assert_eq!(
+            client.read().await,
+            Some(Some(1)),
+            "the member must drop the lost write"
+        );
         fences
     };
     for clock_error in [Duration::ZERO, Duration::from_secs(3600)] {
         let rising = in_virtual_time(fences(Bug::None, clock_error));
-        assert!(rising.is_sorted_by(|a, b| a < b), "{rising:?} with a clock {clock_error:?} ahead");
+        assert!(
+            rising.is_sorted_by(|a, b| a < b),
+            "{rising:?} with a clock {clock_error:?} ahead"
+        );
     }
-    let falling = in_virtual_time(fences(Bug::InVoters(PlantedBug::FencesFall), Duration::ZERO));
-    assert!(!falling.is_sorted_by(|a, b| a < b), "the planted bug was not caught: {falling:?}");
+    let falling = in_virtual_time(fences(
+        Bug::InVoters(PlantedBug::FencesFall),
+        Duration::ZERO,
+    ));
+    assert!(
+        !falling.is_sorted_by(|a, b| a < b),
+        "the planted bug was not caught: {falling:?}"
+    );
 }

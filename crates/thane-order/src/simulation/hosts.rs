@@ -172,7 +172,8 @@ impl World {
     }
 
     pub(super) fn serves(&self, name: &str, service: u8) -> bool {
-        self.service(name, service).is_some_and(|calls| !calls.is_closed())
+        self.service(name, service)
+            .is_some_and(|calls| !calls.is_closed())
     }
 
     pub(super) fn problems(&self) -> BTreeSet<String> {
@@ -219,16 +220,20 @@ impl World {
 
     /// Drops everything that `senders` send to `receivers`.
     pub(super) fn cut(&self, senders: &[&str], receivers: &[&str]) {
-        let pairs = senders
-            .iter()
-            .flat_map(|from| receivers.iter().map(move |to| ((*from).to_owned(), (*to).to_owned())));
+        let pairs = senders.iter().flat_map(|from| {
+            receivers
+                .iter()
+                .map(move |to| ((*from).to_owned(), (*to).to_owned()))
+        });
         self.state().cuts.extend(pairs);
     }
 
     /// Drops the connections that `callers` open to a member.
     pub(super) fn firewall(&self, callers: &[&str], name: &str) {
         let others = callers.iter().filter(|caller| **caller != name);
-        self.state().firewalled.extend(others.map(|caller| ((*caller).to_owned(), name.to_owned())));
+        self.state()
+            .firewalled
+            .extend(others.map(|caller| ((*caller).to_owned(), name.to_owned())));
     }
 
     /// Sets how far a member's clock is ahead.
@@ -246,18 +251,25 @@ impl World {
 
     /// The voters, as gossip has announced them.
     pub(super) fn voters(&self) -> Vec<String> {
-        self.state().card.as_ref().map(|card| card.voters.clone()).unwrap_or_default()
+        self.state()
+            .card
+            .as_ref()
+            .map(|card| card.voters.clone())
+            .unwrap_or_default()
     }
 
     pub(super) fn crash(&self, name: &str) {
         self.views.stop(name);
         let mut state = self.state();
-        let Some(host) = state.hosts.get_mut(name) else { return };
+        let Some(host) = state.hosts.get_mut(name) else {
+            return;
+        };
         host.is_up = false;
         host.life += 1;
         host.services.clear();
         // Topics lose what they have not persisted. The state machine passes it to them again.
-        host.delivered.retain(|_, (at, _)| at.elapsed() >= TOPICS_DELAY);
+        host.delivered
+            .retain(|_, (at, _)| at.elapsed() >= TOPICS_DELAY);
         if let Some(running) = host.running.take() {
             running.abort();
         }
@@ -269,41 +281,75 @@ impl World {
         }
         let mut state = self.state();
         let rng = SimRng::new(state.rng.u64(), "disk", 0);
-        let Some(host) = state.hosts.get_mut(name).filter(|it| !it.is_up) else { return };
+        let Some(host) = state.hosts.get_mut(name).filter(|it| !it.is_up) else {
+            return;
+        };
         host.is_up = true;
         host.life += 1;
-        let member = Host { world: Arc::clone(self), name: name.to_owned(), life: host.life };
+        let member = Host {
+            world: Arc::clone(self),
+            name: name.to_owned(),
+            life: host.life,
+        };
         host.running = Some(tokio::spawn(live(member, host.disk.clone(), rng)));
     }
 
     /// The messages of each member's topics.
     pub(super) fn delivered(&self) -> BTreeMap<String, Vec<Heard>> {
         let state = self.state();
-        let heard = |host: &HostState| host.delivered.values().map(|(_, heard)| heard.clone()).collect();
-        state.hosts.iter().map(|(name, host)| (name.clone(), heard(host))).collect()
+        let heard = |host: &HostState| {
+            host.delivered
+                .values()
+                .map(|(_, heard)| heard.clone())
+                .collect()
+        };
+        state
+            .hosts
+            .iter()
+            .map(|(name, host)| (name.clone(), heard(host)))
+            .collect()
     }
 
     /// The latency of a message, or `None` if it is lost. Large messages queue up, and small messages overtake them.
     fn way(&self, from: &str, to: &str, bytes: usize) -> Option<Duration> {
         let mut state = self.state();
         let is_cut = from != to
-            && (state.cut_off.as_deref().is_some_and(|name| name == from || name == to)
+            && (state
+                .cut_off
+                .as_deref()
+                .is_some_and(|name| name == from || name == to)
                 || state.cuts.iter().any(|cut| cut.0 == from && cut.1 == to));
         let loss = state.loss;
         if is_cut || from != to && state.rng.chance(loss) {
             return None;
         }
-        let way = Duration::from_micros(if from == to { 10 } else { state.rng.between(50, 2000) as u64 });
-        let Some(rate) = state.rate.filter(|_| from != to && bytes > LONG_BYTES) else { return Some(way) };
+        let way = Duration::from_micros(if from == to {
+            10
+        } else {
+            state.rng.between(50, 2000) as u64
+        });
+        let Some(rate) = state.rate.filter(|_| from != to && bytes > LONG_BYTES) else {
+            return Some(way);
+        };
         let now = Instant::now();
-        let until = state.busy.get(from).copied().filter(|time| *time > now).unwrap_or(now)
+        let until = state
+            .busy
+            .get(from)
+            .copied()
+            .filter(|time| *time > now)
+            .unwrap_or(now)
             + Duration::from_secs_f64(bytes as f64 / rate as f64);
         state.busy.insert(from.to_owned(), until);
         Some(until - now + way)
     }
 
     fn service(&self, name: &str, service: u8) -> Option<mpsc::Sender<IncomingCall>> {
-        self.state().hosts.get(name)?.services.get(&service).cloned()
+        self.state()
+            .hosts
+            .get(name)?
+            .services
+            .get(&service)
+            .cloned()
     }
 
     /// Like [`World::ask`], but a lost message is never reported, as on a TCP connection to a machine that is powered off.
@@ -314,7 +360,10 @@ impl World {
         service: u8,
         question: Bytes,
     ) -> Result<Bytes, CallError> {
-        match self.ask(from, to, service, question, Duration::from_secs(60)).await {
+        match self
+            .ask(from, to, service, question, Duration::from_secs(60))
+            .await
+        {
             Err(CallError::NoAnswer(_)) => std::future::pending().await,
             result => result,
         }
@@ -331,7 +380,8 @@ impl World {
     ) -> Result<Bytes, CallError> {
         let (back, answer) = oneshot::channel::<Option<Bytes>>();
         // A rejection promises that a proposal was not accepted, which relies on TCP delivering it only once.
-        let is_proposal = Question::author(relayed(&question).as_ref().unwrap_or(&question)).is_some();
+        let is_proposal =
+            Question::author(relayed(&question).as_ref().unwrap_or(&question)).is_some();
         let is_doubled = self.state().rng.chance(0.02) && !is_proposal;
         let world = Arc::clone(self);
         let names = (from.to_owned(), to.to_owned());
@@ -349,20 +399,34 @@ impl World {
                 let answer = Box::new(drop::<Bytes>);
                 world
                     .service(&to, service)?
-                    .send(IncomingCall { by, role: None, body, answer })
+                    .send(IncomingCall {
+                        by,
+                        role: None,
+                        body,
+                        answer,
+                    })
                     .await
                     .ok()?;
             }
             let said = question.clone();
             let (reply, replied) = oneshot::channel::<Bytes>();
             let answer = Box::new(move |answer| drop(reply.send(answer)));
-            let asked = IncomingCall { by: from.clone(), role: None, body: question, answer };
+            let asked = IncomingCall {
+                by: from.clone(),
+                role: None,
+                body: question,
+                answer,
+            };
             world.service(&to, service)?.send(asked).await.ok()?;
             let Ok(answer) = replied.await else {
                 // Real members also respond "busy" when a service drops a call.
                 return back.send(None).ok();
             };
-            let answer = if world.bug == Bug::TwoVotes { yes_to_all(&said, answer) } else { answer };
+            let answer = if world.bug == Bug::TwoVotes {
+                yes_to_all(&said, answer)
+            } else {
+                answer
+            };
             tokio::time::sleep(world.way(&to, &from, answer.len())?).await;
             back.send(Some(answer)).ok()
         };
@@ -380,7 +444,12 @@ impl World {
 fn yes_to_all(said: &Bytes, answer: Bytes) -> Bytes {
     match VoterRequest::decode(said) {
         Ok((_, VoterRequest::Vote(VoteRequest { vote, .. }))) => {
-            VoterResponse::Vote(VoteResponse { vote, last_log_id: None, vote_granted: true }).encode()
+            VoterResponse::Vote(VoteResponse {
+                vote,
+                last_log_id: None,
+                vote_granted: true,
+            })
+            .encode()
         }
         Ok((_, VoterRequest::PreVote { .. })) => VoterResponse::Yes.encode(),
         _ => answer,
@@ -389,11 +458,21 @@ fn yes_to_all(said: &Bytes, answer: Bytes) -> Bytes {
 
 /// Runs a voter, and restarts it when its disk fails.
 async fn live(member: Host, disk: SimDisk, mut rng: SimRng) {
-    let voters: Vec<_> = member.world.first_voters.iter().map(|name| (*name).to_owned()).collect();
+    let voters: Vec<_> = member
+        .world
+        .first_voters
+        .iter()
+        .map(|name| (*name).to_owned())
+        .collect();
     loop {
-        let mut setup = Setup { voters: voters.clone(), groups: 1 };
+        let mut setup = Setup {
+            voters: voters.clone(),
+            groups: 1,
+        };
         let (mut content, mut store) = disk.open(member.life);
-        member.world.note(&|| format!("{} begins with {} entries", member.name, content.log.len()));
+        member
+            .world
+            .note(&|| format!("{} begins with {} entries", member.name, content.log.len()));
         // Each disk has a unique ID, in no particular order.
         let number = disk.generation() << 8 | u64::from(member.name.as_bytes()[0]);
         let own = (member.world.seed ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1 << 63;
@@ -405,7 +484,9 @@ async fn live(member: Host, disk: SimDisk, mut rng: SimRng) {
             tokio::time::sleep(REST).await;
             continue;
         }
-        let Ok((own, write)) = init_disk(&mut content, &mut setup, own) else { return };
+        let Ok((own, write)) = init_disk(&mut content, &mut setup, own) else {
+            return;
+        };
         if let Some(write) = write
             && crate::disk::Store::commit(&mut store, &[write]).is_err()
         {
@@ -413,9 +494,16 @@ async fn live(member: Host, disk: SimDisk, mut rng: SimRng) {
             continue;
         }
         let delay = disk.delay(SimRng::new(rng.u64(), "delay", 0));
-        let found = OpenDisk { disk: Disk::simulate(store, delay), content, own, setup };
+        let found = OpenDisk {
+            disk: Disk::simulate(store, delay),
+            content,
+            own,
+            setup,
+        };
         let problem = run_groups(&member, found).await;
-        member.world.note(&|| format!("{} is suspended: {problem}", member.name));
+        member
+            .world
+            .note(&|| format!("{} is suspended: {problem}", member.name));
         member.world.state().problems.insert(problem);
         tokio::time::sleep(REST).await;
     }
@@ -428,7 +516,9 @@ impl Host {
 
     fn release(&self, batches: Vec<Batch>) {
         let mut state = self.world.state();
-        let Some(host) = state.hosts.get_mut(&self.name) else { return };
+        let Some(host) = state.hosts.get_mut(&self.name) else {
+            return;
+        };
         self.world.note(&|| {
             let ends = batches
                 .iter()
@@ -436,9 +526,19 @@ impl Host {
                 .collect::<Vec<(u64, usize)>>();
             format!("{} received {ends:?}", self.name)
         });
-        for Batch { first, time, payloads, .. } in batches {
+        for Batch {
+            first,
+            time,
+            payloads,
+            ..
+        } in batches
+        {
             for (number, payload) in (first..).zip(payloads) {
-                let heard = Heard { number, time, text: String::from_utf8_lossy(&payload).into_owned() };
+                let heard = Heard {
+                    number,
+                    time,
+                    text: String::from_utf8_lossy(&payload).into_owned(),
+                };
                 // If two messages have the same number, the checker must see both.
                 let place = match host.delivered.get(&number) {
                     Some((_, before)) if *before != heard => u64::MAX - number,
@@ -466,7 +566,9 @@ impl Member for Host {
         if self.is_over() {
             return std::future::pending().await;
         }
-        self.world.ask(&self.name, member, service, question, time_limit).await
+        self.world
+            .ask(&self.name, member, service, question, time_limit)
+            .await
     }
 
     fn serve(&self, service: u8) -> mpsc::Receiver<IncomingCall> {
@@ -491,26 +593,45 @@ impl Member for Host {
             Request::Progress(places) => {
                 let state = self.world.state();
                 let delivered = &state.hosts[&self.name].delivered;
-                let unpersisted = delivered.iter().find(|(_, (at, _))| at.elapsed() < TOPICS_DELAY);
-                let end = delivered.last_key_value().map_or(1, |(number, _)| number + 1);
+                let unpersisted = delivered
+                    .iter()
+                    .find(|(_, (at, _))| at.elapsed() < TOPICS_DELAY);
+                let end = delivered
+                    .last_key_value()
+                    .map_or(1, |(number, _)| number + 1);
                 let kept = unpersisted.map_or(end, |(number, _)| *number);
                 Reply::Progress(vec![Progress { told: kept, kept }; places.len()])
             }
             Request::Past(_) => {
                 let state = self.world.state();
-                let highest =
-                    state.hosts.values().filter_map(|host| Some(*host.delivered.last_key_value()?.0)).max();
+                let highest = state
+                    .hosts
+                    .values()
+                    .filter_map(|host| Some(*host.delivered.last_key_value()?.0))
+                    .max();
                 let has_begun = highest.is_some() && self.world.bug != Bug::ForgetsThePast;
                 let highest = highest.unwrap_or_default();
-                Reply::Past(Past { is_certain: true, has_begun, highest, is_doubted: false })
+                Reply::Past(Past {
+                    is_certain: true,
+                    has_begun,
+                    highest,
+                    is_doubted: false,
+                })
             }
             Request::Announce(card) => {
                 self.world.state().card = Some(card);
                 Reply::Done
             }
             Request::Routes(_) => {
-                let sender = Sender { member: self.name.as_str().into(), life: 1 };
-                Reply::Routes { sender, card: self.world.state().card.clone(), routes: Vec::new() }
+                let sender = Sender {
+                    member: self.name.as_str().into(),
+                    life: 1,
+                };
+                Reply::Routes {
+                    sender,
+                    card: self.world.state().card.clone(),
+                    routes: Vec::new(),
+                }
             }
             _ => Reply::Done,
         })
@@ -518,7 +639,9 @@ impl Member for Host {
 
     fn clock(&self) -> u64 {
         let state = self.world.state();
-        1_700_000_000_000 + self.world.began.elapsed().as_millis() as u64 + state.hosts[&self.name].clock
+        1_700_000_000_000
+            + self.world.began.elapsed().as_millis() as u64
+            + state.hosts[&self.name].clock
     }
 
     fn mirror_consistent_keys(&self, replica: &thane::consistent::Replica) {

@@ -56,7 +56,9 @@ impl Seen {
                 ));
             }
             if next <= fence {
-                wrong.push(format!("the fencing token decreases from {fence} to {next}"));
+                wrong.push(format!(
+                    "the fencing token decreases from {fence} to {next}"
+                ));
             }
         }
         if !thane_sim::check::linearizability::is_linearizable(self.history) {
@@ -77,15 +79,25 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(world: &Arc<World>, home: &'static str, name: &str) -> Self {
-        Self { world: Arc::clone(world), home, writes: Writes::new(world, home, name), was_rejected: false }
+        Self {
+            world: Arc::clone(world),
+            home,
+            writes: Writes::new(world, home, name),
+            was_rejected: false,
+        }
     }
 
     /// Submits a command to the leader, and waits for its outcome on the client's member. Returns `None` if the command
     /// was rejected, or its outcome is unknown.
     async fn decide(&mut self, command: &Command) -> Option<Outcome> {
-        let verdict = self.writes.submit(KEYS_TOPIC, command.encode(), Authority::Required).await;
+        let verdict = self
+            .writes
+            .submit(KEYS_TOPIC, command.encode(), Authority::Required)
+            .await;
         self.was_rejected = verdict == Verdict::Rejected;
-        let Verdict::Committed(revision) = verdict else { return None };
+        let Verdict::Committed(revision) = verdict else {
+            return None;
+        };
         self.world.views.acknowledge(revision);
         let view = self.world.views.get(self.home)?;
         timeout(TIMEOUT, view.reaches(revision)).await.ok()?;
@@ -94,8 +106,12 @@ impl Client {
 
     /// Writes the register. Returns whether that is known to have succeeded.
     pub(super) async fn write(&mut self, value: u64) -> bool {
-        let step =
-            Step::Put { key: REGISTER.into(), value: value.to_string().into(), flags: 0, expects: None };
+        let step = Step::Put {
+            key: REGISTER.into(),
+            value: value.to_string().into(),
+            flags: 0,
+            expects: None,
+        };
         self.decide(&Command::Transact(vec![step])).await.is_some()
     }
 
@@ -103,7 +119,10 @@ impl Client {
     pub(super) async fn read(&self) -> Option<Option<u64>> {
         let view = self.world.views.get(self.home)?;
         timeout(TIMEOUT, view.catch_up()).await.ok()?.ok()?;
-        Some(view.replica().read(|store| store.get(REGISTER).and_then(|pair| number_in(&pair.value))))
+        Some(
+            view.replica()
+                .read(|store| store.get(REGISTER).and_then(|pair| number_in(&pair.value))),
+        )
     }
 }
 
@@ -114,7 +133,10 @@ pub(super) async fn restore_backups(world: Arc<World>) -> Seen {
     let mut seen = Seen::default();
     loop {
         let home = HOMES[rng.below(HOMES.len())];
-        let backup = world.views.get(home).map(|view| view.replica().read(ConsistentStore::backup));
+        let backup = world
+            .views
+            .get(home)
+            .map(|view| view.replica().read(ConsistentStore::backup));
         tokio::time::sleep(Duration::from_millis(rng.between(1000, 8000) as u64)).await;
         if !world.publishes() {
             return seen;
@@ -130,12 +152,17 @@ pub(super) async fn restore_backups(world: Arc<World>) -> Seen {
             bytes: bytes.slice(offset..end),
         };
         if send_step(&world, home, &part(0, half)).await != Some(RestoreReply::Accepted)
-            || send_step(&world, home, &part(half, bytes.len())).await != Some(RestoreReply::Accepted)
+            || send_step(&world, home, &part(half, bytes.len())).await
+                != Some(RestoreReply::Accepted)
         {
             continue;
         }
         let called = world.now();
-        let commit = RestoreStep::Commit { id, size: bytes.len() as u64, above };
+        let commit = RestoreStep::Commit {
+            id,
+            size: bytes.len() as u64,
+            above,
+        };
         let returned = match send_step(&world, home, &commit).await {
             Some(RestoreReply::Restored(revision)) => {
                 world.views.acknowledge(revision);
@@ -146,9 +173,16 @@ pub(super) async fn restore_backups(world: Arc<World>) -> Seen {
             Some(_) => continue,
             None => None,
         };
-        let saved =
-            backup.pairs.iter().find(|pair| &*pair.key == REGISTER).and_then(|pair| number_in(&pair.value));
-        seen.history.push(Operation { called, returned, action: Action::Write(saved) });
+        let saved = backup
+            .pairs
+            .iter()
+            .find(|pair| &*pair.key == REGISTER)
+            .and_then(|pair| number_in(&pair.value));
+        seen.history.push(Operation {
+            called,
+            returned,
+            action: Action::Write(saved),
+        });
     }
 }
 
@@ -157,8 +191,13 @@ async fn send_step(world: &Arc<World>, home: &str, step: &RestoreStep) -> Option
     let request = Bytes::from(wire::encode(step));
     let reply = timeout(TIMEOUT, async {
         for voter in world.members.iter().cycle() {
-            let response = world.ask(home, voter, service(0), request.clone(), CALL_TIMEOUT).await;
-            match response.ok().and_then(|response| wire::decode(&response).ok()) {
+            let response = world
+                .ask(home, voter, service(0), request.clone(), CALL_TIMEOUT)
+                .await;
+            match response
+                .ok()
+                .and_then(|response| wire::decode(&response).ok())
+            {
                 None | Some(RestoreReply::General(_)) => tokio::time::sleep(RETRY_DELAY).await,
                 reply => return reply,
             }
@@ -185,17 +224,32 @@ pub(super) async fn use_keys(world: Arc<World>, client: u32) -> Seen {
         let new = u64::from(client) << 32 | turn;
         let put = |expects| {
             let value = new.to_string().into();
-            Command::Transact(vec![Step::Put { key: REGISTER.into(), value, flags: 0, expects }])
+            Command::Transact(vec![Step::Put {
+                key: REGISTER.into(),
+                value,
+                flags: 0,
+                expects,
+            }])
         };
         let (action, is_known) = match rng.below(8) {
             0..3 => (Some(Action::Write(Some(new))), it.write(new).await),
             3 => {
-                let done = it.decide(&put(Some(0))).await.map(|outcome| matches!(outcome, Outcome::Done(_)));
-                let action = Action::CompareAndSet { expected: None, new: Some(new), is_done: done };
+                let done = it
+                    .decide(&put(Some(0)))
+                    .await
+                    .map(|outcome| matches!(outcome, Outcome::Done(_)));
+                let action = Action::CompareAndSet {
+                    expected: None,
+                    new: Some(new),
+                    is_done: done,
+                };
                 (Some(action), done.is_some())
             }
             4 => {
-                let delete = Step::Delete { key: REGISTER.into(), expects: None };
+                let delete = Step::Delete {
+                    key: REGISTER.into(),
+                    expects: None,
+                };
                 let deleted = it.decide(&Command::Transact(vec![delete])).await;
                 (Some(Action::Write(None)), deleted.is_some())
             }
@@ -209,7 +263,11 @@ pub(super) async fn use_keys(world: Arc<World>, client: u32) -> Seen {
         // violation.
         if let Some(action) = action.filter(|_| is_known || !it.was_rejected) {
             let returned = is_known.then(|| world.now());
-            seen.history.push(Operation { called, returned, action });
+            seen.history.push(Operation {
+                called,
+                returned,
+                action,
+            });
         }
         tokio::time::sleep(Duration::from_millis(rng.below(120) as u64)).await;
     }
@@ -230,13 +288,26 @@ async fn hold(client: &mut Client, rng: &mut SimRng) -> Option<(u64, u64, u64)> 
     let id = SessionId::from_bytes(id);
     let lease = LEASE.as_nanos() as u64;
     let mut sure_until = client.world.now() + lease;
-    let session = Session { lease_ms: LEASE.as_millis() as u64, on_end: OnEnd::Delete, ..Session::default() };
+    let session = Session {
+        lease_ms: LEASE.as_millis() as u64,
+        on_end: OnEnd::Delete,
+        ..Session::default()
+    };
     client.decide(&Command::Open { id, session }).await?;
-    let acquire = Step::Acquire { key: LOCK.into(), value: "".into(), flags: 0, session: id };
-    let forget_holder =
-        (client.world.bug == Bug::LocksTwice).then(|| Step::Delete { key: LOCK.into(), expects: None });
+    let acquire = Step::Acquire {
+        key: LOCK.into(),
+        value: "".into(),
+        flags: 0,
+        session: id,
+    };
+    let forget_holder = (client.world.bug == Bug::LocksTwice).then(|| Step::Delete {
+        key: LOCK.into(),
+        expects: None,
+    });
     let steps = forget_holder.into_iter().chain([acquire]).collect();
-    let Outcome::Done(taken) = client.decide(&Command::Transact(steps)).await? else { return None };
+    let Outcome::Done(taken) = client.decide(&Command::Transact(steps)).await? else {
+        return None;
+    };
     let fence = taken.last()?.holder?.fence;
     let since = client.world.now();
     for _ in 0..rng.below(4) {

@@ -36,14 +36,28 @@ impl Writes {
     /// Starts a client with this publisher name, which sends from the host `home`.
     pub(super) fn new(world: &Arc<World>, home: &str, name: &str) -> Self {
         let (queue, waiting) = mpsc::unbounded_channel();
-        let sender = Sender { member: name.into(), life: 1 };
-        let rng = SimRng::new(world.seed, "proposer", thane_wire::gossip::digest(name.as_bytes()));
+        let sender = Sender {
+            member: name.into(),
+            life: 1,
+        };
+        let rng = SimRng::new(
+            world.seed,
+            "proposer",
+            thane_wire::gossip::digest(name.as_bytes()),
+        );
         let mut proposer = Proposer::new(sender.clone());
         if world.bug == Bug::ForgetsDoubt {
             proposer.forget_doubt();
         }
         tokio::spawn(
-            Driver { world: Arc::clone(world), home: home.to_owned(), rng, sender, proposer }.run(waiting),
+            Driver {
+                world: Arc::clone(world),
+                home: home.to_owned(),
+                rng,
+                sender,
+                proposer,
+            }
+            .run(waiting),
         );
         Self(queue)
     }
@@ -57,7 +71,11 @@ impl Writes {
     ) -> impl Future<Output = Verdict> + use<> {
         let (reply, verdict) = oneshot::channel();
         _ = self.0.send((
-            Item { topic, ahead: 0, payloads: vec![payload] },
+            Item {
+                topic,
+                ahead: 0,
+                payloads: vec![payload],
+            },
             authority,
             Instant::now(),
             reply,
@@ -93,21 +111,40 @@ impl Driver {
                 .drain(..)
                 .enumerate()
                 .map(|(caller, (item, authority, since, reply))| {
-                    (Proposal { item, authority, since, caller }, Some(reply))
+                    (
+                        Proposal {
+                            item,
+                            authority,
+                            since,
+                            caller,
+                        },
+                        Some(reply),
+                    )
                 })
                 .unzip();
-            self.proposer.propose(self.sender.clone(), self.world.voters(), batch);
+            self.proposer
+                .propose(self.sender.clone(), self.world.voters(), batch);
             self.finish_batch(callers).await;
         }
     }
 
     async fn finish_batch(&mut self, mut callers: Vec<Option<oneshot::Sender<Verdict>>>) {
         let mut end = |proposal: Proposal<usize>, verdict| {
-            _ = callers[proposal.caller].take().expect("a proposal has only one outcome").send(verdict);
+            _ = callers[proposal.caller]
+                .take()
+                .expect("a proposal has only one outcome")
+                .send(verdict);
         };
         loop {
-            let highest_revision = self.world.views.get(&self.home).map_or(0, |view| view.highest_revision());
-            match self.proposer.poll(Instant::now(), highest_revision, || self.rng.u64() as u32) {
+            let highest_revision = self
+                .world
+                .views
+                .get(&self.home)
+                .map_or(0, |view| view.highest_revision());
+            match self
+                .proposer
+                .poll(Instant::now(), highest_revision, || self.rng.u64() as u32)
+            {
                 None => return,
                 Some(Action::Call(voter, request)) => {
                     let response = self.call(&voter, request).await;
@@ -115,7 +152,8 @@ impl Driver {
                 }
                 Some(Action::ReplaceSender(_)) => {
                     self.sender.life = (self.rng.u64() as u32).max(1);
-                    self.proposer.continue_as(Instant::now(), Ok(self.sender.clone()));
+                    self.proposer
+                        .continue_as(Instant::now(), Ok(self.sender.clone()));
                 }
                 Some(Action::Reconnect(_)) => {}
                 Some(Action::Pause) => {
@@ -133,10 +171,18 @@ impl Driver {
                     }
                 }
                 Some(Action::Fail(proposals, error)) => {
-                    self.world.note(&|| format!("a write at {} failed: {error}", self.home));
+                    self.world
+                        .note(&|| format!("a write at {} failed: {error}", self.home));
                     let is_in_doubt = error.kind() == ErrorKind::InDoubt;
                     for proposal in proposals {
-                        end(proposal, if is_in_doubt { Verdict::InDoubt } else { Verdict::Rejected });
+                        end(
+                            proposal,
+                            if is_in_doubt {
+                                Verdict::InDoubt
+                            } else {
+                                Verdict::Rejected
+                            },
+                        );
                     }
                 }
             }
@@ -148,13 +194,31 @@ impl Driver {
             return Err(CallError::NoService(voter.to_owned()));
         }
         if self.world.bug == Bug::RepeatsCount
-            && let Ok((Question::Publish { mut sender, number, is_again: true, items }, hints)) =
-                Hints::split(&request)
+            && let Ok((
+                Question::Publish {
+                    mut sender,
+                    number,
+                    is_again: true,
+                    items,
+                },
+                hints,
+            )) = Hints::split(&request)
         {
             sender.life = (self.rng.u64() as u32).max(1);
-            request = hints.after(&Question::Publish { sender, number, is_again: false, items });
+            request = hints.after(&Question::Publish {
+                sender,
+                number,
+                is_again: false,
+                items,
+            });
         }
-        let response = timeout(CALL_TIMEOUT, self.world.ask_or_hang(&self.home, voter, service(0), request));
-        response.await.unwrap_or_else(|_| Err(CallError::NoAnswer(voter.to_owned())))
+        let response = timeout(
+            CALL_TIMEOUT,
+            self.world
+                .ask_or_hang(&self.home, voter, service(0), request),
+        );
+        response
+            .await
+            .unwrap_or_else(|_| Err(CallError::NoAnswer(voter.to_owned())))
     }
 }

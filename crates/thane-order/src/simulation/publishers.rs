@@ -21,14 +21,21 @@ pub(super) struct Publisher {
 
 impl Publisher {
     pub(super) fn new(world: &Arc<World>, name: &str) -> Self {
-        Self { world: Arc::clone(world), writes: Writes::new(world, name, name), wanted: Vec::new() }
+        Self {
+            world: Arc::clone(world),
+            writes: Writes::new(world, name, name),
+            wanted: Vec::new(),
+        }
     }
 
     /// Publishes these messages in one batch. Returns whether all were acknowledged.
     pub(super) async fn publish(&mut self, messages: Vec<(String, Authority)>) -> bool {
         let since = self.world.now();
         let submit = |(text, authority): (String, _)| {
-            (self.writes.submit(TOPIC, text.clone().into(), authority), text)
+            (
+                self.writes.submit(TOPIC, text.clone().into(), authority),
+                text,
+            )
         };
         let mut are_acknowledged = true;
         for (verdict, text) in messages.into_iter().map(submit).collect::<Vec<_>>() {
@@ -40,7 +47,11 @@ impl Publisher {
             };
             are_acknowledged &= acknowledged.is_some();
             if verdict != Verdict::Rejected {
-                self.wanted.push(Wanted { text, since, acknowledged });
+                self.wanted.push(Wanted {
+                    text,
+                    since,
+                    acknowledged,
+                });
             }
         }
         are_acknowledged
@@ -69,7 +80,11 @@ pub(super) async fn publish(world: Arc<World>, index: u32) -> Vec<Wanted> {
         let count = if rng.chance(0.2) { 3 } else { 1 };
         let message = |_| {
             number += 1;
-            let authority = if rng.chance(0.3) { Authority::Preferred } else { Authority::Required };
+            let authority = if rng.chance(0.3) {
+                Authority::Preferred
+            } else {
+                Authority::Required
+            };
             (format!("{index}.{number}"), authority)
         };
         publisher.publish((0..count).map(message).collect()).await;

@@ -55,7 +55,10 @@ fn a_reverted_follower_rejoins_under_a_new_id() {
         assert_ne!(disk_of(&world, "b").await.unwrap(), old_id);
         let (_, voters) = leader(&world).await.unwrap();
         assert!(
-            voters.len() == 3 && voters.iter().all(|voter| voter.has_vote && voter.is_reached),
+            voters.len() == 3
+                && voters
+                    .iter()
+                    .all(|voter| voter.has_vote && voter.is_reached),
             "{voters:?}"
         );
         sleep(SECOND).await;
@@ -90,27 +93,54 @@ fn two_stale_voters_do_not_elect_each_other_while_a_third_has_more() {
 }
 
 fn number(rng: &mut SimRng) -> u64 {
-    if rng.chance(0.05) { u64::MAX - rng.below(2) as u64 } else { rng.below(9) as u64 }
+    if rng.chance(0.05) {
+        u64::MAX - rng.below(2) as u64
+    } else {
+        rng.below(9) as u64
+    }
 }
 
 fn random_request(rng: &mut SimRng, disk: u64) -> VoterRequest {
-    let vote = Vote { leader_id: leader_id(number(rng), disk), committed: rng.chance(0.9) };
-    let [prev_log_id, leader_commit, third] = [(); 3]
-        .map(|()| Some(LogId::new(leader_id(number(rng), disk), number(rng))).filter(|_| rng.chance(0.9)));
+    let vote = Vote {
+        leader_id: leader_id(number(rng), disk),
+        committed: rng.chance(0.9),
+    };
+    let [prev_log_id, leader_commit, third] = [(); 3].map(|()| {
+        Some(LogId::new(leader_id(number(rng), disk), number(rng))).filter(|_| rng.chance(0.9))
+    });
     match rng.below(4) {
         0 => VoterRequest::Vote(VoteRequest::new(vote, third)),
         1 => {
             let last_membership = StoredMembership::new(third, sole_member(disk, "b"));
-            let meta = SnapshotMeta { last_log_id: prev_log_id, last_membership, snapshot_id: String::new() };
-            let state = if rng.chance(0.8) { Sequencer::default().encode() } else { "damaged".into() };
+            let meta = SnapshotMeta {
+                last_log_id: prev_log_id,
+                last_membership,
+                snapshot_id: String::new(),
+            };
+            let state = if rng.chance(0.8) {
+                Sequencer::default().encode()
+            } else {
+                "damaged".into()
+            };
             VoterRequest::InstallSnapshot { vote, meta, state }
         }
         _ => {
-            let next = prev_log_id.map(|prev| LogId::new(vote.leader_id, prev.index.wrapping_add(1)));
+            let next =
+                prev_log_id.map(|prev| LogId::new(vote.leader_id, prev.index.wrapping_add(1)));
             let log_id = if rng.chance(0.8) { next } else { third };
-            let entries =
-                log_id.map(|log_id| Entry { log_id, payload: EntryPayload::Blank }).into_iter().collect();
-            VoterRequest::AppendEntries(AppendEntriesRequest { vote, prev_log_id, leader_commit, entries })
+            let entries = log_id
+                .map(|log_id| Entry {
+                    log_id,
+                    payload: EntryPayload::Blank,
+                })
+                .into_iter()
+                .collect();
+            VoterRequest::AppendEntries(AppendEntriesRequest {
+                vote,
+                prev_log_id,
+                leader_commit,
+                entries,
+            })
         }
     }
 }
@@ -130,7 +160,13 @@ fn no_request_from_another_voter_causes_a_panic() {
                     assert!(!why.contains("panic"), "seed {seed}: {request:?}: {why}");
                 }
             }
-            assert!(!world.problems().iter().any(|problem| problem.contains("panic")), "seed {seed}");
+            assert!(
+                !world
+                    .problems()
+                    .iter()
+                    .any(|problem| problem.contains("panic")),
+                "seed {seed}"
+            );
         });
     }
 }

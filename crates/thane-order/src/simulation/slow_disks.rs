@@ -41,7 +41,10 @@ fn a_leader_with_a_slow_or_hung_disk_hands_over_without_a_long_pause() {
             change(&world, Change::Lead("a".to_owned())).await;
             world.disk("a").slow(sync);
             let slowest = write_for(&mut publisher, 40 * SECOND).await;
-            assert!(slowest < SECOND, "a write took {slowest:?} with syncs of {sync:?}");
+            assert!(
+                slowest < SECOND,
+                "a write took {slowest:?} with syncs of {sync:?}"
+            );
             assert!(leader(&world).await.is_some_and(|(name, _)| name != "a"));
         });
     }

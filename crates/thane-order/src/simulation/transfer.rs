@@ -42,11 +42,18 @@ fn transfer_under_writes(seed: u64, voters: &'static [&str]) {
                     let began = Instant::now();
                     let text = world.now().to_string();
                     assert!(publisher.publish(vec![(text, Authority::Required)]).await);
-                    assert!(began.elapsed() < PAUSE_MAX, "{successor}: {:?}", began.elapsed());
+                    assert!(
+                        began.elapsed() < PAUSE_MAX,
+                        "{successor}: {:?}",
+                        began.elapsed()
+                    );
                 }
             };
             tokio::join!(transfer, writes);
-            assert_eq!(leader(&world).await.map(|it| it.0).as_deref(), Some(successor));
+            assert_eq!(
+                leader(&world).await.map(|it| it.0).as_deref(),
+                Some(successor)
+            );
         }
     });
 }
@@ -66,15 +73,25 @@ fn a_leader_that_accepts_no_connections_hands_over_unless_a_follower_can_relay()
             world.firewall(&["publisher", "b", "d", "e"], "a");
             // Long enough for the publisher to try the leader again several times.
             for number in 0..100 {
-                assert!(publisher.commits(&format!("relayed {number}")).await, "seed {seed}, write {number}");
+                assert!(
+                    publisher.commits(&format!("relayed {number}")).await,
+                    "seed {seed}, write {number}"
+                );
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
-            assert_eq!(leader(&world).await.map(|it| it.0).as_deref(), Some("a"), "seed {seed}");
+            assert_eq!(
+                leader(&world).await.map(|it| it.0).as_deref(),
+                Some("a"),
+                "seed {seed}"
+            );
 
             world.firewall(&["c"], "a");
             tokio::time::sleep(STEP_DOWN_MAX).await;
             for number in 0..20 {
-                assert!(leader(&world).await.is_some_and(|it| it.0 != "a"), "seed {seed}");
+                assert!(
+                    leader(&world).await.is_some_and(|it| it.0 != "a"),
+                    "seed {seed}"
+                );
                 assert!(publisher.commits(&number.to_string()).await, "seed {seed}");
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
@@ -96,8 +113,9 @@ fn a_voter_is_added_even_if_the_leadership_moves_meanwhile() {
             let add = async {
                 let request = Question::Change(Change::Add("d".to_owned())).encode();
                 for voter in VOTERS.into_iter().cycle().take(100) {
-                    let response =
-                        world.ask("operator", voter, service(0), request.clone(), ADD_TIMEOUT).await;
+                    let response = world
+                        .ask("operator", voter, service(0), request.clone(), ADD_TIMEOUT)
+                        .await;
                     match Answer::decode(&response.unwrap()).unwrap() {
                         Answer::Led(_) => {}
                         answer => return assert_eq!(answer, Answer::Done, "after {delay:?}"),

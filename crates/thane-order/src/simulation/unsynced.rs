@@ -15,7 +15,11 @@ use crate::member::PlantedBug;
 
 /// Lets `a` send an entry while its disk hangs, calls `before_restart`, restarts `a` without the entry, and publishes
 /// another message. Returns the checker's findings.
-async fn lose_power(bug: Bug, down: &[&str], before_restart: impl FnOnce(&Arc<World>)) -> Vec<String> {
+async fn lose_power(
+    bug: Bug,
+    down: &[&str],
+    before_restart: impl FnOnce(&Arc<World>),
+) -> Vec<String> {
     let (world, mut publisher) = three_voters(bug).await;
     change(&world, Change::Lead("a".to_owned())).await;
     let mut other = Publisher::new(&world, "other");
@@ -27,14 +31,19 @@ async fn lose_power(bug: Bug, down: &[&str], before_restart: impl FnOnce(&Arc<Wo
     world.disk("a").slow(Duration::from_secs(3));
     let restart = async {
         sleep(Duration::from_millis(100)).await;
-        assert!(world.disk("b").has_message("unsynced") && !world.disk("a").has_message("unsynced"));
+        assert!(
+            world.disk("b").has_message("unsynced") && !world.disk("a").has_message("unsynced")
+        );
         world.crash("a");
         before_restart(&world);
         world.disk("a").slow(Duration::ZERO);
         world.start("a");
         other.commits("after the restart").await
     };
-    assert_eq!(tokio::join!(publisher.commits("unsynced"), restart), (true, true));
+    assert_eq!(
+        tokio::join!(publisher.commits("unsynced"), restart),
+        (true, true)
+    );
     for name in VOTERS {
         world.start(name);
     }
@@ -69,20 +78,28 @@ fn an_entry_that_only_the_leader_has_synced_is_not_acknowledged() {
         world.disk("b").slow(Duration::from_secs(3));
         let fail_over = async {
             sleep(Duration::from_millis(100)).await;
-            assert!(world.disk("a").has_message("unsynced") && !world.disk("b").has_message("unsynced"));
+            assert!(
+                world.disk("a").has_message("unsynced") && !world.disk("b").has_message("unsynced")
+            );
             world.crash("a");
             world.crash("b");
             world.disk("b").slow(Duration::ZERO);
             world.start("b");
             world.start("c");
         };
-        assert!(tokio::join!(publisher.commits("unsynced"), fail_over).0 && publisher.commits("last").await);
+        assert!(
+            tokio::join!(publisher.commits("unsynced"), fail_over).0
+                && publisher.commits("last").await
+        );
         world.start("a");
         sleep(PEACE).await;
         one_order(&publisher.wanted, &world.delivered())
     };
     assert_eq!(in_virtual_time(findings(Bug::None)), [""; 0]);
-    assert_ne!(in_virtual_time(findings(Bug::InVoters(PlantedBug::CountsUnsynced))), [""; 0]);
+    assert_ne!(
+        in_virtual_time(findings(Bug::InVoters(PlantedBug::CountsUnsynced))),
+        [""; 0]
+    );
 }
 
 #[test]
@@ -97,6 +114,10 @@ fn a_write_at_a_follower_does_not_wait_for_that_followers_disk() {
         world.disk("b").slow(Duration::from_secs(1));
         let began = Instant::now();
         assert!(client.write(2).await);
-        assert!(began.elapsed() < Duration::from_millis(200), "{:?}", began.elapsed());
+        assert!(
+            began.elapsed() < Duration::from_millis(200),
+            "{:?}",
+            began.elapsed()
+        );
     });
 }

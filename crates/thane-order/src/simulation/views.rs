@@ -47,7 +47,9 @@ impl Link for SimLink {
     }
 
     async fn call(&self, _lane: Lane, voter: String, request: Bytes) -> Result<Bytes, CallError> {
-        self.world.ask_or_hang(&self.name, &voter, service(0), request).await
+        self.world
+            .ask_or_hang(&self.name, &voter, service(0), request)
+            .await
     }
 
     async fn reconnect(&self, _voters: Vec<String>) {}
@@ -61,7 +63,10 @@ impl Views {
     pub(super) fn start(&self, world: &Arc<World>, name: &str) {
         let view = View::new(name);
         let mut tasks = JoinSet::new();
-        tasks.spawn(view.clone().run(SimLink { world: Arc::clone(world), name: name.to_owned() }));
+        tasks.spawn(view.clone().run(SimLink {
+            world: Arc::clone(world),
+            name: name.to_owned(),
+        }));
         tasks.spawn(watch(Arc::clone(world), name.to_owned(), view.clone()));
         self.state().running.insert(name.to_owned(), (view, tasks));
     }
@@ -76,14 +81,19 @@ impl Views {
 
     pub(super) fn acknowledge(&self, revision: u64) {
         let mut state = self.state();
-        let highest = state.acknowledged.last().map_or(revision, |(_, before)| revision.max(*before));
+        let highest = state
+            .acknowledged
+            .last()
+            .map_or(revision, |(_, before)| revision.max(*before));
         state.acknowledged.push((Instant::now(), highest));
     }
 
     /// Checks what a local read at this member would return now.
     fn sample(&self, name: &str, view: &View, bug: Bug) {
         let freshness = match view.freshness() {
-            Freshness::Loading if bug == Bug::ServesWhileLoading => Freshness::Stale { age: Duration::ZERO },
+            Freshness::Loading if bug == Bug::ServesWhileLoading => Freshness::Stale {
+                age: Duration::ZERO,
+            },
             Freshness::Stale { .. } if bug == Bug::IsNeverStale => Freshness::Current,
             freshness => freshness,
         };
@@ -92,14 +102,25 @@ impl Views {
         }
         let revision = view.replica().revision();
         let mut state = self.state();
-        if state.served.insert(name.to_owned(), revision).is_some_and(|before| revision < before) {
-            state.wrong.insert(format!("reads at {name} went back in time"));
+        if state
+            .served
+            .insert(name.to_owned(), revision)
+            .is_some_and(|before| revision < before)
+        {
+            state
+                .wrong
+                .insert(format!("reads at {name} went back in time"));
         }
-        let old = state.acknowledged.partition_point(|(at, _)| at.elapsed() > CURRENT_WITHIN);
-        let is_behind =
-            state.acknowledged[..old].last().is_some_and(|(_, acknowledged)| revision < *acknowledged);
+        let old = state
+            .acknowledged
+            .partition_point(|(at, _)| at.elapsed() > CURRENT_WITHIN);
+        let is_behind = state.acknowledged[..old]
+            .last()
+            .is_some_and(|(_, acknowledged)| revision < *acknowledged);
         if freshness == Freshness::Current && is_behind {
-            state.wrong.insert(format!("{name} claims to be current, but is missing old writes"));
+            state.wrong.insert(format!(
+                "{name} claims to be current, but is missing old writes"
+            ));
         }
     }
 
@@ -111,7 +132,10 @@ impl Views {
     /// Returns the members that are not up to date. Soon after the faults stop, the list must be empty.
     pub(super) fn lagging(&self) -> Vec<String> {
         let state = self.state();
-        let acknowledged = state.acknowledged.last().map_or(0, |(_, revision)| *revision);
+        let acknowledged = state
+            .acknowledged
+            .last()
+            .map_or(0, |(_, revision)| *revision);
         let problem = |(name, (view, _)): (&String, &(View, _))| {
             if view.freshness() != Freshness::Current || view.replica().revision() < acknowledged {
                 return Some(format!("{name} has not caught up: {}", view.problem()));
@@ -124,7 +148,8 @@ impl Views {
 }
 
 fn register(view: &View) -> Option<Bytes> {
-    view.replica().read(|store| store.get(REGISTER).map(|pair| pair.value.clone()))
+    view.replica()
+        .read(|store| store.get(REGISTER).map(|pair| pair.value.clone()))
 }
 
 /// Watches the register with one subscription for the whole run of the member, and samples its view.
@@ -132,8 +157,15 @@ async fn watch(world: Arc<World>, name: String, view: View) {
     let mut changes = view.replica().changes(Scope::Key(REGISTER.to_owned()));
     world.views.state().watched.insert(name.clone(), None);
     loop {
-        if tokio::time::timeout(SAMPLE_INTERVAL, changes.next()).await.is_ok() {
-            world.views.state().watched.insert(name.clone(), register(&view));
+        if tokio::time::timeout(SAMPLE_INTERVAL, changes.next())
+            .await
+            .is_ok()
+        {
+            world
+                .views
+                .state()
+                .watched
+                .insert(name.clone(), register(&view));
         }
         world.views.sample(&name, &view, world.bug);
     }

@@ -37,7 +37,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     assert_eq!(first.fence, leadership.fence());
 
     // Ben campaigns, and becomes the leader once Ada has resigned.
-    let (leadership_of_ben, resigned) = tokio::join!(at_ben.campaign("10.0.0.2:8080"), leadership.release());
+    let (leadership_of_ben, resigned) =
+        tokio::join!(at_ben.campaign("10.0.0.2:8080"), leadership.release());
     resigned?;
     let second = leadership_of_ben?.fence();
     println!("ben leads, with fencing token {second}");

@@ -15,13 +15,18 @@ impl Source for Questions {}
 impl Source for Update {}
 
 async fn calls(node: &Node) -> Option<Call> {
-    node.call_apart("db", 40, "ping", Duration::from_secs(1)).await.ok()?;
+    node.call_apart("db", 40, "ping", Duration::from_secs(1))
+        .await
+        .ok()?;
     let mut questions: Questions = node.answer_calls(40);
     Questions::next(&mut questions).await
 }
 
 async fn trust(node: &Node) -> Option<(Vec<String>, (Vec<String>, bool))> {
-    Some((node.key_doubters().await.ok()?, node.topic("deploys").doubters().await.ok()?))
+    Some((
+        node.key_doubters().await.ok()?,
+        node.topic("deploys").doubters().await.ok()?,
+    ))
 }
 
 fn voter() -> Settings {
@@ -35,7 +40,13 @@ fn is_about_the_directory(order: &StartError, storage: &OpenError) -> bool {
 
 #[tokio::test]
 async fn a_watch_still_yields_updates() {
-    let node = Node::builder().name("a").bind("127.0.0.1:0").kv(true).start().await.unwrap();
+    let node = Node::builder()
+        .name("a")
+        .bind("127.0.0.1:0")
+        .kv(true)
+        .start()
+        .await
+        .unwrap();
     node.kv().put("color", "blue").await.unwrap();
     let update = node.kv().watch("").unwrap().next().await.unwrap();
     match update.clone() {

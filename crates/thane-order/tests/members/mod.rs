@@ -15,14 +15,23 @@ pub struct Member {
 }
 
 impl Member {
-    pub async fn start(net: &Network, name: &str, settings: &Settings, seed: Option<&Node>) -> Self {
+    pub async fn start(
+        net: &Network,
+        name: &str,
+        settings: &Settings,
+        seed: Option<&Node>,
+    ) -> Self {
         let storage = DataDir::open(net.data_dir(name)).unwrap();
         let builder = Node::builder().name(name).test_network(net).topics(true);
         let node = builder.storage(storage).start().await.unwrap();
         if let Some(seed) = seed {
             node.join(seed.local_addr()).await.unwrap();
         }
-        let order = settings.clone().data_dir(net.data_dir(name)).start(&node).unwrap();
+        let order = settings
+            .clone()
+            .data_dir(net.data_dir(name))
+            .start(&node)
+            .unwrap();
         Self { node, order }
     }
 

@@ -41,12 +41,21 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let mut save_at = Time::ZERO;
     loop {
         let now = shared.now();
-        let Turn { expired, deregistered, next } = shared.state().schedule.turn(now, |start| {
+        let Turn {
+            expired,
+            deregistered,
+            next,
+        } = shared.state().schedule.turn(now, |start| {
             let probes = probes.clone();
             running.spawn(async move {
                 let mut pace = start.pace;
                 let outcome = probes.run(&start.spec, &mut pace).await;
-                Ended { check: start.check, generation: start.generation, outcome, pace }
+                Ended {
+                    check: start.check,
+                    generation: start.generation,
+                    outcome,
+                    pace,
+                }
             })
         });
         if !expired.is_empty() {
@@ -54,7 +63,9 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         }
         for service in deregistered {
             tracing::info!(target: "thane::services", "deregistered the service {service:?}: it was critical for too long");
-            log(shared.change_soon(|draft| draft.remove_service(&service)).await);
+            log(shared
+                .change_soon(|draft| draft.remove_service(&service))
+                .await);
         }
         let has_renewed = || !shared.state().renewed.is_empty();
         if save_at <= now && has_renewed() {
@@ -100,14 +111,22 @@ impl Shared {
         let mut counting = Vec::new();
         {
             let mut state = self.state();
-            for Ended { check, generation, outcome, pace } in all {
+            for Ended {
+                check,
+                generation,
+                outcome,
+                pace,
+            } in all
+            {
                 state.schedule.set_pace(&check, generation, pace);
                 if let Some(reason) = outcome.reason_not_run()
                     && let Some(suppressed) = state.probes_not_run.record(now)
                 {
                     tracing::warn!(target: "thane::services", suppressed, "could not run the check {check:?}, which fails if this continues: {reason}");
                 }
-                if let Some((health, output)) = state.schedule.probed(&check, generation, outcome, now) {
+                if let Some((health, output)) =
+                    state.schedule.probed(&check, generation, outcome, now)
+                {
                     counting.push((check, health, output));
                 }
             }
@@ -132,13 +151,18 @@ impl Shared {
     async fn expire(self: &Arc<Self>, checks: &[String]) -> Result<(), RegistryError> {
         self.change_soon(|draft| {
             // A report may have arrived in the meantime.
-            for check in checks.iter().filter(|check| draft.schedule().is_expired(check)).collect::<Vec<_>>()
+            for check in checks
+                .iter()
+                .filter(|check| draft.schedule().is_expired(check))
+                .collect::<Vec<_>>()
             {
                 let previous = draft.output(check).unwrap_or_default();
                 let output = match previous {
                     "" => EXPIRED.to_owned(),
                     previous if previous.starts_with(EXPIRED) => previous.to_owned(),
-                    previous => format!("{EXPIRED} (last output before timeout follows): {previous}"),
+                    previous => {
+                        format!("{EXPIRED} (last output before timeout follows): {previous}")
+                    }
                 };
                 draft.set_result(check, Health::Critical, super::shortened(output));
             }

@@ -13,7 +13,10 @@ pub(crate) fn shortened(mut output: String) -> String {
 
 /// The longest prefix of `output` that has at most `bytes_max` bytes.
 pub(crate) fn prefix(output: &str, bytes_max: usize) -> &str {
-    (0..=bytes_max.min(output.len())).rev().find_map(|end| output.get(..end)).unwrap_or_default()
+    (0..=bytes_max.min(output.len()))
+        .rev()
+        .find_map(|end| output.get(..end))
+        .unwrap_or_default()
 }
 
 /// The last bytes of an output of any length.
@@ -26,7 +29,8 @@ pub(super) struct Tail {
 impl Tail {
     pub(super) fn extend(&mut self, bytes: &[u8]) {
         self.total += bytes.len() as u64;
-        self.bytes.extend(&bytes[bytes.len().saturating_sub(OUTPUT_BYTES_MAX)..]);
+        self.bytes
+            .extend(&bytes[bytes.len().saturating_sub(OUTPUT_BYTES_MAX)..]);
         let surplus = self.bytes.len().saturating_sub(OUTPUT_BYTES_MAX);
         self.bytes.drain(..surplus);
     }
@@ -56,12 +60,18 @@ mod tests {
         }
         tail.extend(b"end");
         let text = tail.text();
-        assert!(text.starts_with("Captured 4096 of 12303 bytes\n...\nx") && text.ends_with("xend"), "{text}");
+        assert!(
+            text.starts_with("Captured 4096 of 12303 bytes\n...\nx") && text.ends_with("xend"),
+            "{text}"
+        );
     }
 
     #[test]
     fn output_is_truncated_at_a_character_boundary() {
         let text = shortened(format!("x{}", "ä".repeat(OUTPUT_BYTES_MAX)));
-        assert_eq!((text.len(), text.chars().last()), (OUTPUT_BYTES_MAX - 1, Some('ä')));
+        assert_eq!(
+            (text.len(), text.chars().last()),
+            (OUTPUT_BYTES_MAX - 1, Some('ä'))
+        );
     }
 }

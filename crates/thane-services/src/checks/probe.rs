@@ -55,7 +55,10 @@ impl Outcome {
 /// `files` descriptors. The agent's HTTP server leaves twice that many descriptors free. A script needs two
 /// descriptors.
 fn concurrency(files: usize) -> (usize, usize) {
-    ((files / 16 * 3).min(CONNECTIONS_MAX), (files / 32).min(SCRIPTS_MAX))
+    (
+        (files / 16 * 3).min(CONNECTIONS_MAX),
+        (files / 32).min(SCRIPTS_MAX),
+    )
 }
 
 /// Runs a bounded number of probes concurrently. Clones are cheap.
@@ -68,11 +71,17 @@ pub(super) struct Probes {
 
 impl Probes {
     pub(super) fn new() -> Self {
-        let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
+        let files = getrlimit(Resource::Nofile)
+            .current
+            .and_then(|files| usize::try_from(files).ok());
         let (connections, scripts) = concurrency(files.unwrap_or(usize::MAX));
         let connections = Slots::new(connections);
         let scripts = Slots::new(scripts);
-        Self { connections: Arc::new(connections), scripts: Arc::new(scripts), tls: Arc::default() }
+        Self {
+            connections: Arc::new(connections),
+            scripts: Arc::new(scripts),
+            tls: Arc::default(),
+        }
     }
 
     /// Runs the probe of a check, and updates its `pace`. The timeout starts when the probe leaves the queue.
@@ -84,7 +93,9 @@ impl Probes {
         let limit = Some(check.definition.timeout).filter(|limit| !limit.is_zero());
         // Boxed, so that a probe in the queue does not hold the buffers of a TLS connection.
         let probe = || Box::pin(self.probe(check, limit.unwrap_or(default_timeout)));
-        let Some(result) = slots.run(pace, probe).await else { return Outcome::Starved };
+        let Some(result) = slots.run(pace, probe).await else {
+            return Outcome::Starved;
+        };
         match result {
             Ok((health, output)) => Outcome::Result(health, shortened(output)),
             Err(Problem::Service(output)) => Outcome::Result(Health::Critical, shortened(output)),
@@ -93,29 +104,54 @@ impl Probes {
     }
 
     async fn probe(&self, check: &CheckSpec, limit: Duration) -> Result<(Health, String), Problem> {
-        let CheckSpec { definition, options } = check;
+        let CheckSpec {
+            definition,
+            options,
+        } = check;
         let deadline = Instant::now() + limit;
         let server_name = options.tls_server_name.as_deref();
-        let tls = |skip_verify| tls::Client { tls: &self.tls, server_name, skip_verify };
+        let tls = |skip_verify| tls::Client {
+            tls: &self.tls,
+            server_name,
+            skip_verify,
+        };
         let output = match &definition.probe {
             Probe::Script { args } => return script::run(args, limit).await,
-            Probe::Http { url, method, header, body, tls_skip_verify } => {
-                let call =
-                    http::Call { url, method, header, body, follows_redirects: !options.disable_redirects };
+            Probe::Http {
+                url,
+                method,
+                header,
+                body,
+                tls_skip_verify,
+            } => {
+                let call = http::Call {
+                    url,
+                    method,
+                    header,
+                    body,
+                    follows_redirects: !options.disable_redirects,
+                };
                 return http::run(&call, tls(*tls_skip_verify), deadline).await;
             }
             Probe::Tcp { address } => match options.protocol {
                 Protocol::Tcp => socket::tcp(address, None, deadline).await,
-                Protocol::Tls { skip_verify } => socket::tcp(address, Some(tls(skip_verify)), deadline).await,
-                Protocol::Udp => socket::udp(address, deadline).await,
-                Protocol::H2Ping { use_tls, skip_verify } => {
-                    http2::ping(address, use_tls.then(|| tls(skip_verify)), deadline).await
+                Protocol::Tls { skip_verify } => {
+                    socket::tcp(address, Some(tls(skip_verify)), deadline).await
                 }
+                Protocol::Udp => socket::udp(address, deadline).await,
+                Protocol::H2Ping {
+                    use_tls,
+                    skip_verify,
+                } => http2::ping(address, use_tls.then(|| tls(skip_verify)), deadline).await,
             },
-            Probe::Grpc { target, use_tls, tls_skip_verify } => {
-                grpc::run(target, use_tls.then(|| tls(*tls_skip_verify)), deadline).await
+            Probe::Grpc {
+                target,
+                use_tls,
+                tls_skip_verify,
+            } => grpc::run(target, use_tls.then(|| tls(*tls_skip_verify)), deadline).await,
+            Probe::Ttl(_) | Probe::Alias { .. } => {
+                Err(Problem::Agent("the check has no probe".to_owned()))
             }
-            Probe::Ttl(_) | Probe::Alias { .. } => Err(Problem::Agent("the check has no probe".to_owned())),
         };
         Ok((Health::Passing, output?))
     }

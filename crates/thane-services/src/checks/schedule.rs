@@ -81,7 +81,11 @@ impl Schedule {
     pub(crate) fn set(&mut self, defined: &Defined, health: Health, now: Time) {
         let definition = &defined.spec.definition;
         let Some(id) = &definition.id else { return };
-        if let Some(check) = self.checks.get_mut(id).filter(|check| check.spec == defined.spec) {
+        if let Some(check) = self
+            .checks
+            .get_mut(id)
+            .filter(|check| check.spec == defined.spec)
+        {
             if defined.has_result {
                 check.state.follow(health, now);
                 self.plan(id);
@@ -113,7 +117,9 @@ impl Schedule {
 
     /// Removes a check, and cancels its running probe.
     pub(crate) fn remove(&mut self, id: &str) {
-        let Some(check) = self.checks.remove(id) else { return };
+        let Some(check) = self.checks.remove(id) else {
+            return;
+        };
         if let Some(at) = check.due_at {
             self.due.remove(&(at, id.to_owned()));
         }
@@ -126,7 +132,9 @@ impl Schedule {
     /// Records an application's report for a TTL check.
     pub(crate) fn reported(&mut self, id: &str, health: Health, now: Time) {
         let check = self.checks.get_mut(id);
-        if let Some(check) = check.filter(|check| matches!(check.spec.definition.probe, Probe::Ttl(_))) {
+        if let Some(check) =
+            check.filter(|check| matches!(check.spec.definition.probe, Probe::Ttl(_)))
+        {
             check.state.reported(&check.spec.definition, health, now);
             self.plan(id);
         }
@@ -134,13 +142,16 @@ impl Schedule {
 
     /// Whether a check's TTL has expired with no report since.
     pub(super) fn is_expired(&self, id: &str) -> bool {
-        self.checks.get(id).is_some_and(|check| check.state.is_expired())
+        self.checks
+            .get(id)
+            .is_some_and(|check| check.state.is_expired())
     }
 
     /// Expires the TTLs that have run out, without starting any probe. Returns their checks.
     pub(super) fn expire_overdue(&mut self, now: Time) -> Vec<String> {
         let expired = self.checks.iter_mut().filter_map(|(id, check)| {
-            (check.state.poll(&check.spec.definition, now) == Some(Due::Expired)).then(|| id.clone())
+            (check.state.poll(&check.spec.definition, now) == Some(Due::Expired))
+                .then(|| id.clone())
         });
         let expired: Vec<_> = expired.collect();
         for id in &expired {
@@ -151,7 +162,11 @@ impl Schedule {
 
     /// Records how fast a check's latest probe was.
     pub(super) fn set_pace(&mut self, id: &str, generation: u64, pace: Pace) {
-        if let Some(check) = self.checks.get_mut(id).filter(|check| check.generation == generation) {
+        if let Some(check) = self
+            .checks
+            .get_mut(id)
+            .filter(|check| check.generation == generation)
+        {
             check.pace = pace;
         }
     }
@@ -164,10 +179,16 @@ impl Schedule {
         outcome: Outcome,
         now: Time,
     ) -> Option<(Health, String)> {
-        let check = self.checks.get_mut(id).filter(|check| check.generation == generation)?;
-        let failure = |reason: &str| shortened(format!("The agent could not run this check: {reason}"));
+        let check = self
+            .checks
+            .get_mut(id)
+            .filter(|check| check.generation == generation)?;
+        let failure =
+            |reason: &str| shortened(format!("The agent could not run this check: {reason}"));
         let (health, output) = match outcome {
-            Outcome::Result(health, output) => (check.state.probed(&check.spec, health, now), output),
+            Outcome::Result(health, output) => {
+                (check.state.probed(&check.spec, health, now), output)
+            }
             Outcome::Starved => (check.state.starved(&check.spec, now), failure(STARVED)),
             Outcome::NotRun(reason) => match check.state.not_run(&check.spec, now) {
                 NotRun::Retry => {
@@ -183,18 +204,26 @@ impl Schedule {
 
     /// Starts the probes that are due with `begin`, and returns the other events that are due.
     pub(super) fn turn(&mut self, now: Time, mut begin: impl FnMut(Start) -> AbortHandle) -> Turn {
-        let late = self.next_turn.map_or(Duration::ZERO, |planned| now.since(planned));
+        let late = self
+            .next_turn
+            .map_or(Duration::ZERO, |planned| now.since(planned));
         if late > LATE {
             self.resumed(late, now);
         }
         let mut turn = Turn::default();
         while self.due.first().is_some_and(|(at, _)| *at <= now) {
-            let Some((_, id)) = self.due.pop_first() else { break };
-            let Some(check) = self.checks.get_mut(&id) else { continue };
+            let Some((_, id)) = self.due.pop_first() else {
+                break;
+            };
+            let Some(check) = self.checks.get_mut(&id) else {
+                continue;
+            };
             check.due_at = None;
             match check.state.poll(&check.spec.definition, now) {
                 Some(Due::Expired) => turn.expired.push(id.clone()),
-                Some(Due::Deregister) => turn.deregistered.extend(check.spec.definition.service_id.clone()),
+                Some(Due::Deregister) => turn
+                    .deregistered
+                    .extend(check.spec.definition.service_id.clone()),
                 None => {}
             }
             if let Some(at) = check.probe_at.filter(|at| *at <= now) {
@@ -204,15 +233,25 @@ impl Schedule {
                 check.probe_at = Some(if next > now { next } else { now + interval });
                 if check.probing.as_ref().is_none_or(AbortHandle::is_finished) {
                     let spec = Arc::clone(&check.spec);
-                    let start =
-                        Start { check: id.clone(), generation: check.generation, spec, pace: check.pace };
+                    let start = Start {
+                        check: id.clone(),
+                        generation: check.generation,
+                        spec,
+                        pace: check.pace,
+                    };
                     check.probing = Some(begin(start));
                 }
             }
             self.plan(&id);
         }
         let pulse = (self.with_ttl > 0).then(|| now + PULSE);
-        turn.next = self.due.first().map(|(at, _)| *at).into_iter().chain(pulse).min();
+        turn.next = self
+            .due
+            .first()
+            .map(|(at, _)| *at)
+            .into_iter()
+            .chain(pulse)
+            .min();
         self.next_turn = turn.next;
         turn
     }
@@ -224,7 +263,13 @@ impl Schedule {
             if let Some(check) = self.checks.get_mut(&id) {
                 check.state.resumed(&check.spec.definition, stopped, now);
                 // Otherwise, all overdue probes would start together.
-                check.probe_at = check.probe_at.map(|at| if at < now { now + random_part(SOON) } else { at });
+                check.probe_at = check.probe_at.map(|at| {
+                    if at < now {
+                        now + random_part(SOON)
+                    } else {
+                        at
+                    }
+                });
             }
             self.plan(&id);
         }
@@ -232,8 +277,14 @@ impl Schedule {
 
     /// Updates a check's position in `due`.
     fn plan(&mut self, id: &str) {
-        let Some(check) = self.checks.get_mut(id) else { return };
-        let due_at = check.probe_at.into_iter().chain(check.state.deadline(&check.spec.definition)).min();
+        let Some(check) = self.checks.get_mut(id) else {
+            return;
+        };
+        let due_at = check
+            .probe_at
+            .into_iter()
+            .chain(check.state.deadline(&check.spec.definition))
+            .min();
         if due_at == check.due_at {
             return;
         }

@@ -48,7 +48,11 @@ impl Slots {
     }
 
     /// Runs a probe in a slot, and updates its `pace`. Returns `None` if no slot became free in time.
-    pub(super) async fn run<F: Future>(&self, pace: &mut Pace, probe: impl Fn() -> F) -> Option<F::Output> {
+    pub(super) async fn run<F: Future>(
+        &self,
+        pace: &mut Pace,
+        probe: impl Fn() -> F,
+    ) -> Option<F::Output> {
         let deadline = Instant::now() + QUEUE_TIME_MAX;
         if *pace != Pace::Slow {
             let share = match pace {
@@ -101,7 +105,12 @@ mod tests {
     use super::*;
 
     /// Starts probes that each take `time`. Each task returns whether its probe ran to the end.
-    async fn start(slots: &Arc<Slots>, count: usize, mut pace: Pace, time: Duration) -> JoinSet<bool> {
+    async fn start(
+        slots: &Arc<Slots>,
+        count: usize,
+        mut pace: Pace,
+        time: Duration,
+    ) -> JoinSet<bool> {
         let mut probes = JoinSet::new();
         for _ in 0..count {
             let slots = Arc::clone(slots);
@@ -113,14 +122,21 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn hanging_probes_do_not_starve_a_quick_one() {
-        for (pace, count, seconds) in [(Pace::Slow, 1000, 0), (Pace::Unknown, 1000, 2), (Pace::Quick, 70, 5)]
-        {
+        for (pace, count, seconds) in [
+            (Pace::Slow, 1000, 0),
+            (Pace::Unknown, 1000, 2),
+            (Pace::Quick, 70, 5),
+        ] {
             let slots = Arc::new(Slots::new(32));
             let _hanging = start(&slots, count, pace, Duration::from_secs(3600)).await;
             for _ in 0..20 {
                 let began = Instant::now();
                 assert_eq!(slots.run(&mut Pace::Quick, || async {}).await, Some(()));
-                assert!(began.elapsed() <= Duration::from_secs(seconds), "{pace:?}: {:?}", began.elapsed());
+                assert!(
+                    began.elapsed() <= Duration::from_secs(seconds),
+                    "{pace:?}: {:?}",
+                    began.elapsed()
+                );
                 sleep(Duration::from_secs(1)).await;
             }
         }
@@ -144,8 +160,16 @@ mod tests {
     async fn the_pace_follows_the_latest_probe() {
         let slots = Slots::new(4);
         let mut pace = Pace::Unknown;
-        for (seconds, expected) in [(0, Pace::Quick), (2, Pace::Slow), (2, Pace::Slow), (0, Pace::Quick)] {
-            slots.run(&mut pace, || sleep(Duration::from_secs(seconds))).await.unwrap();
+        for (seconds, expected) in [
+            (0, Pace::Quick),
+            (2, Pace::Slow),
+            (2, Pace::Slow),
+            (0, Pace::Quick),
+        ] {
+            slots
+                .run(&mut pace, || sleep(Duration::from_secs(seconds)))
+                .await
+                .unwrap();
             assert_eq!(pace, expected);
         }
     }

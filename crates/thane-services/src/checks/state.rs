@@ -77,7 +77,12 @@ impl Ttl {
 }
 
 impl CheckState {
-    pub(super) fn new(check: &CheckDefinition, health: Health, has_result: bool, now: Time) -> Self {
+    pub(super) fn new(
+        check: &CheckDefinition,
+        health: Health,
+        has_result: bool,
+        now: Time,
+    ) -> Self {
         Self {
             health,
             has_result,
@@ -90,7 +95,12 @@ impl CheckState {
     }
 
     /// Records the result of a probe. Returns the state to publish with the probe's output, or `None` if a threshold is not yet reached.
-    pub(super) fn probed(&mut self, check: &CheckSpec, result: Health, now: Time) -> Option<Health> {
+    pub(super) fn probed(
+        &mut self,
+        check: &CheckSpec,
+        result: Health,
+        now: Time,
+    ) -> Option<Health> {
         self.not_run = 0;
         self.count(check, result, now)
     }
@@ -113,16 +123,25 @@ impl CheckState {
 
     fn count(&mut self, check: &CheckSpec, result: Health, now: Time) -> Option<Health> {
         self.streak = match (self.streak, result) {
-            (Streak::Failures(count), Health::Critical) => Streak::Failures(count.saturating_add(1)),
+            (Streak::Failures(count), Health::Critical) => {
+                Streak::Failures(count.saturating_add(1))
+            }
             (Streak::Successes(_), Health::Critical) => Streak::Failures(1),
             (Streak::Successes(count), _) => Streak::Successes(count.saturating_add(1)),
             (Streak::Failures(_), _) => Streak::Successes(1),
         };
-        let CheckSpec { definition, options } = check;
+        let CheckSpec {
+            definition,
+            options,
+        } = check;
         let is_critical = self.health == Health::Critical;
         let health = match self.streak {
             _ if !self.has_result => result,
-            Streak::Failures(count) if is_critical || count >= definition.failures_before_critical => result,
+            Streak::Failures(count)
+                if is_critical || count >= definition.failures_before_critical =>
+            {
+                result
+            }
             Streak::Failures(count) => options
                 .failures_before_warning
                 .filter(|threshold| count >= *threshold)
@@ -182,7 +201,11 @@ impl CheckState {
 
     /// The next time at which [`CheckState::poll`] returns an event.
     pub(super) fn deadline(&self, check: &CheckDefinition) -> Option<Time> {
-        self.ttl.expires().into_iter().chain(self.deregister_at(check)).min()
+        self.ttl
+            .expires()
+            .into_iter()
+            .chain(self.deregister_at(check))
+            .min()
     }
 
     /// Returns an event that has become due. If the service still exists, its deregistration is requested again after the same delay.
@@ -200,7 +223,9 @@ impl CheckState {
     }
 
     fn deregister_at(&self, check: &CheckDefinition) -> Option<Time> {
-        let after = check.deregister_after.filter(|after| !after.is_zero() && check.service_id.is_some())?;
+        let after = check
+            .deregister_after
+            .filter(|after| !after.is_zero() && check.service_id.is_some())?;
         Some(self.critical_since? + after.max(DEREGISTER_AFTER_MIN))
     }
 }

@@ -15,7 +15,10 @@ const PUNCTUATION: &str = ".-_:[]%/";
 #[non_exhaustive]
 pub enum InvalidAddress {
     /// The address contains a character that could act as a delimiter in a configuration file.
-    #[error("the address \"{}\" contains {character:?}: use an IP address or a host name", shown(address))]
+    #[error(
+        "the address \"{}\" contains {character:?}: use an IP address or a host name",
+        shown(address)
+    )]
     Character {
         /// The rejected address.
         address: String,
@@ -46,10 +49,18 @@ pub enum InvalidAddress {
 /// If the address is too long or contains such a character.
 pub fn validate_address(address: &str) -> Result<(), InvalidAddress> {
     if address.len() > ADDRESS_BYTES_MAX {
-        return Err(InvalidAddress::TooLong { bytes: address.len() });
+        return Err(InvalidAddress::TooLong {
+            bytes: address.len(),
+        });
     }
-    match address.chars().find(|c| !c.is_alphanumeric() && !PUNCTUATION.contains(*c)) {
-        Some(character) => Err(InvalidAddress::Character { address: address.to_owned(), character }),
+    match address
+        .chars()
+        .find(|c| !c.is_alphanumeric() && !PUNCTUATION.contains(*c))
+    {
+        Some(character) => Err(InvalidAddress::Character {
+            address: address.to_owned(),
+            character,
+        }),
         None => Ok(()),
     }
 }
@@ -60,13 +71,26 @@ mod tests {
 
     #[test]
     fn an_address_is_a_single_word() {
-        for valid in ["", "10.0.0.1", "[::1]", "fe80::1%eth0", "my_host.example.", "unix:///run/a.sock"] {
+        for valid in [
+            "",
+            "10.0.0.1",
+            "[::1]",
+            "fe80::1%eth0",
+            "my_host.example.",
+            "unix:///run/a.sock",
+        ] {
             assert_eq!(validate_address(valid), Ok(()), "{valid}");
         }
         for character in "\n\r\t\0 ;{}#\"'`$\\,<>=&|\u{85}\u{2028}".chars() {
             let address = format!("10.0.0.1{character}x");
-            assert_eq!(validate_address(&address), Err(InvalidAddress::Character { address, character }));
+            assert_eq!(
+                validate_address(&address),
+                Err(InvalidAddress::Character { address, character })
+            );
         }
-        assert_eq!(validate_address(&"a".repeat(256)), Err(InvalidAddress::TooLong { bytes: 256 }));
+        assert_eq!(
+            validate_address(&"a".repeat(256)),
+            Err(InvalidAddress::TooLong { bytes: 256 })
+        );
     }
 }

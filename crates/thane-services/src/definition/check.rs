@@ -31,7 +31,10 @@ pub(super) enum Owner {
 
 /// The raw values of a check. An empty string or list means that the key is missing.
 #[derive(Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "each bool is a separate key of the definition")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each bool is a separate key of the definition"
+)]
 struct Draft {
     id: String,
     name: String,
@@ -70,32 +73,74 @@ const FIELDS: &[Field<Draft>] = &[
     field("name", "Name", stores!(id => name)),
     field("notes", "Notes", stores!(text => notes)),
     either(field("service_id", "ServiceID", stores!(id => service_id))),
-    field("status", "Status", |check, tree, from| health(tree, from, &mut check.initial)),
+    field("status", "Status", |check, tree, from| {
+        health(tree, from, &mut check.initial)
+    }),
     field("args", "Args", stores!(texts => args)),
     either(field("script_args", "ScriptArgs", stores!(texts => args))),
     field("http", "HTTP", stores!(text => http)),
     field("method", "Method", stores!(text => method)),
     field("header", "Header", stores!(map(texts) => header)),
     field("body", "Body", stores!(text => body)),
-    underscored(field("disable_redirects", "DisableRedirects", stores!(bool => disable_redirects))),
-    either(field("tls_server_name", "TLSServerName", stores!(id => tls_server_name))),
-    either(field("tls_skip_verify", "TLSSkipVerify", stores!(bool => tls_skip_verify))),
+    underscored(field(
+        "disable_redirects",
+        "DisableRedirects",
+        stores!(bool => disable_redirects),
+    )),
+    either(field(
+        "tls_server_name",
+        "TLSServerName",
+        stores!(id => tls_server_name),
+    )),
+    either(field(
+        "tls_skip_verify",
+        "TLSSkipVerify",
+        stores!(bool => tls_skip_verify),
+    )),
     field("tcp", "TCP", stores!(text => tcp)),
-    underscored(field("tcp_use_tls", "TCPUseTLS", stores!(bool => tcp_use_tls))),
+    underscored(field(
+        "tcp_use_tls",
+        "TCPUseTLS",
+        stores!(bool => tcp_use_tls),
+    )),
     field("udp", "UDP", stores!(text => udp)),
     field("h2ping", "H2PING", stores!(text => h2ping)),
-    underscored(field("h2ping_use_tls", "H2PingUseTLS", |check, tree, from| {
-        from.bool(tree, check.h2ping_use_tls.insert(true));
-    })),
+    underscored(field(
+        "h2ping_use_tls",
+        "H2PingUseTLS",
+        |check, tree, from| {
+            from.bool(tree, check.h2ping_use_tls.insert(true));
+        },
+    )),
     field("grpc", "GRPC", stores!(text => grpc)),
-    underscored(field("grpc_use_tls", "GRPCUseTLS", stores!(bool => grpc_use_tls))),
+    underscored(field(
+        "grpc_use_tls",
+        "GRPCUseTLS",
+        stores!(bool => grpc_use_tls),
+    )),
     field("ttl", "TTL", stores!(duration => ttl)),
-    field("alias_service", "AliasService", stores!(id => alias_service)),
+    field(
+        "alias_service",
+        "AliasService",
+        stores!(id => alias_service),
+    ),
     field("interval", "Interval", stores!(duration => interval)),
     field("timeout", "Timeout", stores!(duration => timeout)),
-    field("success_before_passing", "SuccessBeforePassing", stores!(count => success_before_passing)),
-    field("failures_before_warning", "FailuresBeforeWarning", stores!(count => failures_before_warning)),
-    field("failures_before_critical", "FailuresBeforeCritical", stores!(count => failures_before_critical)),
+    field(
+        "success_before_passing",
+        "SuccessBeforePassing",
+        stores!(count => success_before_passing),
+    ),
+    field(
+        "failures_before_warning",
+        "FailuresBeforeWarning",
+        stores!(count => failures_before_warning),
+    ),
+    field(
+        "failures_before_critical",
+        "FailuresBeforeCritical",
+        stores!(count => failures_before_critical),
+    ),
     either(field(
         "deregister_critical_service_after",
         "DeregisterCriticalServiceAfter",
@@ -108,9 +153,17 @@ const FIELDS: &[Field<Draft>] = &[
             "this key has been replaced by args: write args = [\"PROGRAM\", \"ARGUMENT\"]",
         );
     }),
-    either(field("docker_container_id", "DockerContainerID", |_, tree, from| {
-        unsupported(tree, from, "Docker checks are not supported: write args = [\"docker\", \"exec\", ...]");
-    })),
+    either(field(
+        "docker_container_id",
+        "DockerContainerID",
+        |_, tree, from| {
+            unsupported(
+                tree,
+                from,
+                "Docker checks are not supported: write args = [\"docker\", \"exec\", ...]",
+            );
+        },
+    )),
     field("alias_node", "AliasNode", |_, tree, from| {
         unsupported(
             tree,
@@ -130,8 +183,12 @@ const FIELDS: &[Field<Draft>] = &[
     ignored("token", "Token"),
     ignored("shell", "Shell"),
     ignored("output_max_size", "OutputMaxSize"),
-    field("namespace", "Namespace", |_, tree, from| only_default(tree, from)),
-    field("partition", "Partition", |_, tree, from| only_default(tree, from)),
+    field("namespace", "Namespace", |_, tree, from| {
+        only_default(tree, from)
+    }),
+    field("partition", "Partition", |_, tree, from| {
+        only_default(tree, from)
+    }),
 ];
 
 /// Rejects a key unless its value is empty. Some clients send an empty value for every key that they do not use.
@@ -168,8 +225,14 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<Chec
         }
         draft.name.clone_from(&draft.id);
     }
-    let options = draft.options().map_err(|problem| from.fault(tree.at, problem.message())).ok();
-    let probe = draft.probe().map_err(|problem| from.fault(tree.at, problem.message())).ok();
+    let options = draft
+        .options()
+        .map_err(|problem| from.fault(tree.at, problem.message()))
+        .ok();
+    let probe = draft
+        .probe()
+        .map_err(|problem| from.fault(tree.at, problem.message()))
+        .ok();
     let is_script = matches!(probe, Some(Probe::Script { .. }));
     if is_script && from.source == Source::Request {
         from.forbidden(
@@ -186,12 +249,22 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<Chec
         initial: draft.initial,
         probe: probe?,
         interval: draft.interval.unwrap_or_default().max(INTERVAL_MIN),
-        timeout: draft.timeout.unwrap_or(if is_script { SCRIPT_TIMEOUT } else { TIMEOUT }),
+        timeout: draft
+            .timeout
+            .unwrap_or(if is_script { SCRIPT_TIMEOUT } else { TIMEOUT }),
         success_before_passing: draft.success_before_passing.max(1),
-        failures_before_critical: draft.failures_before_critical.max(draft.failures_before_warning).max(1),
-        deregister_after: draft.deregister_after.map(|after| after.max(DEREGISTER_AFTER_MIN)),
+        failures_before_critical: draft
+            .failures_before_critical
+            .max(draft.failures_before_warning)
+            .max(1),
+        deregister_after: draft
+            .deregister_after
+            .map(|after| after.max(DEREGISTER_AFTER_MIN)),
     };
-    (from.faults.len() == before).then_some(CheckSpec { definition, options: options? })
+    (from.faults.len() == before).then_some(CheckSpec {
+        definition,
+        options: options?,
+    })
 }
 
 impl Draft {
@@ -207,7 +280,10 @@ impl Draft {
         let protocol = if !self.udp.is_empty() {
             Protocol::Udp
         } else if !self.h2ping.is_empty() {
-            Protocol::H2Ping { use_tls: self.h2ping_use_tls.unwrap_or(true), skip_verify }
+            Protocol::H2Ping {
+                use_tls: self.h2ping_use_tls.unwrap_or(true),
+                skip_verify,
+            }
         } else if !self.tcp.is_empty() && self.tcp_use_tls {
             Protocol::Tls { skip_verify }
         } else {
@@ -217,7 +293,8 @@ impl Draft {
             protocol,
             tls_server_name: Some(self.tls_server_name.clone()).filter(|name| !name.is_empty()),
             disable_redirects: self.disable_redirects,
-            failures_before_warning: Some(warning).filter(|warning| (1..critical).contains(warning)),
+            failures_before_warning: Some(warning)
+                .filter(|warning| (1..critical).contains(warning)),
         })
     }
 
@@ -233,7 +310,11 @@ impl Draft {
             ("ttl", self.ttl.is_some()),
             ("alias_service", !self.alias_service.is_empty()),
         ];
-        let given: Vec<_> = kinds.iter().filter(|(_, is_given)| *is_given).map(|(kind, _)| *kind).collect();
+        let given: Vec<_> = kinds
+            .iter()
+            .filter(|(_, is_given)| *is_given)
+            .map(|(kind, _)| *kind)
+            .collect();
         let kind = match given[..] {
             [kind] => kind,
             [] => {
@@ -250,15 +331,21 @@ impl Draft {
         };
         match (kind, self.interval) {
             ("ttl", Some(_)) => {
-                return Err(Error::invalid("a check cannot have both interval and ttl: remove one of them"));
+                return Err(Error::invalid(
+                    "a check cannot have both interval and ttl: remove one of them",
+                ));
             }
             ("args" | "http" | "tcp" | "udp" | "h2ping" | "grpc", None) => {
-                return Err(Error::invalid("the interval is missing or zero: set one, such as \"10s\""));
+                return Err(Error::invalid(
+                    "the interval is missing or zero: set one, such as \"10s\"",
+                ));
             }
             _ => {}
         }
         let is_url = |scheme: &str| {
-            self.http.get(..scheme.len()).is_some_and(|start| start.eq_ignore_ascii_case(scheme))
+            self.http
+                .get(..scheme.len())
+                .is_some_and(|start| start.eq_ignore_ascii_case(scheme))
         };
         if kind == "http" && !["http://", "https://"].into_iter().any(is_url) {
             return Err(Error::invalid(format!(
@@ -266,17 +353,29 @@ impl Draft {
                 shown(&self.http)
             )));
         }
-        let address = [&self.tcp, &self.udp, &self.h2ping].into_iter().find(|address| !address.is_empty());
+        let address = [&self.tcp, &self.udp, &self.h2ping]
+            .into_iter()
+            .find(|address| !address.is_empty());
         if let Some(address) = address {
-            if address.rsplit_once(':').is_none_or(|(_, port)| port.is_empty() || port.ends_with(']')) {
-                return Err(Error::invalid(format!("{} has no port: write HOST:PORT", shown(address))));
+            if address
+                .rsplit_once(':')
+                .is_none_or(|(_, port)| port.is_empty() || port.ends_with(']'))
+            {
+                return Err(Error::invalid(format!(
+                    "{} has no port: write HOST:PORT",
+                    shown(address)
+                )));
             }
-            return Ok(Probe::Tcp { address: address.clone() });
+            return Ok(Probe::Tcp {
+                address: address.clone(),
+            });
         }
         let take = std::mem::take::<String>;
         let tls_skip_verify = self.tls_skip_verify;
         Ok(match kind {
-            "args" => Probe::Script { args: std::mem::take(&mut self.args) },
+            "args" => Probe::Script {
+                args: std::mem::take(&mut self.args),
+            },
             "http" => Probe::Http {
                 url: take(&mut self.http),
                 method: take(&mut self.method),
@@ -284,11 +383,15 @@ impl Draft {
                 body: take(&mut self.body),
                 tls_skip_verify,
             },
-            "grpc" => {
-                Probe::Grpc { target: take(&mut self.grpc), use_tls: self.grpc_use_tls, tls_skip_verify }
-            }
+            "grpc" => Probe::Grpc {
+                target: take(&mut self.grpc),
+                use_tls: self.grpc_use_tls,
+                tls_skip_verify,
+            },
             "ttl" => Probe::Ttl(self.ttl.unwrap_or_default()),
-            _ => Probe::Alias { service_id: take(&mut self.alias_service) },
+            _ => Probe::Alias {
+                service_id: take(&mut self.alias_service),
+            },
         })
     }
 }

@@ -146,10 +146,9 @@ mod tests {
     #[test]
     fn names_are_in_order_and_in_small_letters() {
         assert!(SETTINGS.is_sorted());
-        assert!(
-            SETTINGS
-                .iter()
-                .all(|name| name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'_'))
-        );
+        assert!(SETTINGS.iter().all(|name| {
+            name.bytes()
+                .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'_')
+        }));
     }
 }

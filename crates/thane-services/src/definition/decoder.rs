@@ -49,7 +49,12 @@ pub(super) const fn field<T>(
     in_requests: &'static str,
     read: fn(&mut T, &Tree, &mut Decoder),
 ) -> Field<T> {
-    Field { in_files, in_requests, spelling: Spelling::Own, read }
+    Field {
+        in_files,
+        in_requests,
+        spelling: Spelling::Own,
+        read,
+    }
 }
 
 /// The reader of a key whose value one method of the [`Decoder`] stores in one field, as in `stores!(text => check.name)`.
@@ -81,8 +86,16 @@ impl<T> Field<T> {
     /// Whether `name` is a spelling of this key in this source.
     pub(super) fn is_called(&self, name: &str, source: Source) -> bool {
         let (own, other, takes_other) = match source {
-            Source::File(_) => (self.in_files, self.in_requests, self.spelling == Spelling::Any),
-            Source::Request => (self.in_requests, self.in_files, self.spelling != Spelling::Own),
+            Source::File(_) => (
+                self.in_files,
+                self.in_requests,
+                self.spelling == Spelling::Any,
+            ),
+            Source::Request => (
+                self.in_requests,
+                self.in_files,
+                self.spelling != Spelling::Own,
+            ),
         };
         own.eq_ignore_ascii_case(name) || (takes_other && other.eq_ignore_ascii_case(name))
     }
@@ -112,7 +125,12 @@ pub(super) struct Decoder {
 
 impl Decoder {
     pub(super) fn new(source: Source) -> Self {
-        Self { source, path: String::new(), faults: Vec::new(), notes: Vec::new() }
+        Self {
+            source,
+            path: String::new(),
+            faults: Vec::new(),
+            notes: Vec::new(),
+        }
     }
 
     /// Records an error in the current value.
@@ -127,9 +145,16 @@ impl Decoder {
 
     fn add(&mut self, at: usize, problem: &str, is_forbidden: bool) {
         if self.faults.len() < FAULTS_MAX {
-            let text =
-                if self.path.is_empty() { problem.to_owned() } else { format!("{}: {problem}", self.path) };
-            self.faults.push(Fault { at, text, is_forbidden });
+            let text = if self.path.is_empty() {
+                problem.to_owned()
+            } else {
+                format!("{}: {problem}", self.path)
+            };
+            self.faults.push(Fault {
+                at,
+                text,
+                is_forbidden,
+            });
         }
     }
 
@@ -176,7 +201,9 @@ impl Decoder {
         let mut fields = tables.iter().copied().flatten();
         let field = fields.find(|field| field.is_called(&entry.name, self.source));
         if let Some(field) = field.filter(|_| entry.tree.value != Value::Null) {
-            self.within(&entry.name, |decoder| (field.read)(into, &entry.tree, decoder));
+            self.within(&entry.name, |decoder| {
+                (field.read)(into, &entry.tree, decoder)
+            });
         }
         field.is_some()
     }
@@ -189,7 +216,8 @@ impl Decoder {
         let spelt: Vec<_> = names.clone().map(plain).collect();
         let near = nearest(&typed, spelt.iter().map(String::as_str));
         let near = near.and_then(|near| names.zip(&spelt).find(|(_, spelling)| *spelling == near));
-        let is_label = self.source == Source::File(Format::Hcl) && matches!(tree.value, Value::Map(_));
+        let is_label =
+            self.source == Source::File(Format::Hcl) && matches!(tree.value, Value::Map(_));
         let problem = match near {
             Some((near, _)) => format!("unknown key; did you mean {near}?"),
             None if is_label && !self.path.is_empty() => {
@@ -275,7 +303,9 @@ impl Decoder {
         *into = vec![String::new(); elements.len()];
         for (number, (element, text)) in elements.iter().zip(into).enumerate() {
             if element.value != Value::Null {
-                self.within(&format!("[{number}]"), |decoder| decoder.text(element, text));
+                self.within(&format!("[{number}]"), |decoder| {
+                    decoder.text(element, text)
+                });
             }
         }
     }
@@ -294,7 +324,9 @@ impl Decoder {
         for entry in entries {
             let mut value = V::default();
             if entry.tree.value != Value::Null {
-                self.within(&entry.name, |decoder| read(decoder, &entry.tree, &mut value));
+                self.within(&entry.name, |decoder| {
+                    read(decoder, &entry.tree, &mut value)
+                });
             }
             into.insert(entry.name.clone(), value);
         }
@@ -306,8 +338,9 @@ impl Decoder {
             Value::Text(text) if text.is_empty() => Ok(Duration::ZERO),
             Value::Text(text) => duration::parse(text).map_err(|error| error.to_string()),
             Value::Float(nanos) if self.source == Source::Request => {
-                let whole =
-                    (0.0..=WHOLE_MAX * 1024.0).contains(nanos).then(|| Duration::from_nanos(*nanos as u64));
+                let whole = (0.0..=WHOLE_MAX * 1024.0)
+                    .contains(nanos)
+                    .then(|| Duration::from_nanos(*nanos as u64));
                 whole.ok_or_else(|| "not a valid number of nanoseconds".to_owned())
             }
             _ => {
@@ -356,7 +389,14 @@ impl Decoder {
 
 /// Formats a name or value for a message, without control characters.
 pub(super) fn shown(text: &str) -> String {
-    let shorter: String =
-        text.chars().take(SHOWN_CHARS_MAX).map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect();
-    if text.chars().nth(SHOWN_CHARS_MAX).is_some() { shorter + "..." } else { shorter }
+    let shorter: String = text
+        .chars()
+        .take(SHOWN_CHARS_MAX)
+        .map(|c| if c.is_control() { '\u{fffd}' } else { c })
+        .collect();
+    if text.chars().nth(SHOWN_CHARS_MAX).is_some() {
+        shorter + "..."
+    } else {
+        shorter
+    }
 }

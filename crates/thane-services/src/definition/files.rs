@@ -27,7 +27,10 @@ pub struct Located<T> {
 
 impl<T> Located<T> {
     fn map<U>(self, convert: impl FnOnce(T) -> U) -> Located<U> {
-        Located { definition: convert(self.definition), place: self.place }
+        Located {
+            definition: convert(self.definition),
+            place: self.place,
+        }
     }
 }
 
@@ -68,28 +71,39 @@ struct Found {
 
 impl Found {
     fn service(&mut self, from: &mut Decoder, tree: &Tree) {
-        self.services.extend(service::read(from, tree).map(|service| (tree.at, service)));
+        self.services
+            .extend(service::read(from, tree).map(|service| (tree.at, service)));
     }
 
     fn check(&mut self, from: &mut Decoder, tree: &Tree) {
-        self.checks.extend(check::read(from, tree, Owner::Named).map(|check| (tree.at, check)));
+        self.checks
+            .extend(check::read(from, tree, Owner::Named).map(|check| (tree.at, check)));
     }
 }
 
 /// The keys at the top of a definition file.
 const TOP: &[Field<Found>] = &[
-    field("service", "Service", |found, tree, from| from.one(tree, |from, tree| found.service(from, tree))),
+    field("service", "Service", |found, tree, from| {
+        from.one(tree, |from, tree| found.service(from, tree))
+    }),
     field("services", "Services", |found, tree, from| {
         from.several(tree, |from, tree| found.service(from, tree));
     }),
-    field("check", "Check", |found, tree, from| from.one(tree, |from, tree| found.check(from, tree))),
-    field("checks", "Checks", |found, tree, from| from.several(tree, |from, tree| found.check(from, tree))),
+    field("check", "Check", |found, tree, from| {
+        from.one(tree, |from, tree| found.check(from, tree))
+    }),
+    field("checks", "Checks", |found, tree, from| {
+        from.several(tree, |from, tree| found.check(from, tree))
+    }),
 ];
 
 /// Whether a document defines services or checks. If not, a JSON or TOML file contains agent settings. An HCL file never
 /// does.
 pub fn has_definitions(tree: &Tree, format: Format) -> bool {
-    let is_definition = |name| TOP.iter().any(|field| field.is_called(name, Source::File(format)));
+    let is_definition = |name| {
+        TOP.iter()
+            .any(|field| field.is_called(name, Source::File(format)))
+    };
     match &tree.value {
         Value::Map(entries) => {
             format == Format::Hcl || entries.iter().any(|entry| is_definition(&entry.name))
@@ -102,17 +116,26 @@ pub fn has_definitions(tree: &Tree, format: Format) -> bool {
 ///
 /// # Errors
 /// All problems, in file order.
-pub fn read_specs(shown_file: &str, text: &str, tree: &Tree, format: Format) -> Result<Specs, Vec<Problem>> {
+pub fn read_specs(
+    shown_file: &str,
+    text: &str,
+    tree: &Tree,
+    format: Format,
+) -> Result<Specs, Vec<Problem>> {
     let mut from = Decoder::new(Source::File(format));
     let mut found = Found::default();
     let mut skipped = Vec::new();
-    let Value::Map(entries) = &tree.value else { return Ok(Specs::default()) };
+    let Value::Map(entries) = &tree.value else {
+        return Ok(Specs::default());
+    };
     for entry in entries {
         if from.entry(&[TOP], entry, &mut found) {
             continue;
         }
         if format != Format::Toml
-            && consul::SETTINGS.iter().any(|name| name.eq_ignore_ascii_case(&entry.name))
+            && consul::SETTINGS
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(&entry.name))
         {
             skipped.push((entry.at, &*entry.name));
         } else {
@@ -123,20 +146,55 @@ pub fn read_specs(shown_file: &str, text: &str, tree: &Tree, format: Format) -> 
     }
     if let [(first, _), ..] = skipped[..] {
         let names: Vec<_> = skipped.iter().map(|(_, name)| shown(name)).collect();
-        from.note(first, format!("ignoring Consul agent settings: {}", names.join(", ")));
+        from.note(
+            first,
+            format!("ignoring Consul agent settings: {}", names.join(", ")),
+        );
     }
-    let mut places = Places { file: shown_file, text, at: 0, line: 1, column: 1 };
-    let mut problem = |at, text, is_error| Problem { place: places.place(at), text, is_error };
+    let mut places = Places {
+        file: shown_file,
+        text,
+        at: 0,
+        line: 1,
+        column: 1,
+    };
+    let mut problem = |at, text, is_error| Problem {
+        place: places.place(at),
+        text,
+        is_error,
+    };
     if !from.faults.is_empty() {
         from.faults.sort_by_key(|fault| fault.at);
-        return Err(from.faults.into_iter().map(|fault| problem(fault.at, fault.text, true)).collect());
+        return Err(from
+            .faults
+            .into_iter()
+            .map(|fault| problem(fault.at, fault.text, true))
+            .collect());
     }
-    let notes = from.notes.into_iter().map(|(at, note)| problem(at, note, false)).collect();
+    let notes = from
+        .notes
+        .into_iter()
+        .map(|(at, note)| problem(at, note, false))
+        .collect();
     let services = found.services.into_iter();
-    let services = services.map(|(at, definition)| Located { definition, place: places.place(at) }).collect();
+    let services = services
+        .map(|(at, definition)| Located {
+            definition,
+            place: places.place(at),
+        })
+        .collect();
     let checks = found.checks.into_iter();
-    let checks = checks.map(|(at, definition)| Located { definition, place: places.place(at) }).collect();
-    Ok(Specs { services, checks, notes })
+    let checks = checks
+        .map(|(at, definition)| Located {
+            definition,
+            place: places.place(at),
+        })
+        .collect();
+    Ok(Specs {
+        services,
+        checks,
+        notes,
+    })
 }
 
 /// Converts byte offsets to positions. Ascending offsets take a single pass, which matters because a file may have thousands of services.
@@ -184,7 +242,11 @@ impl Specs {
                     "the service {} is defined again here, which overrides the definition at {before}",
                     shown(id)
                 );
-                all.notes.push(Problem { place: service.place.clone(), text, is_error: false });
+                all.notes.push(Problem {
+                    place: service.place.clone(),
+                    text,
+                    is_error: false,
+                });
             }
         }
         let mut number = 0;
@@ -206,9 +268,12 @@ impl Specs {
                 .filter_map(|check| Some((check.definition.id.as_ref()?, &service.place)))
         });
         let named = self.checks.iter();
-        let named = named.map(|Located { definition: CheckSpec { definition, .. }, place }| {
-            (definition.id.as_ref().unwrap_or(&definition.name), place)
-        });
+        let named = named.map(
+            |Located {
+                 definition: CheckSpec { definition, .. },
+                 place,
+             }| { (definition.id.as_ref().unwrap_or(&definition.name), place) },
+        );
         let mut places = BTreeMap::new();
         let mut notes = Vec::new();
         for (id, place) in of_services.chain(named) {
@@ -217,7 +282,11 @@ impl Specs {
                     "the check {} has the same ID as the check at {before}: give it a unique ID",
                     shown(id)
                 );
-                notes.push(Problem { place: place.clone(), text, is_error: false });
+                notes.push(Problem {
+                    place: place.clone(),
+                    text,
+                    is_error: false,
+                });
             }
         }
         self.notes.extend(notes);
@@ -229,7 +298,13 @@ impl Specs {
 /// In a directory, files without definitions are skipped, because they may contain agent settings.
 pub fn validate(path: &Path) -> Vec<Problem> {
     let shown_path = path.display().to_string();
-    let problem = |text: String, is_error| vec![Problem { place: shown_path.clone(), text, is_error }];
+    let problem = |text: String, is_error| {
+        vec![Problem {
+            place: shown_path.clone(),
+            text,
+            is_error,
+        }]
+    };
     if !path.is_dir() {
         return match examine(path) {
             Ok(Some(specs)) => problems_of(vec![specs]),
@@ -239,7 +314,10 @@ pub fn validate(path: &Path) -> Vec<Problem> {
     }
     let files = match folder::documents(path) {
         Ok(files) if files.is_empty() => {
-            return problem("the directory has no *.json, *.hcl or *.toml files".to_owned(), false);
+            return problem(
+                "the directory has no *.json, *.hcl or *.toml files".to_owned(),
+                false,
+            );
         }
         Ok(files) => files,
         Err(error) => return problem(format!("the directory cannot be read: {error}"), true),
@@ -254,7 +332,11 @@ pub fn validate(path: &Path) -> Vec<Problem> {
     }
     // A file that could not be read may define the service that a check in another file refers to.
     let has_unreadable = !problems.is_empty();
-    problems.extend(problems_of(found).into_iter().filter(|problem| !(has_unreadable && problem.is_error)));
+    problems.extend(
+        problems_of(found)
+            .into_iter()
+            .filter(|problem| !(has_unreadable && problem.is_error)),
+    );
     problems
 }
 
@@ -273,7 +355,11 @@ fn examine(file: &Path) -> Result<Option<Specs>, Vec<Problem>> {
         Ok(bytes) => read_spec_contents(&shown_file, &bytes),
         Err(error) => {
             let text = format!("the file cannot be read: {error}");
-            Err(vec![Problem { place: shown_file, text, is_error: true }])
+            Err(vec![Problem {
+                place: shown_file,
+                text,
+                is_error: true,
+            }])
         }
     }
 }
@@ -283,15 +369,27 @@ fn examine(file: &Path) -> Result<Option<Specs>, Vec<Problem>> {
 /// # Errors
 /// All problems, in file order.
 pub fn read_spec_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Specs>, Vec<Problem>> {
-    let problem = |place: String, text: String| vec![Problem { place, text, is_error: true }];
+    let problem = |place: String, text: String| {
+        vec![Problem {
+            place,
+            text,
+            is_error: true,
+        }]
+    };
     let whole = |text: String| problem(shown_file.to_owned(), text);
-    let format = Format::of(Path::new(shown_file))
-        .ok_or_else(|| whole("the name of a definition file must end in .json, .hcl or .toml".to_owned()))?;
+    let format = Format::of(Path::new(shown_file)).ok_or_else(|| {
+        whole("the name of a definition file must end in .json, .hcl or .toml".to_owned())
+    })?;
     let text = &*text::decode(bytes).map_err(|error| whole(error.to_string()))?;
     let tree = document::parse(text, format).map_err(|error| {
-        let remedy = error.remedy.map(|remedy| format!(": {remedy}")).unwrap_or_default();
+        let remedy = error
+            .remedy
+            .map(|remedy| format!(": {remedy}"))
+            .unwrap_or_default();
         problem(
-            error.at.map_or(shown_file.to_owned(), |at| place(shown_file, text, at)),
+            error
+                .at
+                .map_or(shown_file.to_owned(), |at| place(shown_file, text, at)),
             format!("{error}{remedy}"),
         )
     })?;
@@ -299,12 +397,19 @@ pub fn read_spec_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Specs
         return read_specs(shown_file, text, &tree, format).map(Some);
     }
     // No agent setting has this name.
-    let Value::Map(entries) = &tree.value else { return Ok(None) };
-    match entries.iter().find(|entry| entry.name.eq_ignore_ascii_case("name")) {
+    let Value::Map(entries) = &tree.value else {
+        return Ok(None);
+    };
+    match entries
+        .iter()
+        .find(|entry| entry.name.eq_ignore_ascii_case("name"))
+    {
         Some(name) => {
-            let text_of =
-                "name: a service must be nested under its own key: write { \"service\": { \"name\": ... } }";
-            Err(problem(place(shown_file, text, name.at), text_of.to_owned()))
+            let text_of = "name: a service must be nested under its own key: write { \"service\": { \"name\": ... } }";
+            Err(problem(
+                place(shown_file, text, name.at),
+                text_of.to_owned(),
+            ))
         }
         None => Ok(None),
     }

@@ -67,7 +67,8 @@ pub fn service_spec(body: &[u8]) -> Result<ServiceSpec, RequestError> {
 /// Additionally fails if a check has [options](super::CheckOptions).
 pub fn service(body: &[u8]) -> Result<ServiceDefinition, RequestError> {
     let spec = Some(service_spec(body)?).filter(|spec| !spec.has_options());
-    spec.map(ServiceSpec::without_options).ok_or_else(|| RequestError::Invalid(HAS_OPTIONS.to_owned()))
+    spec.map(ServiceSpec::without_options)
+        .ok_or_else(|| RequestError::Invalid(HAS_OPTIONS.to_owned()))
 }
 
 /// Reads the body of `agent/check/register`.
@@ -84,7 +85,8 @@ pub fn check_spec(body: &[u8]) -> Result<CheckSpec, RequestError> {
 /// Additionally fails if the check has [options](super::CheckOptions).
 pub fn check(body: &[u8]) -> Result<CheckDefinition, RequestError> {
     let spec = Some(check_spec(body)?).filter(|spec| !spec.has_options());
-    spec.map(|spec| spec.definition).ok_or_else(|| RequestError::Invalid(HAS_OPTIONS.to_owned()))
+    spec.map(|spec| spec.definition)
+        .ok_or_else(|| RequestError::Invalid(HAS_OPTIONS.to_owned()))
 }
 
 /// Reads the body of `agent/check/update`.
@@ -96,9 +98,15 @@ pub fn report(body: &[u8]) -> Result<Report, RequestError> {
         let mut draft = (None, String::new());
         from.fields(&[REPORT], tree, &mut draft);
         if draft.0.is_none() {
-            from.fault(tree.at, "Status is missing: write passing, warning or critical");
+            from.fault(
+                tree.at,
+                "Status is missing: write passing, warning or critical",
+            );
         }
-        Some(Report { health: draft.0?, output: draft.1 })
+        Some(Report {
+            health: draft.0?,
+            output: draft.1,
+        })
     })
 }
 
@@ -109,19 +117,29 @@ const REPORT: &[Field<(Option<Health>, String)>] = &[
             health(tree, from, report.0.get_or_insert_default());
         }
     }),
-    field("output", "Output", |report, tree, from| from.text(tree, &mut report.1)),
+    field("output", "Output", |report, tree, from| {
+        from.text(tree, &mut report.1)
+    }),
 ];
 
 /// Reads a body that is one JSON object.
-fn read<T>(body: &[u8], read: impl FnOnce(&mut Decoder, &Tree) -> Option<T>) -> Result<T, RequestError> {
-    let invalid = |reason: String| RequestError::Invalid(format!("the body is not valid JSON: {reason}"));
+fn read<T>(
+    body: &[u8],
+    read: impl FnOnce(&mut Decoder, &Tree) -> Option<T>,
+) -> Result<T, RequestError> {
+    let invalid =
+        |reason: String| RequestError::Invalid(format!("the body is not valid JSON: {reason}"));
     let text = str::from_utf8(body).map_err(|_not_utf8| invalid("it is not UTF-8".to_owned()))?;
     if text.trim().is_empty() {
-        return Err(RequestError::Invalid("the body is empty: send a JSON object".to_owned()));
+        return Err(RequestError::Invalid(
+            "the body is empty: send a JSON object".to_owned(),
+        ));
     }
     let tree = document::parse(text, Format::Json).map_err(|error| {
         let place = error.at.map(|at| document::position(body, at));
-        let place = place.map(|(line, column)| format!(", line {line}, column {column}")).unwrap_or_default();
+        let place = place
+            .map(|(line, column)| format!(", line {line}, column {column}"))
+            .unwrap_or_default();
         invalid(format!("{error}{place}"))
     })?;
     let mut from = Decoder::new(Source::Request);
@@ -135,6 +153,8 @@ fn read<T>(body: &[u8], read: impl FnOnce(&mut Decoder, &Tree) -> Option<T>) -> 
         (None, Some(found)) => Ok(found),
         (Some(fault), _) if fault.is_forbidden => Err(RequestError::Refused(fault.text)),
         (Some(fault), _) => Err(RequestError::Invalid(fault.text)),
-        (None, None) => Err(RequestError::Invalid("the body has no definition".to_owned())),
+        (None, None) => Err(RequestError::Invalid(
+            "the body has no definition".to_owned(),
+        )),
     }
 }

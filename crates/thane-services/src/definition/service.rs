@@ -38,14 +38,20 @@ const FIELDS: &[Field<Draft>] = &[
     field("address", "Address", stores!(address => service.address)),
     field("tags", "Tags", stores!(texts => service.tags)),
     field("meta", "Meta", stores!(map(text) => service.meta)),
-    underscored(field("tagged_addresses", "TaggedAddresses", |draft, tree, from| {
-        let mut addresses = BTreeMap::new();
-        from.map(tree, &mut addresses, |from, tree, address| from.fields(&[ADDRESS], tree, address));
-        if addresses.keys().any(|name| name.contains(char::is_control)) {
-            from.fault(tree.at, "a name cannot contain control characters");
-        }
-        draft.service.tagged_addresses.extend(addresses);
-    })),
+    underscored(field(
+        "tagged_addresses",
+        "TaggedAddresses",
+        |draft, tree, from| {
+            let mut addresses = BTreeMap::new();
+            from.map(tree, &mut addresses, |from, tree, address| {
+                from.fields(&[ADDRESS], tree, address)
+            });
+            if addresses.keys().any(|name| name.contains(char::is_control)) {
+                from.fault(tree.at, "a name cannot contain control characters");
+            }
+            draft.service.tagged_addresses.extend(addresses);
+        },
+    )),
     field("socket_path", "SocketPath", |draft, tree, from| {
         let mut path = String::new();
         from.id(tree, &mut path);
@@ -54,7 +60,10 @@ const FIELDS: &[Field<Draft>] = &[
     field("locality", "Locality", |draft, tree, from| {
         let mut locality = Default::default();
         from.fields(&[LOCALITY], tree, &mut locality);
-        draft.service.set_locality(Locality { region: &locality.0, zone: &locality.1 });
+        draft.service.set_locality(Locality {
+            region: &locality.0,
+            zone: &locality.1,
+        });
     }),
     field("weights", "Weights", |draft, tree, from| {
         from.fields(&[WEIGHTS], tree, &mut draft.service.weights);
@@ -74,19 +83,28 @@ const FIELDS: &[Field<Draft>] = &[
         });
     }),
     field("checks", "Checks", |draft, tree, from| {
-        from.several(tree, |from, tree| draft.checks.extend(check::read(from, tree, Owner::Service)));
+        from.several(tree, |from, tree| {
+            draft.checks.extend(check::read(from, tree, Owner::Service))
+        });
     }),
     field("connect", "Connect", |_, tree, from| no_mesh(tree, from)),
     field("proxy", "Proxy", |_, tree, from| no_mesh(tree, from)),
     ignored("token", "Token"),
-    field("namespace", "Namespace", |_, tree, from| only_default(tree, from)),
-    field("partition", "Partition", |_, tree, from| only_default(tree, from)),
+    field("namespace", "Namespace", |_, tree, from| {
+        only_default(tree, from)
+    }),
+    field("partition", "Partition", |_, tree, from| {
+        only_default(tree, from)
+    }),
 ];
 
 /// Additional keys that the catalog returns for a service. A client may send them back.
 const IN_CATALOG: &[Field<Draft>] = &[
     field("service", "Service", stores!(id => service.name)),
-    ignored("locally_registered_as_sidecar", "LocallyRegisteredAsSidecar"),
+    ignored(
+        "locally_registered_as_sidecar",
+        "LocallyRegisteredAsSidecar",
+    ),
     ignored("content_hash", "ContentHash"),
     ignored("datacenter", "Datacenter"),
     ignored("peer_name", "PeerName"),
@@ -105,7 +123,9 @@ const WEIGHTS: &[Field<Weights>] = &[
 ];
 
 const LOCALITY: &[Field<(String, String)>] = &[
-    field("region", "Region", |(region, _), tree, from| from.id(tree, region)),
+    field("region", "Region", |(region, _), tree, from| {
+        from.id(tree, region)
+    }),
     field("zone", "Zone", |(_, zone), tree, from| from.id(tree, zone)),
 ];
 
@@ -122,7 +142,10 @@ fn is_empty(tree: &Tree) -> bool {
 }
 
 fn no_mesh(tree: &Tree, from: &mut Decoder) {
-    from.note(tree.at, "connect and proxy are ignored: Thane has no service mesh");
+    from.note(
+        tree.at,
+        "connect and proxy are ignored: Thane has no service mesh",
+    );
 }
 
 /// Validates a namespace or partition. Only the default exists.
@@ -142,16 +165,26 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree) -> Option<ServiceSpec> {
     if from.faults.len() > before {
         return None;
     }
-    let Draft { mut service, mut check, checks } = draft;
+    let Draft {
+        mut service,
+        mut check,
+        checks,
+    } = draft;
     complete(from, tree.at, &mut service);
     // In a request, Consul accepts a socket path together with an address or port.
     let has_address = service.port != 0 || !service.address.is_empty();
     if from.source != Source::Request && has_address && !service.socket_path().is_empty() {
-        from.fault(tree.at, "the service has both a socket_path and an address or port: remove one of them");
+        from.fault(
+            tree.at,
+            "the service has both a socket_path and an address or port: remove one of them",
+        );
     }
     add_families(&mut service);
     check.extend(checks);
-    (from.faults.len() == before).then_some(ServiceSpec { service, checks: check })
+    (from.faults.len() == before).then_some(ServiceSpec {
+        service,
+        checks: check,
+    })
 }
 
 /// Decodes a service in the catalog's format.
@@ -181,41 +214,70 @@ fn complete(from: &mut Decoder, at: usize, service: &mut Service) {
         service.id.clone_from(&service.name);
     }
     if !PORTS.contains(&service.port) {
-        from.fault(at, format!("invalid port {}: use a number up to 65535", service.port));
+        from.fault(
+            at,
+            format!("invalid port {}: use a number up to 65535", service.port),
+        );
     }
     // Consul accepts port -1, so that port must not keep an agent from starting.
     if let (-1, Source::File(_)) = (service.port, from.source) {
-        from.note(at, "clients cannot connect to port -1: omit the port if the service has none");
+        from.note(
+            at,
+            "clients cannot connect to port -1: omit the port if the service has none",
+        );
     }
     let is_dns_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     if let (false, Source::File(_)) = (is_dns_name(&service.name), from.source) {
         let name = shown(&service.name);
-        from.note(at, format!("the name {name} cannot be looked up in DNS: use letters, digits and dashes"));
+        from.note(
+            at,
+            format!("the name {name} cannot be looked up in DNS: use letters, digits and dashes"),
+        );
     }
     let address = service.address.trim_matches(['[', ']']).parse();
-    if [IpAddr::from(Ipv4Addr::UNSPECIFIED), Ipv6Addr::UNSPECIFIED.into()].map(Ok).contains(&address) {
+    if [
+        IpAddr::from(Ipv4Addr::UNSPECIFIED),
+        Ipv6Addr::UNSPECIFIED.into(),
+    ]
+    .map(Ok)
+    .contains(&address)
+    {
         let address = &service.address;
-        from.fault(at, format!("the address {address} is not reachable: omit it to use the agent's address"));
+        from.fault(
+            at,
+            format!("the address {address} is not reachable: omit it to use the agent's address"),
+        );
     }
     let Weights { passing, warning } = service.weights;
     if !(1..=WEIGHT_MAX).contains(&passing) || !(0..=WEIGHT_MAX).contains(&warning) {
         from.fault(
             at,
-            format!("weights must be at most {WEIGHT_MAX}, and at least 1 for passing and 0 for warning"),
+            format!(
+                "weights must be at most {WEIGHT_MAX}, and at least 1 for passing and 0 for warning"
+            ),
         );
     }
     if service.meta.len() > META_MAX {
         from.fault(at, format!("meta has more than {META_MAX} pairs"));
     }
     for (name, value) in &service.meta {
-        let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
+        let is_name = name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
         if name.is_empty() || name.len() > META_NAME_BYTES_MAX || !is_name {
-            let wanted = format!("up to {META_NAME_BYTES_MAX} letters, digits, dashes and underscores");
-            from.fault(at, format!("invalid meta key {:?}: use {wanted}", shown(name)));
+            let wanted =
+                format!("up to {META_NAME_BYTES_MAX} letters, digits, dashes and underscores");
+            from.fault(
+                at,
+                format!("invalid meta key {:?}: use {wanted}", shown(name)),
+            );
         }
         if value.len() > META_VALUE_BYTES_MAX {
             let name = shown(name);
-            from.fault(at, format!("the value of {name} in meta exceeds {META_VALUE_BYTES_MAX} bytes"));
+            from.fault(
+                at,
+                format!("the value of {name} in meta exceeds {META_VALUE_BYTES_MAX} bytes"),
+            );
         }
     }
 }
@@ -228,7 +290,13 @@ fn add_families(service: &mut Service) {
         Err(_host_name) => return,
     };
     for name in names {
-        let own = ServiceAddress { address: service.address.clone(), port: service.port };
-        service.tagged_addresses.entry(name.to_owned()).or_insert(own);
+        let own = ServiceAddress {
+            address: service.address.clone(),
+            port: service.port,
+        };
+        service
+            .tagged_addresses
+            .entry(name.to_owned())
+            .or_insert(own);
     }
 }

@@ -23,16 +23,24 @@ pub struct ServiceSpec {
 impl ServiceSpec {
     /// The ID under which the service is registered. It defaults to the name.
     pub(crate) fn id(&self) -> &str {
-        if self.service.id.is_empty() { &self.service.name } else { &self.service.id }
+        if self.service.id.is_empty() {
+            &self.service.name
+        } else {
+            &self.service.id
+        }
     }
 
     /// The IDs under which its checks are registered.
     pub(crate) fn check_ids(&self) -> Vec<String> {
-        let ids = self.checks.iter().zip(1..).map(|(check, number)| match &check.definition.id {
-            Some(id) if !id.is_empty() => id.clone(),
-            _ if self.checks.len() > 1 => format!("service:{}:{number}", self.id()),
-            _ => format!("service:{}", self.id()),
-        });
+        let ids = self
+            .checks
+            .iter()
+            .zip(1..)
+            .map(|(check, number)| match &check.definition.id {
+                Some(id) if !id.is_empty() => id.clone(),
+                _ if self.checks.len() > 1 => format!("service:{}:{number}", self.id()),
+                _ => format!("service:{}", self.id()),
+            });
         ids.collect()
     }
 }
@@ -49,7 +57,11 @@ pub struct CheckSpec {
 impl CheckSpec {
     /// The ID under which the check is registered on its own. It defaults to the name.
     pub(crate) fn id(&self) -> &str {
-        self.definition.id.as_deref().filter(|id| !id.is_empty()).unwrap_or(&self.definition.name)
+        self.definition
+            .id
+            .as_deref()
+            .filter(|id| !id.is_empty())
+            .unwrap_or(&self.definition.name)
     }
 }
 
@@ -97,8 +109,15 @@ impl ServiceSpec {
     }
 
     pub(super) fn without_options(self) -> ServiceDefinition {
-        let checks = self.checks.into_iter().map(|check| check.definition).collect();
-        ServiceDefinition { service: self.service, checks }
+        let checks = self
+            .checks
+            .into_iter()
+            .map(|check| check.definition)
+            .collect();
+        ServiceDefinition {
+            service: self.service,
+            checks,
+        }
     }
 }
 
@@ -125,12 +144,18 @@ impl CheckOptions {
 
 impl From<CheckDefinition> for CheckSpec {
     fn from(definition: CheckDefinition) -> Self {
-        Self { definition, options: CheckOptions::default() }
+        Self {
+            definition,
+            options: CheckOptions::default(),
+        }
     }
 }
 
 impl From<ServiceDefinition> for ServiceSpec {
     fn from(ServiceDefinition { service, checks }: ServiceDefinition) -> Self {
-        Self { service, checks: checks.into_iter().map(CheckSpec::from).collect() }
+        Self {
+            service,
+            checks: checks.into_iter().map(CheckSpec::from).collect(),
+        }
     }
 }

@@ -25,7 +25,11 @@ pub(super) struct Aliases(BTreeSet<(String, String)>);
 
 impl Aliases {
     pub(super) fn add(&mut self, entry: &Entry) {
-        self.0.extend(entry.aliases().map(|(check, target)| (target.to_owned(), check.to_owned())));
+        self.0.extend(
+            entry
+                .aliases()
+                .map(|(check, target)| (target.to_owned(), check.to_owned())),
+        );
     }
 
     pub(super) fn remove(&mut self, entry: &Entry) {
@@ -62,14 +66,23 @@ impl Verdict {
     /// Returns the verdict for the worst of these checks.
     fn of<'a>(entry: &Entry, checks: impl Iterator<Item = &'a Check>) -> Self {
         let Some(check) = checks.min_by_key(|check| Reverse(check.health)) else {
-            return Self { health: Health::Passing, output: NO_CHECKS.to_owned() };
+            return Self {
+                health: Health::Passing,
+                output: NO_CHECKS.to_owned(),
+            };
         };
         let output = match check.health {
             _ if entry.alias_target(&check.id).is_some() => check.output.clone(),
             Health::Passing => ALL_PASSING.to_owned(),
-            _ => shortened(format!("Aliased check {:?} failing: {}", check.name, check.output)),
+            _ => shortened(format!(
+                "Aliased check {:?} failing: {}",
+                check.name, check.output
+            )),
         };
-        Self { health: check.health, output }
+        Self {
+            health: check.health,
+            output,
+        }
     }
 
     /// Sorts the worst verdict first.
@@ -87,8 +100,11 @@ impl Draft<'_> {
         }
         let verdicts = self.verdicts(&stale);
         for (check, Stale { target, .. }) in &stale {
-            let relevant = [target, NODE].into_iter().filter_map(|service| verdicts.get(service));
-            if let Some(Verdict { health, output }) = relevant.min_by_key(|verdict| verdict.rank()) {
+            let relevant = [target, NODE]
+                .into_iter()
+                .filter_map(|service| verdicts.get(service));
+            if let Some(Verdict { health, output }) = relevant.min_by_key(|verdict| verdict.rank())
+            {
                 self.set_result(check, *health, output.clone());
             }
         }
@@ -100,7 +116,12 @@ impl Draft<'_> {
         let mut visited = BTreeSet::new();
         let known = &self.state.aliases;
         for (id, after) in self.entries.iter().filter(|(id, _)| id.node.is_empty()) {
-            let aliases = || after.iter().flat_map(Entry::aliases).map(|(check, _)| check);
+            let aliases = || {
+                after
+                    .iter()
+                    .flat_map(Entry::aliases)
+                    .map(|(check, _)| check)
+            };
             if aliases().next().is_none() && known.depending_on(&id.service).next().is_none() {
                 continue;
             }
@@ -113,14 +134,25 @@ impl Draft<'_> {
         let mut stale = BTreeMap::new();
         let mut pending: Vec<_> = pending.into_iter().map(str::to_owned).collect();
         while let Some(check) = pending.pop() {
-            let Some(home) = self.home(&check) else { continue };
-            let Some(target) = self.entry(&home).and_then(|entry| entry.alias_target(&check)) else {
+            let Some(home) = self.home(&check) else {
+                continue;
+            };
+            let Some(target) = self
+                .entry(&home)
+                .and_then(|entry| entry.alias_target(&check))
+            else {
                 continue;
             };
             if visited.insert(home.service.clone()) {
                 pending.extend(known.depending_on(&home.service).map(str::to_owned));
             }
-            stale.insert(check, Stale { home: home.service, target: target.to_owned() });
+            stale.insert(
+                check,
+                Stale {
+                    home: home.service,
+                    target: target.to_owned(),
+                },
+            );
         }
         stale
     }
@@ -153,13 +185,20 @@ impl Draft<'_> {
     /// Returns a service's verdict, ignoring its stale aliases. Its other aliases are up to date, so their targets need not be visited.
     fn own_verdict(&self, service: &str, stale: &BTreeMap<String, Stale>) -> Option<Verdict> {
         match self.entry(&RecordId::service(service)) {
-            Some(entry) => {
-                Some(Verdict::of(entry, entry.checks().iter().filter(|check| !stale.contains_key(&check.id))))
-            }
+            Some(entry) => Some(Verdict::of(
+                entry,
+                entry
+                    .checks()
+                    .iter()
+                    .filter(|check| !stale.contains_key(&check.id)),
+            )),
             None if service == NODE => None,
             None => {
                 let output = format!("Service {service} could not be found on this node");
-                Some(Verdict { health: Health::Critical, output })
+                Some(Verdict {
+                    health: Health::Critical,
+                    output,
+                })
             }
         }
     }
@@ -167,7 +206,12 @@ impl Draft<'_> {
 
 /// Everything about an entry that aliases depend on: the verdict on its ordinary checks, and its own aliases with their states.
 fn inputs(entry: &Entry) -> (Verdict, Vec<(&str, &Check)>) {
-    let ordinary = entry.checks().iter().filter(|check| entry.alias_target(&check.id).is_none());
-    let aliases = entry.aliases().filter_map(|(check, target)| Some((target, entry.check(check)?)));
+    let ordinary = entry
+        .checks()
+        .iter()
+        .filter(|check| entry.alias_target(&check.id).is_none());
+    let aliases = entry
+        .aliases()
+        .filter_map(|(check, target)| Some((target, entry.check(check)?)));
     (Verdict::of(entry, ordinary), aliases.collect())
 }

@@ -33,10 +33,16 @@ impl Tally {
     /// Counts an occurrence. If it should be logged, returns the number of occurrences that were suppressed since the last log line.
     pub(crate) fn record(&mut self, now: Time) -> Option<u64> {
         self.total += 1;
-        if self.logged.is_some_and(|(at, _)| now.since(at) < LOG_INTERVAL) {
+        if self
+            .logged
+            .is_some_and(|(at, _)| now.since(at) < LOG_INTERVAL)
+        {
             return None;
         }
-        let before = self.logged.replace((now, self.total)).map_or(0, |(_, total)| total);
+        let before = self
+            .logged
+            .replace((now, self.total))
+            .map_or(0, |(_, total)| total);
         Some(self.total - before - 1)
     }
 }
@@ -48,8 +54,11 @@ mod tests {
     #[test]
     fn every_occurrence_is_counted_but_few_are_logged() {
         let mut tally = Tally::default();
-        let logged =
-            [0, 1, 9, 10, 30].map(|second| tally.record(Time::from_start(Duration::from_secs(second))));
-        assert_eq!((logged, tally.total()), ([Some(0), None, None, Some(2), Some(0)], 5));
+        let logged = [0, 1, 9, 10, 30]
+            .map(|second| tally.record(Time::from_start(Duration::from_secs(second))));
+        assert_eq!(
+            (logged, tally.total()),
+            ([Some(0), None, None, Some(2), Some(0)], 5)
+        );
     }
 }

@@ -37,7 +37,13 @@ pub(super) struct Changes {
 impl<'a> Draft<'a> {
     pub(super) fn new(state: &'a State) -> Self {
         let (entries, checks, rewritten, unsaved) = Default::default();
-        Self { state, entries, checks, rewritten, unsaved }
+        Self {
+            state,
+            entries,
+            checks,
+            rewritten,
+            unsaved,
+        }
     }
 
     pub(super) fn entry(&self, id: &RecordId) -> Option<&Entry> {
@@ -50,7 +56,10 @@ impl<'a> Draft<'a> {
     /// Returns a mutable copy of the entry.
     pub(super) fn edit(&mut self, id: &RecordId) -> Option<&mut Entry> {
         let before = || self.state.entries.get(id).map(|entry| Entry::clone(entry));
-        self.entries.entry(id.clone()).or_insert_with(before).as_mut()
+        self.entries
+            .entry(id.clone())
+            .or_insert_with(before)
+            .as_mut()
     }
 
     /// Returns the record that contains a check of this node.
@@ -64,7 +73,10 @@ impl<'a> Draft<'a> {
 
     pub(super) fn definition(&self, check: &str) -> Option<&CheckDefinition> {
         let entry = self.entry(&self.home(check)?)?;
-        entry.defined.get(check).map(|defined| &defined.spec.definition)
+        entry
+            .defined
+            .get(check)
+            .map(|defined| &defined.spec.definition)
     }
 
     pub(crate) fn schedule(&self) -> &Schedule {
@@ -85,7 +97,10 @@ impl<'a> Draft<'a> {
         let spec = spec.into();
         let id = spec.id().to_owned();
         let ids = spec.check_ids();
-        let ServiceSpec { mut service, checks } = spec;
+        let ServiceSpec {
+            mut service,
+            checks,
+        } = spec;
         if service.name.is_empty() {
             return Err(RegistryError::Invalid("Missing service name".to_owned()));
         }
@@ -97,7 +112,9 @@ impl<'a> Draft<'a> {
         if existing == ExistingChecks::Replace {
             let former = self.entry(&record).map(Entry::checks).unwrap_or_default();
             let retained: BTreeSet<_> = ids.iter().collect();
-            let gone = former.iter().filter(|check| !is_maintenance(check) && !retained.contains(&check.id));
+            let gone = former
+                .iter()
+                .filter(|check| !is_maintenance(check) && !retained.contains(&check.id));
             for check in gone.map(|it| it.id.clone()).collect::<Vec<_>>() {
                 self.remove_check(&check);
             }
@@ -132,10 +149,16 @@ impl<'a> Draft<'a> {
         entry.source = source;
     }
 
-    pub(super) fn override_tags(&mut self, id: &str, tags: Vec<String>) -> Result<(), RegistryError> {
+    pub(super) fn override_tags(
+        &mut self,
+        id: &str,
+        tags: Vec<String>,
+    ) -> Result<(), RegistryError> {
         let unknown = || RegistryError::UnknownService(id.to_owned());
         let entry = self.edit(&RecordId::service(id)).ok_or_else(unknown)?;
-        let About::Service(service) = &mut entry.about else { return Err(unknown()) };
+        let About::Service(service) = &mut entry.about else {
+            return Err(unknown());
+        };
         if !service.enable_tag_override {
             return Err(RegistryError::TagsAreFixed(id.to_owned()));
         }
@@ -146,20 +169,32 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn remove_service(&mut self, id: &str) -> Result<(), RegistryError> {
         let record = RecordId::service(id);
-        let service = self.entry(&record).filter(|entry| entry.service().is_some());
+        let service = self
+            .entry(&record)
+            .filter(|entry| entry.service().is_some());
         let service = service.ok_or_else(|| RegistryError::UnknownService(id.to_owned()))?;
-        let checks = service.checks().iter().map(|check| (check.id.clone(), None));
+        let checks = service
+            .checks()
+            .iter()
+            .map(|check| (check.id.clone(), None));
         self.checks.extend(checks.collect::<Vec<_>>());
         self.entries.insert(record, None);
         Ok(())
     }
 
-    pub(super) fn register_check(&mut self, spec: CheckSpec, source: Source) -> Result<(), RegistryError> {
+    pub(super) fn register_check(
+        &mut self,
+        spec: CheckSpec,
+        source: Source,
+    ) -> Result<(), RegistryError> {
         let definition = &spec.definition;
         let service = definition.service_id.clone().unwrap_or_default();
         let record = RecordId::service(&service);
         let name = match self.entry(&record) {
-            Some(entry) => entry.service().map(|it| it.name.clone()).unwrap_or_default(),
+            Some(entry) => entry
+                .service()
+                .map(|it| it.name.clone())
+                .unwrap_or_default(),
             None if service.is_empty() => {
                 self.entries.insert(own_node(), Some(Entry::node()));
                 String::new()
@@ -199,8 +234,11 @@ impl<'a> Draft<'a> {
         definition.id = Some(id.clone());
         definition.service_id = Some(record.service.clone()).filter(|it| !it.is_empty());
         if definition.name.is_empty() {
-            definition.name =
-                if service_name.is_empty() { id.clone() } else { format!("Service '{service_name}' check") };
+            definition.name = if service_name.is_empty() {
+                id.clone()
+            } else {
+                format!("Service '{service_name}' check")
+            };
         }
         let Some(entry) = self.edit(record) else {
             return Err(RegistryError::UnknownService(record.service.clone()));
@@ -208,19 +246,41 @@ impl<'a> Draft<'a> {
         let before = entry.defined.remove(&id).zip(entry.check(&id).cloned());
         let definition = &spec.definition;
         let kind = spec.kind();
-        let is_same = before.as_ref().is_some_and(|(before, _)| *before.spec == spec);
-        let before = before.filter(|(before, check)| is_same || check.kind == kind && before.has_result);
-        let expiry = before.as_ref().filter(|_| is_same).and_then(|(before, _)| before.expiry);
+        let is_same = before
+            .as_ref()
+            .is_some_and(|(before, _)| *before.spec == spec);
+        let before =
+            before.filter(|(before, check)| is_same || check.kind == kind && before.has_result);
+        let expiry = before
+            .as_ref()
+            .filter(|_| is_same)
+            .and_then(|(before, _)| before.expiry);
         let (health, output, has_result, announced) = match before {
-            Some((before, check)) => {
-                (check.health, check.output, before.has_result && is_same, before.announced)
-            }
+            Some((before, check)) => (
+                check.health,
+                check.output,
+                before.has_result && is_same,
+                before.announced,
+            ),
             None => (definition.initial, String::new(), false, None),
         };
         let name = definition.name.clone();
         let notes = definition.notes.clone();
-        entry.set_check(Check { id: id.clone(), name, notes, kind: kind.to_owned(), health, output });
-        let mut defined = Defined { spec: Arc::new(spec), source, has_result, announced, expiry };
+        entry.set_check(Check {
+            id: id.clone(),
+            name,
+            notes,
+            kind: kind.to_owned(),
+            health,
+            output,
+        });
+        let mut defined = Defined {
+            spec: Arc::new(spec),
+            source,
+            has_result,
+            announced,
+            expiry,
+        };
         if !is_same && health != Health::Critical {
             defined.renew(SystemTime::now());
         }
@@ -245,7 +305,9 @@ impl<'a> Draft<'a> {
 
     pub(super) fn remove_check(&mut self, id: &str) {
         let Some(home) = self.home(id) else { return };
-        let Some(entry) = self.edit(&home) else { return };
+        let Some(entry) = self.edit(&home) else {
+            return;
+        };
         entry.remove_check(id);
         if entry.service().is_none() && entry.checks().is_empty() {
             self.entries.insert(home, None);
@@ -273,7 +335,9 @@ impl<'a> Draft<'a> {
                 tracing::warn!(target: "thane::services", "check {check:?} of {of} is {health}: {first_line}");
             }
         }
-        let Some(entry) = self.edit(&home) else { return };
+        let Some(entry) = self.edit(&home) else {
+            return;
+        };
         entry.set_result(check, health, output);
         // A status reported by a client would be lost on a restart, whereas all other checks simply run again.
         let defined = entry.defined.get(check);
@@ -287,7 +351,11 @@ impl<'a> Draft<'a> {
     /// Restarts the TTL of a check. Returns the check's record if its expiry has to be saved again.
     pub(super) fn renew(&mut self, check: &str, now: SystemTime) -> Option<RecordId> {
         let home = self.home(check)?;
-        self.edit(&home)?.defined.get_mut(check)?.renew(now).then_some(home)
+        self.edit(&home)?
+            .defined
+            .get_mut(check)?
+            .renew(now)
+            .then_some(home)
     }
 
     /// Writes these entries even if their announced contents are unchanged.
@@ -308,28 +376,44 @@ impl<'a> Draft<'a> {
             let before = self.state.entries.get(id);
             let is_same = match (entry, before) {
                 (None, None) => true,
-                (Some(entry), Some(before)) => !self.rewritten.contains(id) && entry.is_same(before),
+                (Some(entry), Some(before)) => {
+                    !self.rewritten.contains(id) && entry.is_same(before)
+                }
                 _ => false,
             };
             if !is_same {
                 writes.push(write(id, entry.as_ref())?);
             }
         }
-        for id in self.rewritten.iter().filter(|id| !self.entries.contains_key(id)) {
+        for id in self
+            .rewritten
+            .iter()
+            .filter(|id| !self.entries.contains_key(id))
+        {
             writes.push(write(id, self.state.entries.get(id).map(|entry| &**entry))?);
         }
-        Ok(Changes { entries: self.entries, writes, unsaved: self.unsaved })
+        Ok(Changes {
+            entries: self.entries,
+            writes,
+            unsaved: self.unsaved,
+        })
     }
 }
 
 pub(super) fn write(id: &RecordId, entry: Option<&Entry>) -> Result<Write, RegistryError> {
     let private = entry.map(Entry::private).transpose()?.unwrap_or_default();
-    Ok(Write { id: id.clone(), record: entry.map(Entry::record), private })
+    Ok(Write {
+        id: id.clone(),
+        record: entry.map(Entry::record),
+        private,
+    })
 }
 
 pub(super) fn validate_addresses(service: &Service) -> Result<(), RegistryError> {
     let tagged = service.named_addresses().map(|(_, tagged)| &tagged.address);
-    let result = tagged.chain([&service.address]).try_for_each(|address| validate_address(address));
+    let result = tagged
+        .chain([&service.address])
+        .try_for_each(|address| validate_address(address));
     result.map_err(|invalid| RegistryError::Invalid(format!("service {:?}: {invalid}", service.id)))
 }
 

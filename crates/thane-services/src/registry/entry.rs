@@ -49,7 +49,12 @@ impl Entry {
     }
 
     pub(super) fn new(about: About, source: Source) -> Self {
-        Self { about, source, registered_tags: None, defined: BTreeMap::new() }
+        Self {
+            about,
+            source,
+            registered_tags: None,
+            defined: BTreeMap::new(),
+        }
     }
 
     pub(super) fn service(&self) -> Option<&Arc<Service>> {
@@ -74,7 +79,10 @@ impl Entry {
     }
 
     pub(super) fn check(&self, id: &str) -> Option<&Check> {
-        let at = self.checks().binary_search_by(|existing| existing.id.as_str().cmp(id)).ok()?;
+        let at = self
+            .checks()
+            .binary_search_by(|existing| existing.id.as_str().cmp(id))
+            .ok()?;
         self.checks().get(at)
     }
 
@@ -85,7 +93,9 @@ impl Entry {
 
     /// Returns the ID of each alias check, paired with the ID of the service that it mirrors.
     pub(super) fn aliases(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.defined.iter().filter_map(|(id, defined)| Some((id.as_str(), defined.alias_target()?)))
+        self.defined
+            .iter()
+            .filter_map(|(id, defined)| Some((id.as_str(), defined.alias_target()?)))
     }
 
     /// Inserts a check, or replaces the one with the same ID.
@@ -108,7 +118,9 @@ impl Entry {
         let Some(before) = self.check(id) else { return };
         let has_other_state = before.health != health;
         let former = (before.output != output).then(|| before.output.clone());
-        let Some(defined) = self.defined.get_mut(id) else { return };
+        let Some(defined) = self.defined.get_mut(id) else {
+            return;
+        };
         // Announce the first output, because other members do not yet know why the check is critical.
         let is_first = !std::mem::replace(&mut defined.has_result, true);
         let has_changed = has_other_state || is_first;
@@ -129,10 +141,17 @@ impl Entry {
 
     /// Starts the TTL of each non-critical TTL check that has no expiry yet. Returns whether any TTL was started.
     pub(super) fn start_ttls(&mut self, now: SystemTime) -> bool {
-        let healthy = self.checks().iter().filter(|check| check.health != Health::Critical);
+        let healthy = self
+            .checks()
+            .iter()
+            .filter(|check| check.health != Health::Critical);
         let mut has_changed = false;
         for id in healthy.map(|check| check.id.clone()).collect::<Vec<_>>() {
-            if let Some(defined) = self.defined.get_mut(&id).filter(|defined| defined.expiry.is_none()) {
+            if let Some(defined) = self
+                .defined
+                .get_mut(&id)
+                .filter(|defined| defined.expiry.is_none())
+            {
                 has_changed |= defined.renew(now);
             }
         }
@@ -151,7 +170,11 @@ impl Entry {
             Record::Output(_) => return record,
         };
         for check in checks {
-            if let Some(output) = self.defined.get(&check.id).and_then(|it| it.announced.as_ref()) {
+            if let Some(output) = self
+                .defined
+                .get(&check.id)
+                .and_then(|it| it.announced.as_ref())
+            {
                 check.output.clone_from(output);
             }
         }
@@ -162,7 +185,9 @@ impl Entry {
     pub(super) fn is_same(&self, other: &Self) -> bool {
         let defined = |entry: &Self| {
             let defined = entry.defined.values();
-            defined.map(|defined| (Arc::clone(&defined.spec), defined.source)).collect::<Vec<_>>()
+            defined
+                .map(|defined| (Arc::clone(&defined.spec), defined.source))
+                .collect::<Vec<_>>()
         };
         self.source == other.source
             && self.registered_tags == other.registered_tags
@@ -175,15 +200,23 @@ impl Entry {
     pub(super) fn is_by_program(&self) -> bool {
         let is_service = self.service().is_some();
         is_service && self.source == Source::Program
-            || self.defined.values().any(|defined| defined.source == Source::Program)
-            || self.checks().iter().any(|check| !self.defined.contains_key(&check.id))
+            || self
+                .defined
+                .values()
+                .any(|defined| defined.source == Source::Program)
+            || self
+                .checks()
+                .iter()
+                .any(|check| !self.defined.contains_key(&check.id))
     }
 }
 
 impl Defined {
     /// Restarts the TTL, if the check has one. Returns whether the expiry has to be saved again.
     pub(super) fn renew(&mut self, now: SystemTime) -> bool {
-        let Probe::Ttl(ttl) = self.spec.definition.probe else { return false };
+        let Probe::Ttl(ttl) = self.spec.definition.probe else {
+            return false;
+        };
         if self.expiry.is_some_and(|expiry| expiry.covers(ttl, now)) {
             return false;
         }
@@ -193,7 +226,8 @@ impl Defined {
 
     /// Returns the time remaining until the saved expiry.
     pub(crate) fn remaining_ttl(&self) -> Option<Duration> {
-        self.expiry.map(|expiry| expiry.remaining(SystemTime::now()))
+        self.expiry
+            .map(|expiry| expiry.remaining(SystemTime::now()))
     }
 
     fn alias_target(&self) -> Option<&str> {

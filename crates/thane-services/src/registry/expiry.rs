@@ -19,11 +19,17 @@ pub(super) struct Expiry(u64);
 impl Expiry {
     /// The expiry to save for a TTL that starts now.
     pub(super) fn new(ttl: Duration, now: SystemTime) -> Self {
-        Self::after(ttl.saturating_add((ttl / 10).clamp(MARGIN_MIN, MARGIN_MAX)), now)
+        Self::after(
+            ttl.saturating_add((ttl / 10).clamp(MARGIN_MIN, MARGIN_MAX)),
+            now,
+        )
     }
 
     fn after(span: Duration, now: SystemTime) -> Self {
-        let unix = now.duration_since(UNIX_EPOCH).unwrap_or_default().saturating_add(span);
+        let unix = now
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .saturating_add(span);
         Self(u64::try_from(unix.as_millis()).unwrap_or(u64::MAX))
     }
 
@@ -48,6 +54,9 @@ mod tests {
         let saved = Expiry::new(ttl, at(1000));
         let covered = [999, 1000, 1010, 1011].map(|second| saved.covers(ttl, at(second)));
         assert_eq!(covered, [false, true, true, false]);
-        assert_eq!([1050, 2000].map(|second| saved.remaining(at(second)).as_secs()), [60, 0]);
+        assert_eq!(
+            [1050, 2000].map(|second| saved.remaining(at(second)).as_secs()),
+            [60, 0]
+        );
     }
 }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 pub use thane::services::external::Part as ExternalPart;
-use thane::services::external::{self, ExternalError, ExternalNode, ExternalServices, Registration};
+use thane::services::external::{
+    self, ExternalError, ExternalNode, ExternalServices, Registration,
+};
 use thane::services::{Check, NodeRecord, Service};
 use tokio::task::AbortHandle;
 
@@ -35,14 +37,24 @@ pub struct ExternalCheck {
 }
 
 impl From<External> for Registration {
-    fn from(External { node, about, service, checks }: External) -> Self {
+    fn from(
+        External {
+            node,
+            about,
+            service,
+            checks,
+        }: External,
+    ) -> Self {
         let mut registration = Self::new(ExternalNode::new(&node, ""));
         match about {
-            Some(about) => (registration.node.address, registration.node.meta) = (about.address, about.meta),
+            Some(about) => {
+                (registration.node.address, registration.node.meta) = (about.address, about.meta)
+            }
             None => registration.keeps_node = true,
         }
         registration.service = service;
-        let convert = |ExternalCheck { service, check }| external::ExternalCheck::new(service, check);
+        let convert =
+            |ExternalCheck { service, check }| external::ExternalCheck::new(service, check);
         registration.checks = checks.into_iter().map(convert).collect();
         registration
     }
@@ -78,8 +90,19 @@ impl Registry {
     ///
     /// # Errors
     /// If the change could not be written.
-    pub async fn deregister_external(&self, node: &str, part: ExternalPart) -> Result<(), RegistryError> {
-        Ok(self.0.shared.node.services().external().deregister(node, &part).await?)
+    pub async fn deregister_external(
+        &self,
+        node: &str,
+        part: ExternalPart,
+    ) -> Result<(), RegistryError> {
+        Ok(self
+            .0
+            .shared
+            .node
+            .services()
+            .external()
+            .deregister(node, &part)
+            .await?)
     }
 }
 

@@ -28,7 +28,8 @@ impl Failures {
                 self.latest.send_modify(|mark| mark.0 += 1);
             }
         } else if !self.healthy_since.contains_key(id) {
-            self.healthy_since.insert(id.to_owned(), *self.latest.borrow());
+            self.healthy_since
+                .insert(id.to_owned(), *self.latest.borrow());
         }
     }
 

@@ -20,7 +20,11 @@ pub(super) fn is_maintenance(check: &Check) -> bool {
 
 /// Returns the ID of the service whose maintenance check has this ID. The result is empty for the node's check.
 pub(super) fn subject_of(check_id: &str) -> Option<&str> {
-    if check_id == NODE_CHECK { Some("") } else { check_id.strip_prefix(SERVICE_CHECK) }
+    if check_id == NODE_CHECK {
+        Some("")
+    } else {
+        check_id.strip_prefix(SERVICE_CHECK)
+    }
 }
 
 impl Registry {
@@ -29,7 +33,11 @@ impl Registry {
     ///
     /// # Errors
     /// When there is no such service, or the change could not be written.
-    pub async fn maintain_service(&self, id: &str, reason: Option<String>) -> Result<(), RegistryError> {
+    pub async fn maintain_service(
+        &self,
+        id: &str,
+        reason: Option<String>,
+    ) -> Result<(), RegistryError> {
         self.change(|draft| {
             let record = RecordId::service(id);
             if id.is_empty() || draft.entry(&record).is_none() {
@@ -65,7 +73,10 @@ impl Draft<'_> {
             self.remove_check(id);
             return;
         };
-        let before = self.entry(record).and_then(|entry| entry.check(id)).map(|check| check.notes.clone());
+        let before = self
+            .entry(record)
+            .and_then(|entry| entry.check(id))
+            .map(|check| check.notes.clone());
         let notes = match (reason.is_empty(), before) {
             (false, _) => reason,
             (true, Some(before)) => before,
@@ -73,11 +84,22 @@ impl Draft<'_> {
                 "Maintenance mode is enabled for this {what}, but no reason was provided. This is a default message."
             ),
         };
-        let name = if what == "node" { "Node Maintenance Mode" } else { "Service Maintenance Mode" };
+        let name = if what == "node" {
+            "Node Maintenance Mode"
+        } else {
+            "Service Maintenance Mode"
+        };
         let id = id.to_owned();
         let name = name.to_owned();
         let kind = KIND.to_owned();
-        let check = Check { id, name, notes, kind, health: Health::Critical, output: String::new() };
+        let check = Check {
+            id,
+            name,
+            notes,
+            kind,
+            health: Health::Critical,
+            output: String::new(),
+        };
         self.set_plain_check(record, check);
     }
 }

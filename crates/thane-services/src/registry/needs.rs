@@ -22,14 +22,22 @@ impl Registry {
     }
 
     /// The permissions to register these services and checks, including those for everything that they would replace.
-    pub fn needs_to_register(&self, services: &[ServiceSpec], checks: &[CheckSpec]) -> Vec<Need<'static>> {
+    pub fn needs_to_register(
+        &self,
+        services: &[ServiceSpec],
+        checks: &[CheckSpec],
+    ) -> Vec<Need<'static>> {
         let mut needs = Vec::new();
         for spec in services {
             needs.push(Need::write(Kind::Service, spec.service.name.clone()));
             if self.service(spec.id()).is_some() {
                 needs.push(self.need_to_change_service(spec.id()));
             }
-            needs.extend(spec.check_ids().iter().filter_map(|id| self.need_to_claim_check(id)));
+            needs.extend(
+                spec.check_ids()
+                    .iter()
+                    .filter_map(|id| self.need_to_claim_check(id)),
+            );
         }
         for spec in checks {
             let service_id = spec.definition.service_id.as_deref().unwrap_or_default();
@@ -38,7 +46,11 @@ impl Registry {
             }
             needs.extend(self.need_to_claim_check(spec.id()));
         }
-        for spec in services.iter().flat_map(|service| &service.checks).chain(checks) {
+        for spec in services
+            .iter()
+            .flat_map(|service| &service.checks)
+            .chain(checks)
+        {
             // An alias reveals the health of another service.
             if let Probe::Alias { service_id } = &spec.definition.probe
                 && services.iter().all(|service| service.id() != service_id)
@@ -53,11 +65,13 @@ impl Registry {
     /// The ID of a maintenance check belongs to its service or node even outside maintenance mode, because clients act
     /// on the ID alone.
     fn need_to_claim_check(&self, id: &str) -> Option<Need<'static>> {
-        let subject = maintenance::subject_of(id).map(|service_id| self.need_to_change_service(service_id));
+        let subject =
+            maintenance::subject_of(id).map(|service_id| self.need_to_change_service(service_id));
         subject.or_else(|| self.need_to_change_check(id))
     }
 
     fn name_of_service(&self, id: &str) -> String {
-        self.service(id).map_or_else(|| id.to_owned(), |service| service.name.clone())
+        self.service(id)
+            .map_or_else(|| id.to_owned(), |service| service.name.clone())
     }
 }

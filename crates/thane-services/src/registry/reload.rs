@@ -19,9 +19,22 @@ impl Registry {
     /// # Errors
     /// If a definition is invalid, or the change could not be written.
     pub async fn load(&self, specs: Specs) -> Result<(), RegistryError> {
-        let services = specs.services.into_iter().map(|service| service.definition).collect();
-        let checks = specs.checks.into_iter().map(|check| check.definition).collect();
-        self.0.shared.change(Disk::Awaited, |draft| draft.reload::<ServiceSpec>(services, checks)).await
+        let services = specs
+            .services
+            .into_iter()
+            .map(|service| service.definition)
+            .collect();
+        let checks = specs
+            .checks
+            .into_iter()
+            .map(|check| check.definition)
+            .collect();
+        self.0
+            .shared
+            .change(Disk::Awaited, |draft| {
+                draft.reload::<ServiceSpec>(services, checks)
+            })
+            .await
     }
 
     /// Like [`Registry::load`], but for plain definitions.
@@ -34,7 +47,10 @@ impl Registry {
         checks: Vec<CheckDefinition>,
     ) -> Result<(), RegistryError> {
         let checks = checks.into_iter().map(Into::into).collect();
-        self.0.shared.change(Disk::Awaited, |draft| draft.reload(services, checks)).await
+        self.0
+            .shared
+            .change(Disk::Awaited, |draft| draft.reload(services, checks))
+            .await
     }
 
     /// Returns the reasons for which [`Registry::load`] would reject these definitions on a member that has no other registrations.
@@ -56,7 +72,10 @@ impl Registry {
         let mut places = BTreeMap::new();
         for Located { definition, place } in specs.services {
             places.insert(definition.service.id.clone(), place.clone());
-            report(&place, draft.register_service(definition, ExistingChecks::Keep, Source::File));
+            report(
+                &place,
+                draft.register_service(definition, ExistingChecks::Keep, Source::File),
+            );
             last_place = place;
         }
         for Located { definition, place } in specs.checks {
@@ -68,13 +87,22 @@ impl Registry {
         let mut records = 0;
         let mut bytes = 0;
         for (id, entry) in &draft.entries {
-            let size =
-                write(id, entry.as_ref()).and_then(|write| record_size(&Outputs::Omitted.apply(write)));
-            report(places.get(&id.service).unwrap_or(&last_place), size.map(|size| bytes += size));
+            let size = write(id, entry.as_ref())
+                .and_then(|write| record_size(&Outputs::Omitted.apply(write)));
+            report(
+                places.get(&id.service).unwrap_or(&last_place),
+                size.map(|size| bytes += size),
+            );
             records += 1;
         }
-        report(&last_place, within("the number of services", records, RECORDS_MAX));
-        report(&last_place, within("the size of all services in bytes", bytes, OWNER_BYTES_MAX));
+        report(
+            &last_place,
+            within("the number of services", records, RECORDS_MAX),
+        );
+        report(
+            &last_place,
+            within("the size of all services in bytes", bytes, OWNER_BYTES_MAX),
+        );
         problems
     }
 }
@@ -82,14 +110,25 @@ impl Registry {
 /// The size of a record, if the node would accept it.
 fn record_size(write: &Write) -> Result<usize, RegistryError> {
     // The name of a record has two separators.
-    within("the length of the service ID", write.id.service.len(), ID_BYTES_MAX - 2)?;
+    within(
+        "the length of the service ID",
+        write.id.service.len(),
+        ID_BYTES_MAX - 2,
+    )?;
     let size = write.record.as_ref().map_or(0, Record::encoded_len);
-    within("the size of the definition in bytes", size, RECORD_BYTES_MAX).map(|()| size)
+    within(
+        "the size of the definition in bytes",
+        size,
+        RECORD_BYTES_MAX,
+    )
+    .map(|()| size)
 }
 
 fn within(what: &str, value: usize, max: usize) -> Result<(), RegistryError> {
     if value > max {
-        return Err(RegistryError::Invalid(format!("{what} is {value}, but the maximum is {max}")));
+        return Err(RegistryError::Invalid(format!(
+            "{what} is {value}, but the maximum is {max}"
+        )));
     }
     Ok(())
 }
@@ -114,13 +153,22 @@ impl Draft<'_> {
             self.register_check(definition, Source::File)?;
         }
         for (id, entry) in self.state.own_entries() {
-            if entry.service().is_some() && entry.source == Source::File && !present.contains(&id.service) {
+            if entry.service().is_some()
+                && entry.source == Source::File
+                && !present.contains(&id.service)
+            {
                 // If a file has moved one of this service's checks to another service, that check is kept.
                 self.remove_service(&id.service)?;
                 continue;
             }
-            let from_files = entry.defined.iter().filter(|(_, defined)| defined.source == Source::File);
-            for (check, _) in from_files.filter(|(check, _)| !self.is_set(check)).collect::<Vec<_>>() {
+            let from_files = entry
+                .defined
+                .iter()
+                .filter(|(_, defined)| defined.source == Source::File);
+            for (check, _) in from_files
+                .filter(|(check, _)| !self.is_set(check))
+                .collect::<Vec<_>>()
+            {
                 self.remove_check(check);
             }
         }

@@ -48,7 +48,11 @@ struct StoredCheck {
 }
 
 fn source(is_from_file: bool) -> Source {
-    if is_from_file { Source::File } else { Source::Program }
+    if is_from_file {
+        Source::File
+    } else {
+        Source::Program
+    }
 }
 
 impl Entry {
@@ -64,8 +68,9 @@ impl Entry {
                 return Ok(private);
             }
         }
-        let owner =
-            self.service().map_or("the node".to_owned(), |service| format!("service {:?}", service.id));
+        let owner = self.service().map_or("the node".to_owned(), |service| {
+            format!("service {:?}", service.id)
+        });
         Err(RegistryError::Invalid(format!(
             "the checks of {owner} take {size} bytes, but the maximum is {PRIVATE_BYTES_MAX}: register fewer checks, or shorten their bodies"
         )))
@@ -79,10 +84,9 @@ impl Entry {
             is_from_file: defined.source == Source::File,
             has_result: defined.has_result,
             expiry: defined.expiry,
-            output: defined
-                .announced
-                .as_ref()
-                .and_then(|_older| Some(prefix(&self.check(id)?.output, output_bytes_max?).to_owned())),
+            output: defined.announced.as_ref().and_then(|_older| {
+                Some(prefix(&self.check(id)?.output, output_bytes_max?).to_owned())
+            }),
         });
         let stored = Stored {
             is_from_file: self.source == Source::File,
@@ -91,14 +95,20 @@ impl Entry {
         };
         let mut bytes = vec![VERSION];
         let written = serde_json::to_writer(&mut bytes, &stored);
-        written.map_err(|error| RegistryError::Invalid(format!("a check cannot be persisted: {error}")))?;
+        written.map_err(|error| {
+            RegistryError::Invalid(format!("a check cannot be persisted: {error}"))
+        })?;
         Ok(bytes.into())
     }
 
     /// Decodes the output of [`Entry::record`] and [`Entry::private`]. Returns `None` for a kind of record that the
     /// registry does not manage.
     pub(super) fn restore(write: Write) -> Result<Option<Self>, RegistryError> {
-        let Write { id, record, private } = write;
+        let Write {
+            id,
+            record,
+            private,
+        } = write;
         let about = match record {
             Some(Record::Service(service)) => About::Service(Arc::new(service)),
             Some(Record::Node(node)) => About::Node(Arc::new(node)),
@@ -109,14 +119,37 @@ impl Entry {
         entry.checks_mut().sort_by(|a, b| a.id.cmp(&b.id));
         entry.registered_tags = stored.registered_tags;
         let mut defined = BTreeMap::new();
-        for StoredCheck { definition, options, is_from_file, has_result, output, expiry } in stored.checks {
-            let Some(id) = definition.id.clone() else { continue };
+        for StoredCheck {
+            definition,
+            options,
+            is_from_file,
+            has_result,
+            output,
+            expiry,
+        } in stored.checks
+        {
+            let Some(id) = definition.id.clone() else {
+                continue;
+            };
             let check = entry.checks_mut().iter_mut().find(|check| check.id == id);
-            let announced =
-                check.zip(output).map(|(check, output)| std::mem::replace(&mut check.output, output));
+            let announced = check
+                .zip(output)
+                .map(|(check, output)| std::mem::replace(&mut check.output, output));
             let source = source(is_from_file);
-            let spec = Arc::new(CheckSpec { definition, options });
-            defined.insert(id, Defined { spec, source, has_result, announced, expiry });
+            let spec = Arc::new(CheckSpec {
+                definition,
+                options,
+            });
+            defined.insert(
+                id,
+                Defined {
+                    spec,
+                    source,
+                    has_result,
+                    announced,
+                    expiry,
+                },
+            );
         }
         entry.defined = defined;
         Ok(Some(entry))
@@ -138,5 +171,8 @@ fn read(id: &RecordId, private: &[u8]) -> Result<Stored, RegistryError> {
 }
 
 fn unreadable(id: &RecordId, reason: String) -> RegistryError {
-    RegistryError::Unreadable { service: id.service.clone(), reason }
+    RegistryError::Unreadable {
+        service: id.service.clone(),
+        reason,
+    }
 }

@@ -9,7 +9,13 @@ use crate::definition::request;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 async fn node() -> thane::Node {
-    thane::Node::builder().name("a").bind("127.0.0.1:0").services(true).start().await.unwrap()
+    thane::Node::builder()
+        .name("a")
+        .bind("127.0.0.1:0")
+        .services(true)
+        .start()
+        .await
+        .unwrap()
 }
 
 async fn registry() -> (thane::Node, Registry) {
@@ -39,16 +45,29 @@ fn ttl(id: Option<&str>) -> CheckDefinition {
 }
 
 fn alias(of: &str) -> CheckDefinition {
-    check(None, Probe::Alias { service_id: of.to_owned() })
+    check(
+        None,
+        Probe::Alias {
+            service_id: of.to_owned(),
+        },
+    )
 }
 
 fn web(id: &str, port: i64, checks: Vec<CheckDefinition>) -> ServiceDefinition {
-    let service = Service { id: id.to_owned(), name: "web".to_owned(), port, ..Service::default() };
+    let service = Service {
+        id: id.to_owned(),
+        name: "web".to_owned(),
+        port,
+        ..Service::default()
+    };
     ServiceDefinition { service, checks }
 }
 
 async fn register(registry: &Registry, definition: ServiceDefinition) {
-    registry.register_service(definition, ExistingChecks::Keep, Source::Program).await.unwrap();
+    registry
+        .register_service(definition, ExistingChecks::Keep, Source::Program)
+        .await
+        .unwrap();
 }
 
 /// Returns the ID, state and latest output of every check.
@@ -65,7 +84,11 @@ fn ids(registry: &Registry) -> Vec<String> {
 }
 
 fn health(registry: &Registry, id: &str) -> Health {
-    states(registry).into_iter().find(|state| state.0 == id).unwrap().1
+    states(registry)
+        .into_iter()
+        .find(|state| state.0 == id)
+        .unwrap()
+        .1
 }
 
 /// The records that a change would write.
@@ -76,7 +99,13 @@ fn writes(
     let state = registry.0.shared.state();
     let mut draft = Draft::new(&state);
     change(&mut draft).unwrap();
-    draft.finish().unwrap().writes.into_iter().map(|write| write.id.service).collect()
+    draft
+        .finish()
+        .unwrap()
+        .writes
+        .into_iter()
+        .map(|write| write.id.service)
+        .collect()
 }
 
 /// Waits until a state is reached, since probes take time.
@@ -94,22 +123,60 @@ async fn until(registry: &Registry, holds: impl Fn(&Registry) -> bool) {
 #[tokio::test]
 async fn checks_have_the_ids_that_clients_know() {
     let (_node, registry) = registry().await;
-    register(&registry, web("web", 80, vec![ttl(None), ttl(None), ttl(Some("mine"))])).await;
+    register(
+        &registry,
+        web("web", 80, vec![ttl(None), ttl(None), ttl(Some("mine"))]),
+    )
+    .await;
     register(&registry, web("one", 80, vec![ttl(None)])).await;
-    assert_eq!(ids(&registry), ["mine", "service:one", "service:web:1", "service:web:2"]);
+    assert_eq!(
+        ids(&registry),
+        ["mine", "service:one", "service:web:1", "service:web:2"]
+    );
     let first = registry.checks().remove(1);
     assert_eq!(
-        (first.check.name.as_str(), first.service.unwrap().id.as_str()),
+        (
+            first.check.name.as_str(),
+            first.service.unwrap().id.as_str()
+        ),
         ("Service 'web' check", "one")
     );
-    let host = CheckDefinition { name: "by name".to_owned(), ..ttl(None) };
-    registry.register_check(host, Source::Program).await.unwrap();
-    let late = CheckDefinition { service_id: Some("web".to_owned()), ..ttl(Some("late")) };
-    registry.register_check(late.clone(), Source::Program).await.unwrap();
-    assert_eq!(ids(&registry), ["by name", "late", "mine", "service:one", "service:web:1", "service:web:2"]);
-    let nowhere = CheckDefinition { service_id: Some("none".to_owned()), ..late };
+    let host = CheckDefinition {
+        name: "by name".to_owned(),
+        ..ttl(None)
+    };
+    registry
+        .register_check(host, Source::Program)
+        .await
+        .unwrap();
+    let late = CheckDefinition {
+        service_id: Some("web".to_owned()),
+        ..ttl(Some("late"))
+    };
+    registry
+        .register_check(late.clone(), Source::Program)
+        .await
+        .unwrap();
+    assert_eq!(
+        ids(&registry),
+        [
+            "by name",
+            "late",
+            "mine",
+            "service:one",
+            "service:web:1",
+            "service:web:2"
+        ]
+    );
+    let nowhere = CheckDefinition {
+        service_id: Some("none".to_owned()),
+        ..late
+    };
     let unknown = registry.register_check(nowhere, Source::Program).await;
-    assert_eq!(unknown, Err(RegistryError::UnknownService("none".to_owned())));
+    assert_eq!(
+        unknown,
+        Err(RegistryError::UnknownService("none".to_owned()))
+    );
     registry.deregister_check("by name").await.unwrap();
     registry.deregister_check("by name").await.unwrap();
     registry.deregister_service("web").await.unwrap();
@@ -124,9 +191,16 @@ async fn a_check_that_moves_belongs_to_one_service() {
     register(&registry, web("b", 2, vec![ttl(Some("c"))])).await;
     assert_eq!(registry.checks().remove(0).service.unwrap().id, "b");
     assert!(registry.service("a").unwrap().checks.is_empty());
-    registry.report("c", Health::Passing, String::new()).await.unwrap();
+    registry
+        .report("c", Health::Passing, String::new())
+        .await
+        .unwrap();
     let catalog = node.services().catalog().clone();
-    let checks = catalog.read().service("web").map(|it| it.service.checks.len()).collect::<Vec<_>>();
+    let checks = catalog
+        .read()
+        .service("web")
+        .map(|it| it.service.checks.len())
+        .collect::<Vec<_>>();
     assert_eq!(checks, [0, 1]);
 }
 
@@ -135,11 +209,17 @@ async fn registering_again_keeps_states_and_writes_nothing() {
     let (_node, registry) = registry().await;
     let definition = web("web", 80, vec![ttl(None)]);
     register(&registry, definition.clone()).await;
-    registry.report("service:web", Health::Passing, "fine".to_owned()).await.unwrap();
+    registry
+        .report("service:web", Health::Passing, "fine".to_owned())
+        .await
+        .unwrap();
     for _ in 0..3 {
         register(&registry, definition.clone()).await;
     }
-    assert_eq!(states(&registry), [("service:web".to_owned(), Health::Passing, "fine".to_owned())]);
+    assert_eq!(
+        states(&registry),
+        [("service:web".to_owned(), Health::Passing, "fine".to_owned())]
+    );
     let again = |definition: ServiceDefinition| {
         writes(&registry, |draft| {
             draft.register_service(definition, ExistingChecks::Replace, Source::Program)
@@ -155,7 +235,15 @@ async fn registering_again_keeps_states_and_writes_nothing() {
         }),
         [""; 0]
     );
-    register(&registry, web("web", 80, vec![check(None, Probe::Ttl(Duration::from_secs(60)))])).await;
+    register(
+        &registry,
+        web(
+            "web",
+            80,
+            vec![check(None, Probe::Ttl(Duration::from_secs(60)))],
+        ),
+    )
+    .await;
     assert_eq!(health(&registry, "service:web"), Health::Passing);
 }
 
@@ -164,10 +252,16 @@ async fn checks_of_an_earlier_registration_stay_unless_they_are_replaced() {
     let (_node, registry) = registry().await;
     register(&registry, web("web", 1, vec![ttl(Some("one"))])).await;
     register(&registry, web("web", 1, vec![ttl(Some("two"))])).await;
-    registry.maintain_service("web", Some(String::new())).await.unwrap();
+    registry
+        .maintain_service("web", Some(String::new()))
+        .await
+        .unwrap();
     assert_eq!(ids(&registry), ["_service_maintenance:web", "one", "two"]);
     let three = web("web", 1, vec![ttl(Some("three"))]);
-    registry.register_service(three, ExistingChecks::Replace, Source::Program).await.unwrap();
+    registry
+        .register_service(three, ExistingChecks::Replace, Source::Program)
+        .await
+        .unwrap();
     assert_eq!(
         ids(&registry),
         ["_service_maintenance:web", "three"],
@@ -178,13 +272,26 @@ async fn checks_of_an_earlier_registration_stay_unless_they_are_replaced() {
 #[tokio::test]
 async fn scripts_come_only_from_files() {
     let (_node, registry) = registry().await;
-    let script = check(None, Probe::Script { args: vec!["/bin/true".to_owned()] });
+    let script = check(
+        None,
+        Probe::Script {
+            args: vec!["/bin/true".to_owned()],
+        },
+    );
     let definition = web("web", 1, vec![script]);
-    let refused = registry.register_service(definition.clone(), ExistingChecks::Keep, Source::Program).await;
-    assert_eq!(refused, Err(RegistryError::ScriptFromProgram("service:web".to_owned())));
+    let refused = registry
+        .register_service(definition.clone(), ExistingChecks::Keep, Source::Program)
+        .await;
+    assert_eq!(
+        refused,
+        Err(RegistryError::ScriptFromProgram("service:web".to_owned()))
+    );
     assert!(registry.services().is_empty(), "the change is atomic");
     registry.reload(vec![definition], Vec::new()).await.unwrap();
-    until(&registry, |registry| health(registry, "service:web") == Health::Passing).await;
+    until(&registry, |registry| {
+        health(registry, "service:web") == Health::Passing
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -194,7 +301,9 @@ async fn an_output_is_announced_with_the_next_state() {
     let announced = || {
         let catalog = node.services().catalog().clone();
         let read = catalog.read();
-        read.service("web").next().unwrap().service.checks[0].output.clone()
+        read.service("web").next().unwrap().service.checks[0]
+            .output
+            .clone()
     };
     for (health, said, known) in [
         (Health::Passing, "one", "one"),
@@ -202,11 +311,19 @@ async fn an_output_is_announced_with_the_next_state() {
         (Health::Passing, "three", "one"),
         (Health::Warning, "four", "four"),
     ] {
-        registry.report("service:web", health, said.to_owned()).await.unwrap();
-        assert_eq!((states(&registry)[0].2.as_str(), announced().as_str()), (said, known));
+        registry
+            .report("service:web", health, said.to_owned())
+            .await
+            .unwrap();
+        assert_eq!(
+            (states(&registry)[0].2.as_str(), announced().as_str()),
+            (said, known)
+        );
     }
     assert_eq!(
-        registry.report("none", Health::Passing, String::new()).await,
+        registry
+            .report("none", Health::Passing, String::new())
+            .await,
         Err(RegistryError::UnknownCheck("none".to_owned()))
     );
 }
@@ -221,20 +338,34 @@ async fn maintenance_is_a_critical_check_with_a_reason() {
         read.service("web").next().unwrap().health() == Health::Passing
     };
     assert!(is_healthy());
-    registry.maintain_service("web", Some("new disk".to_owned())).await.unwrap();
+    registry
+        .maintain_service("web", Some("new disk".to_owned()))
+        .await
+        .unwrap();
     let check = registry.checks().remove(0).check;
-    assert_eq!((check.id.as_str(), check.notes.as_str()), ("_service_maintenance:web", "new disk"));
+    assert_eq!(
+        (check.id.as_str(), check.notes.as_str()),
+        ("_service_maintenance:web", "new disk")
+    );
     assert!(!is_healthy());
     registry.maintain_service("web", None).await.unwrap();
     assert!(is_healthy());
     registry.maintain_node(Some(String::new())).await.unwrap();
     let check = registry.checks().remove(0).check;
-    assert_eq!((check.id.as_str(), check.name.as_str()), ("_node_maintenance", "Node Maintenance Mode"));
+    assert_eq!(
+        (check.id.as_str(), check.name.as_str()),
+        ("_node_maintenance", "Node Maintenance Mode")
+    );
     assert!(check.notes.ends_with("This is a default message.") && !is_healthy());
     registry.maintain_node(None).await.unwrap();
     registry.maintain_node(None).await.unwrap();
     assert!(is_healthy() && registry.checks().is_empty());
-    assert!(registry.maintain_service("none", Some(String::new())).await.is_err());
+    assert!(
+        registry
+            .maintain_service("none", Some(String::new()))
+            .await
+            .is_err()
+    );
     assert!(registry.maintain_service("", None).await.is_err());
 }
 
@@ -245,26 +376,60 @@ async fn an_alias_follows_its_service_immediately() {
     register(&registry, web("alias", 2, vec![alias("db")])).await;
     register(&registry, web("second", 3, vec![alias("alias")])).await;
     register(&registry, web("lost", 3, vec![alias("none")])).await;
-    registry.report("service:db", Health::Passing, "fine".to_owned()).await.unwrap();
+    registry
+        .report("service:db", Health::Passing, "fine".to_owned())
+        .await
+        .unwrap();
     let state = |id: &str| {
-        states(&registry).into_iter().find(|state| state.0 == id).map(|state| (state.1, state.2)).unwrap()
+        states(&registry)
+            .into_iter()
+            .find(|state| state.0 == id)
+            .map(|state| (state.1, state.2))
+            .unwrap()
     };
-    assert_eq!(state("service:alias"), (Health::Passing, "All checks passing.".to_owned()));
+    assert_eq!(
+        state("service:alias"),
+        (Health::Passing, "All checks passing.".to_owned())
+    );
     assert_eq!(state("service:lost").0, Health::Critical);
-    registry.report("service:db", Health::Warning, "slow".to_owned()).await.unwrap();
-    let expected = (Health::Warning, "Aliased check \"Service 'web' check\" failing: slow".to_owned());
-    assert_eq!((state("service:alias"), state("service:second")), (expected.clone(), expected));
+    registry
+        .report("service:db", Health::Warning, "slow".to_owned())
+        .await
+        .unwrap();
+    let expected = (
+        Health::Warning,
+        "Aliased check \"Service 'web' check\" failing: slow".to_owned(),
+    );
+    assert_eq!(
+        (state("service:alias"), state("service:second")),
+        (expected.clone(), expected)
+    );
     // Services that alias each other recover once the original failure is gone.
     register(&registry, web("db", 1, vec![ttl(None), alias("second")])).await;
-    registry.report("service:db", Health::Critical, String::new()).await.unwrap();
+    registry
+        .report("service:db", Health::Critical, String::new())
+        .await
+        .unwrap();
     assert_eq!(
-        (health(&registry, "service:alias"), health(&registry, "service:db:2")),
+        (
+            health(&registry, "service:alias"),
+            health(&registry, "service:db:2")
+        ),
         (Health::Critical, Health::Critical)
     );
-    registry.report("service:db", Health::Passing, String::new()).await.unwrap();
-    registry.report("service:db:1", Health::Passing, String::new()).await.unwrap();
+    registry
+        .report("service:db", Health::Passing, String::new())
+        .await
+        .unwrap();
+    registry
+        .report("service:db:1", Health::Passing, String::new())
+        .await
+        .unwrap();
     assert_eq!(
-        (health(&registry, "service:alias"), health(&registry, "service:db:2")),
+        (
+            health(&registry, "service:alias"),
+            health(&registry, "service:db:2")
+        ),
         (Health::Passing, Health::Passing)
     );
     registry.maintain_node(Some(String::new())).await.unwrap();
@@ -278,11 +443,26 @@ async fn an_alias_follows_its_service_immediately() {
 async fn files_that_are_read_again_change_only_what_differs() {
     let (_node, registry) = registry().await;
     let host = || vec![ttl(Some("host"))];
-    registry.reload(vec![web("a", 1, vec![ttl(None)]), web("b", 1, vec![])], host()).await.unwrap();
+    registry
+        .reload(
+            vec![web("a", 1, vec![ttl(None)]), web("b", 1, vec![])],
+            host(),
+        )
+        .await
+        .unwrap();
     register(&registry, web("by-api", 0, vec![])).await;
-    let late = CheckDefinition { service_id: Some("a".to_owned()), ..ttl(Some("late")) };
-    registry.register_check(late, Source::Program).await.unwrap();
-    registry.report("service:a", Health::Passing, String::new()).await.unwrap();
+    let late = CheckDefinition {
+        service_id: Some("a".to_owned()),
+        ..ttl(Some("late"))
+    };
+    registry
+        .register_check(late, Source::Program)
+        .await
+        .unwrap();
+    registry
+        .report("service:a", Health::Passing, String::new())
+        .await
+        .unwrap();
     let again = || vec![web("a", 2, vec![ttl(None)]), web("c", 1, vec![])];
     registry.reload(again(), host()).await.unwrap();
     let ports = |registry: &Registry| {
@@ -292,21 +472,43 @@ async fn files_that_are_read_again_change_only_what_differs() {
             .map(|service| (service.id.clone(), service.port))
             .collect::<BTreeMap<_, _>>()
     };
-    let expected = [("a", 2), ("by-api", 0), ("c", 1)].map(|(id, port)| (id.to_owned(), port)).into();
+    let expected = [("a", 2), ("by-api", 0), ("c", 1)]
+        .map(|(id, port)| (id.to_owned(), port))
+        .into();
     assert_eq!(ports(&registry), expected);
     assert_eq!(ids(&registry), ["host", "late", "service:a"]);
     assert_eq!(health(&registry, "service:a"), Health::Passing);
 
-    let lost = CheckDefinition { service_id: Some("none".to_owned()), ..ttl(Some("lost")) };
-    registry.reload(vec![web("d", 1, vec![])], vec![lost]).await.unwrap_err();
-    registry.reload(vec![web("d", 1, vec![]), web("d", 2, vec![])], vec![]).await.unwrap_err();
-    assert_eq!(ports(&registry), expected, "one invalid definition leaves everything unchanged");
+    let lost = CheckDefinition {
+        service_id: Some("none".to_owned()),
+        ..ttl(Some("lost"))
+    };
+    registry
+        .reload(vec![web("d", 1, vec![])], vec![lost])
+        .await
+        .unwrap_err();
+    registry
+        .reload(vec![web("d", 1, vec![]), web("d", 2, vec![])], vec![])
+        .await
+        .unwrap_err();
+    assert_eq!(
+        ports(&registry),
+        expected,
+        "one invalid definition leaves everything unchanged"
+    );
 
     registry.deregister_service("c").await.unwrap();
     registry.reload(again(), Vec::new()).await.unwrap();
-    assert_eq!(ports(&registry), expected, "removed over HTTP, but still in the files");
+    assert_eq!(
+        ports(&registry),
+        expected,
+        "removed over HTTP, but still in the files"
+    );
     assert_eq!(ids(&registry), ["late", "service:a"]);
-    assert_eq!(writes(&registry, |draft| draft.reload(again(), Vec::new())), [""; 0]);
+    assert_eq!(
+        writes(&registry, |draft| draft.reload(again(), Vec::new())),
+        [""; 0]
+    );
 }
 
 #[tokio::test]
@@ -320,13 +522,25 @@ async fn tags_from_elsewhere_stay_until_the_service_has_others() {
     };
     let tags = || registry.service("db").unwrap().tags.clone();
     register(&registry, tagged(&["replica"], false)).await;
-    let fixed = registry.override_tags("db", vec!["primary".to_owned()]).await;
+    let fixed = registry
+        .override_tags("db", vec!["primary".to_owned()])
+        .await;
     assert_eq!(fixed, Err(RegistryError::TagsAreFixed("db".to_owned())));
     register(&registry, tagged(&["replica"], true)).await;
-    registry.override_tags("db", vec!["primary".to_owned()]).await.unwrap();
-    registry.override_tags("db", vec!["primary".to_owned(), "v2".to_owned()]).await.unwrap();
+    registry
+        .override_tags("db", vec!["primary".to_owned()])
+        .await
+        .unwrap();
+    registry
+        .override_tags("db", vec!["primary".to_owned(), "v2".to_owned()])
+        .await
+        .unwrap();
     register(&registry, tagged(&["replica"], true)).await;
-    assert_eq!(tags(), ["primary", "v2"], "the client registers the service every few seconds");
+    assert_eq!(
+        tags(),
+        ["primary", "v2"],
+        "the client registers the service every few seconds"
+    );
     register(&registry, tagged(&["other"], true)).await;
     assert_eq!(tags(), ["other"]);
 }
@@ -334,14 +548,25 @@ async fn tags_from_elsewhere_stay_until_the_service_has_others() {
 #[tokio::test]
 async fn machines_without_an_agent_have_services_too() {
     let (node, registry) = registry().await;
-    let mail = Service { name: "mail".to_owned(), port: 25, ..Service::default() };
+    let mail = Service {
+        name: "mail".to_owned(),
+        port: 25,
+        ..Service::default()
+    };
     let about = NodeRecordOf("10.9.9.9").into();
-    let check = Check { name: "c".to_owned(), health: Health::Passing, ..Check::default() };
+    let check = Check {
+        name: "c".to_owned(),
+        health: Health::Passing,
+        ..Check::default()
+    };
     let external = External {
         node: "ext".to_owned(),
         about: Some(about),
         service: Some(mail),
-        checks: vec![ExternalCheck { service: "mail".to_owned(), check }],
+        checks: vec![ExternalCheck {
+            service: "mail".to_owned(),
+            check,
+        }],
     };
     registry.register_external(external.clone()).await.unwrap();
     let catalog = node.services().catalog().clone();
@@ -349,7 +574,11 @@ async fn machines_without_an_agent_have_services_too() {
         let read = catalog.read();
         read.service("mail")
             .map(|instance| {
-                (instance.node.name.to_string(), instance.address().to_owned(), instance.service.checks.len())
+                (
+                    instance.node.name.to_string(),
+                    instance.address().to_owned(),
+                    instance.service.checks.len(),
+                )
             })
             .next()
     };
@@ -360,17 +589,38 @@ async fn machines_without_an_agent_have_services_too() {
     );
     drop(registry);
     let registry = Registry::start(&node).await.unwrap();
-    registry.deregister_external("ext", ExternalPart::Check("c".to_owned())).await.unwrap();
+    registry
+        .deregister_external("ext", ExternalPart::Check("c".to_owned()))
+        .await
+        .unwrap();
     assert_eq!(found().map(|it| it.2), Some(0));
-    registry.deregister_external("ext", ExternalPart::Service("mail".to_owned())).await.unwrap();
+    registry
+        .deregister_external("ext", ExternalPart::Service("mail".to_owned()))
+        .await
+        .unwrap();
     assert!(found().is_none() && catalog.read().node("ext").is_some());
     registry.register_external(external).await.unwrap();
-    registry.deregister_external("ext", ExternalPart::Node).await.unwrap();
-    registry.deregister_external("none", ExternalPart::Node).await.unwrap();
+    registry
+        .deregister_external("ext", ExternalPart::Node)
+        .await
+        .unwrap();
+    registry
+        .deregister_external("none", ExternalPart::Node)
+        .await
+        .unwrap();
     assert!(found().is_none() && catalog.read().node("ext").is_none());
-    let unknown = External { node: "new".to_owned(), ..External::default() };
-    assert!(registry.register_external(unknown).await.is_err(), "without an address");
-    let own = External { node: "a".to_owned(), ..External::default() };
+    let unknown = External {
+        node: "new".to_owned(),
+        ..External::default()
+    };
+    assert!(
+        registry.register_external(unknown).await.is_err(),
+        "without an address"
+    );
+    let own = External {
+        node: "a".to_owned(),
+        ..External::default()
+    };
     assert!(registry.register_external(own).await.is_err());
 }
 
@@ -379,15 +629,34 @@ async fn external_nodes_and_the_agent_api_are_not_restored_as_registrations() {
     let (node, registry) = registry().await;
     drop(registry);
     let services = node.services();
-    let id = RecordId { node: "ext".to_owned(), ..RecordId::default() };
+    let id = RecordId {
+        node: "ext".to_owned(),
+        ..RecordId::default()
+    };
     let record = Some(Record::Node(NodeRecordOf("10.9.9.9").into()));
-    services.write(vec![Write { id, record, private: bytes::Bytes::new() }]).await.unwrap();
-    services.announce_api(Some(("http", node.advertise_addr()))).await.unwrap();
+    services
+        .write(vec![Write {
+            id,
+            record,
+            private: bytes::Bytes::new(),
+        }])
+        .await
+        .unwrap();
+    services
+        .announce_api(Some(("http", node.advertise_addr())))
+        .await
+        .unwrap();
 
     let registry = Registry::start(&node).await.unwrap();
     assert!(registry.services().is_empty());
     let index = services.catalog().read();
-    assert_eq!(index.nodes_named("ext").map(|found| found.is_external()).collect::<Vec<_>>(), [true]);
+    assert_eq!(
+        index
+            .nodes_named("ext")
+            .map(|found| found.is_external())
+            .collect::<Vec<_>>(),
+        [true]
+    );
     assert_eq!(index.service("consul").count(), 1);
 }
 
@@ -396,7 +665,10 @@ struct NodeRecordOf(&'static str);
 
 impl From<NodeRecordOf> for thane::services::NodeRecord {
     fn from(it: NodeRecordOf) -> Self {
-        Self { address: it.0.to_owned(), ..Self::default() }
+        Self {
+            address: it.0.to_owned(),
+            ..Self::default()
+        }
     }
 }
 
@@ -405,12 +677,27 @@ async fn everything_is_there_after_a_restart() {
     let (node, registry) = registry().await;
     register(&registry, web("web", 80, vec![ttl(None)])).await;
     register(&registry, web("other", 80, vec![])).await;
-    registry.report("service:web", Health::Passing, "one".to_owned()).await.unwrap();
-    registry.report("service:web", Health::Passing, "two".to_owned()).await.unwrap();
-    registry.maintain_service("other", Some("new disk".to_owned())).await.unwrap();
-    registry.maintain_node(Some("dust".to_owned())).await.unwrap();
+    registry
+        .report("service:web", Health::Passing, "one".to_owned())
+        .await
+        .unwrap();
+    registry
+        .report("service:web", Health::Passing, "two".to_owned())
+        .await
+        .unwrap();
+    registry
+        .maintain_service("other", Some("new disk".to_owned()))
+        .await
+        .unwrap();
+    registry
+        .maintain_node(Some("dust".to_owned()))
+        .await
+        .unwrap();
     // A client's latest output is saved shortly afterward, without another request.
-    until(&registry, |registry| registry.0.shared.state().behind.is_empty()).await;
+    until(&registry, |registry| {
+        registry.0.shared.state().behind.is_empty()
+    })
+    .await;
     let services = registry.services();
     let checks = registry.checks();
     drop(registry);
@@ -418,11 +705,17 @@ async fn everything_is_there_after_a_restart() {
     assert_eq!((registry.services(), registry.checks()), (services, checks));
     assert_eq!(
         writes(&registry, |draft| {
-            draft.register_service(web("web", 80, vec![ttl(None)]), ExistingChecks::Keep, Source::Program)
+            draft.register_service(
+                web("web", 80, vec![ttl(None)]),
+                ExistingChecks::Keep,
+                Source::Program,
+            )
         }),
         [""; 0]
     );
-    timeout(PATIENCE, registry.registered_by_program()).await.unwrap();
+    timeout(PATIENCE, registry.registered_by_program())
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -433,7 +726,12 @@ async fn a_service_stays_healthy_while_its_agent_restarts() {
     let slow = CheckDefinition {
         interval: Duration::from_secs(3600),
         initial: Health::Passing,
-        ..check(None, Probe::Tcp { address: address.clone() })
+        ..check(
+            None,
+            Probe::Tcp {
+                address: address.clone(),
+            },
+        )
     };
     register(&registry, web("web", 80, vec![slow])).await;
     drop(registry);
@@ -441,7 +739,10 @@ async fn a_service_stays_healthy_while_its_agent_restarts() {
     assert_eq!(health(&registry, "service:web"), Health::Passing);
     let (connected, _) = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
     drop((connected, listener));
-    until(&registry, |registry| states(registry)[0].2 == format!("TCP connect {address}: Success")).await;
+    until(&registry, |registry| {
+        states(registry)[0].2 == format!("TCP connect {address}: Success")
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -449,13 +750,19 @@ async fn a_failed_check_is_announced_immediately() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (node, registry) = registry().await;
-    let quick = CheckDefinition { interval: Duration::from_secs(1), ..check(None, Probe::Tcp { address }) };
+    let quick = CheckDefinition {
+        interval: Duration::from_secs(1),
+        ..check(None, Probe::Tcp { address })
+    };
     register(&registry, web("web", 80, vec![quick])).await;
     let catalog = node.services().catalog().clone();
     let announced = |_: &Registry| catalog.read().service("web").next().unwrap().health();
     until(&registry, |registry| announced(registry) == Health::Passing).await;
     drop(listener);
-    until(&registry, |registry| announced(registry) == Health::Critical).await;
+    until(&registry, |registry| {
+        announced(registry) == Health::Critical
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -464,13 +771,23 @@ async fn an_expired_ttl_includes_the_last_output() {
     let short = |ms: u64| check(None, Probe::Ttl(Duration::from_millis(ms)));
     register(&registry, web("web", 80, vec![short(50)])).await;
     until(&registry, |registry| states(registry)[0].2 == "TTL expired").await;
-    registry.report("service:web", Health::Passing, "fine".to_owned()).await.unwrap();
+    registry
+        .report("service:web", Health::Passing, "fine".to_owned())
+        .await
+        .unwrap();
     let expected = "TTL expired (last output before timeout follows): fine";
-    until(&registry, |registry| states(registry)[0].1 == Health::Critical).await;
+    until(&registry, |registry| {
+        states(registry)[0].1 == Health::Critical
+    })
+    .await;
     assert_eq!(states(&registry)[0].2, expected);
     register(&registry, web("web", 80, vec![short(60)])).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
-    assert_eq!(states(&registry)[0].2, expected, "the expiry notice is not repeated");
+    assert_eq!(
+        states(&registry)[0].2,
+        expected,
+        "the expiry notice is not repeated"
+    );
 }
 
 #[tokio::test]
@@ -479,14 +796,25 @@ async fn a_service_can_be_removed_while_its_check_runs() {
     let (_node, registry) = registry().await;
     let url = format!("http://{}/", listener.local_addr().unwrap());
     let (method, header, body) = Default::default();
-    let hanging = Probe::Http { url, method, header, body, tls_skip_verify: false };
-    let definition = CheckDefinition { interval: Duration::from_secs(1), ..check(None, hanging) };
+    let hanging = Probe::Http {
+        url,
+        method,
+        header,
+        body,
+        tls_skip_verify: false,
+    };
+    let definition = CheckDefinition {
+        interval: Duration::from_secs(1),
+        ..check(None, hanging)
+    };
     register(&registry, web("web", 80, vec![definition])).await;
     let (mut stream, _) = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
     registry.deregister_service("web").await.unwrap();
     let mut request = Vec::new();
     let read = tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut request);
-    _ = timeout(PATIENCE, read).await.expect("deregistering the service cancels its probe");
+    _ = timeout(PATIENCE, read)
+        .await
+        .expect("deregistering the service cancels its probe");
     assert!(registry.checks().is_empty());
 }
 
@@ -503,11 +831,19 @@ async fn a_rejected_change_has_no_effect() {
         body: "x".repeat(1 << 20),
         tls_skip_verify: false,
     };
-    for definition in
-        [nameless, web("a\0b", 1, vec![]), web("a", 1, vec![ttl(Some("\n"))]), web("a", 1, vec![heavy])]
-    {
-        let refused = registry.register_service(definition, ExistingChecks::Keep, Source::Program).await;
-        assert!(matches!(refused, Err(RegistryError::Invalid(_))), "{refused:?}");
+    for definition in [
+        nameless,
+        web("a\0b", 1, vec![]),
+        web("a", 1, vec![ttl(Some("\n"))]),
+        web("a", 1, vec![heavy]),
+    ] {
+        let refused = registry
+            .register_service(definition, ExistingChecks::Keep, Source::Program)
+            .await;
+        assert!(
+            matches!(refused, Err(RegistryError::Invalid(_))),
+            "{refused:?}"
+        );
     }
     assert!(registry.services().is_empty() && registry.checks().is_empty());
 }
@@ -517,8 +853,16 @@ async fn a_stopped_node_refuses_changes() {
     let (node, registry) = registry().await;
     register(&registry, web("web", 1, vec![ttl(None)])).await;
     node.shutdown().await;
-    let refused = registry.report("service:web", Health::Passing, "fine".to_owned()).await;
-    assert!(matches!(refused, Err(RegistryError::NotWritten(WriteError::Refused(_)))), "{refused:?}");
+    let refused = registry
+        .report("service:web", Health::Passing, "fine".to_owned())
+        .await;
+    assert!(
+        matches!(
+            refused,
+            Err(RegistryError::NotWritten(WriteError::Refused(_)))
+        ),
+        "{refused:?}"
+    );
     assert_eq!(health(&registry, "service:web"), Health::Critical);
 }
 
@@ -545,8 +889,11 @@ async fn a_client_that_hangs_up_leaves_nothing_half_done() {
     }
     register(&registry, web("last", 99, vec![])).await;
     let catalog = node.services().catalog().clone();
-    let announced: Vec<_> =
-        catalog.read().service("web").map(|instance| Arc::clone(&instance.service)).collect();
+    let announced: Vec<_> = catalog
+        .read()
+        .service("web")
+        .map(|instance| Arc::clone(&instance.service))
+        .collect();
     assert_eq!(registry.services(), announced);
 }
 
@@ -555,7 +902,11 @@ async fn unsaved_entries_are_written_again() {
     let (node, registry) = registry().await;
     register(&registry, web("web", 1, vec![])).await;
     // Simulate the state after a disk failure: one service still exists, and the other was removed in the meantime.
-    let gone = Service { id: "gone".to_owned(), name: "gone".to_owned(), ..Service::default() };
+    let gone = Service {
+        id: "gone".to_owned(),
+        name: "gone".to_owned(),
+        ..Service::default()
+    };
     node.services().register(gone, &[]).await.unwrap();
     let behind = ["web", "gone"].map(RecordId::service);
     registry.0.shared.state().behind.extend(behind);
@@ -567,7 +918,10 @@ async fn unsaved_entries_are_written_again() {
         "a client that registers again learns whether the registration is durable"
     );
     registry.0.shared.rescheduled.notify_one();
-    until(&registry, |registry| registry.0.shared.state().behind.is_empty()).await;
+    until(&registry, |registry| {
+        registry.0.shared.state().behind.is_empty()
+    })
+    .await;
     assert_eq!(node.services().own().len(), 1);
 }
 
@@ -579,24 +933,43 @@ fn records_from_the_first_release_are_readable() {
     let checks = [
         script_check(),
         check(Some("b"), http()),
-        CheckDefinition { deregister_after: Some(Duration::from_secs(5400)), ..ttl(Some("c")) },
-        check(Some("d"), Probe::Tcp { address: "127.0.0.1:80".to_owned() }),
+        CheckDefinition {
+            deregister_after: Some(Duration::from_secs(5400)),
+            ..ttl(Some("c"))
+        },
+        check(
+            Some("d"),
+            Probe::Tcp {
+                address: "127.0.0.1:80".to_owned(),
+            },
+        ),
         check(
             Some("e"),
-            Probe::Grpc { target: "127.0.0.1:81/web".to_owned(), use_tls: true, tls_skip_verify: false },
+            Probe::Grpc {
+                target: "127.0.0.1:81/web".to_owned(),
+                use_tls: true,
+                tls_skip_verify: false,
+            },
         ),
-        CheckDefinition { initial: Health::Warning, ..alias("db") },
+        CheckDefinition {
+            initial: Health::Warning,
+            ..alias("db")
+        },
     ];
     let mut state = State::default();
     let mut draft = Draft::new(&state);
     let mut definition = web("web", 80, checks.to_vec());
     definition.service.enable_tag_override = true;
     definition.service.tags = vec!["replica".to_owned()];
-    draft.register_service(definition, ExistingChecks::Keep, Source::File).unwrap();
+    draft
+        .register_service(definition, ExistingChecks::Keep, Source::File)
+        .unwrap();
     let entries = draft.finish().unwrap().entries;
     state.apply(entries, thane::Time::ZERO);
     let mut draft = Draft::new(&state);
-    draft.override_tags("web", vec!["primary".to_owned()]).unwrap();
+    draft
+        .override_tags("web", vec!["primary".to_owned()])
+        .unwrap();
     for output in ["first", "newest"] {
         draft.set_result("c", Health::Critical, output.to_owned());
     }
@@ -613,17 +986,29 @@ fn records_from_the_first_release_are_readable() {
     private.extend_from_slice(PERSISTED.as_bytes());
     let id = RecordId::service("web");
     let record = Some(entry.record());
-    let write = Write { id, record, private: private.into() };
+    let write = Write {
+        id,
+        record,
+        private: private.into(),
+    };
     let restored = Entry::restore(write.clone()).unwrap().unwrap();
     assert!(restored.is_same(entry));
     assert_eq!(restored.check("c").unwrap().output, "newest");
 
-    let later = Write { private: vec![2, b'?'].into(), ..write };
-    assert!(matches!(Entry::restore(later), Err(RegistryError::Unreadable { .. })));
+    let later = Write {
+        private: vec![2, b'?'].into(),
+        ..write
+    };
+    assert!(matches!(
+        Entry::restore(later),
+        Err(RegistryError::Unreadable { .. })
+    ));
 }
 
 fn script_check() -> CheckDefinition {
-    let script = Probe::Script { args: vec!["/bin/true".to_owned(), "-x".to_owned()] };
+    let script = Probe::Script {
+        args: vec!["/bin/true".to_owned(), "-x".to_owned()],
+    };
     CheckDefinition {
         notes: "why".to_owned(),
         success_before_passing: 2,
@@ -645,23 +1030,37 @@ fn http() -> Probe {
 #[tokio::test]
 async fn a_failure_is_remembered_after_the_check_has_recovered() {
     let (_node, registry) = registry().await;
-    let passing =
-        |id| CheckDefinition { initial: Health::Passing, name: "check".to_owned(), ..ttl(Some(id)) };
+    let passing = |id| CheckDefinition {
+        initial: Health::Passing,
+        name: "check".to_owned(),
+        ..ttl(Some(id))
+    };
     for id in ["db", "disk"] {
-        registry.register_check(passing(id), Source::Program).await.unwrap();
+        registry
+            .register_check(passing(id), Source::Program)
+            .await
+            .unwrap();
     }
     let mut failures = registry.failures();
     let before = *failures.borrow_and_update();
-    registry.report("disk", Health::Warning, String::new()).await.unwrap();
+    registry
+        .report("disk", Health::Warning, String::new())
+        .await
+        .unwrap();
     assert!(!failures.has_changed().unwrap());
     for health in [Health::Critical, Health::Passing] {
         registry.report("db", health, String::new()).await.unwrap();
     }
     let after = *failures.borrow_and_update();
     assert!(registry.has_failed_since("db", before) && !registry.has_failed_since("db", after));
-    assert!(!registry.has_failed_since("disk", before) && registry.has_failed_since("unknown", after));
+    assert!(
+        !registry.has_failed_since("disk", before) && registry.has_failed_since("unknown", after)
+    );
     registry.deregister_check("disk").await.unwrap();
-    registry.register_check(passing("disk"), Source::Program).await.unwrap();
+    registry
+        .register_check(passing("disk"), Source::Program)
+        .await
+        .unwrap();
     assert!(registry.has_failed_since("disk", after));
 }
 
@@ -669,7 +1068,13 @@ async fn a_failure_is_remembered_after_the_check_has_recovered() {
 fn announced(node: &thane::Node, id: &str) -> (Health, String) {
     let catalog = node.services().catalog().clone();
     let index = catalog.read();
-    let check = index.node("a").unwrap().checks.iter().find(|check| check.id == id).unwrap();
+    let check = index
+        .node("a")
+        .unwrap()
+        .checks
+        .iter()
+        .find(|check| check.id == id)
+        .unwrap();
     (check.health, check.output.clone())
 }
 
@@ -677,23 +1082,39 @@ fn announced(node: &thane::Node, id: &str) -> (Health, String) {
 async fn long_outputs_never_prevent_a_change_of_state() {
     let (node, registry) = registry().await;
     // The notes leave space in the record for only a few short outputs, and the ID is too long to name a separate output record.
-    let ids: Vec<_> = (0..30).map(|number| number.to_string()).chain(["x".repeat(1023)]).collect();
+    let ids: Vec<_> = (0..30)
+        .map(|number| number.to_string())
+        .chain(["x".repeat(1023)])
+        .collect();
     let checks = ids.iter().map(|id| CheckDefinition {
         name: "c".to_owned(),
         notes: "n".repeat(2000),
         ..ttl(Some(id))
     });
-    registry.register_all(Vec::new(), checks.collect(), Source::Program).await.unwrap();
+    registry
+        .register_all(Vec::new(), checks.collect(), Source::Program)
+        .await
+        .unwrap();
     for output in ["a".repeat(128), "\0".repeat(4000)] {
         for id in &ids {
-            registry.report(id, Health::Passing, output.clone()).await.unwrap();
+            registry
+                .report(id, Health::Passing, output.clone())
+                .await
+                .unwrap();
         }
     }
     for id in [&ids[0], &ids[30]] {
-        registry.report(id, Health::Critical, "b".repeat(4000)).await.unwrap();
+        registry
+            .report(id, Health::Critical, "b".repeat(4000))
+            .await
+            .unwrap();
         assert_eq!(announced(&node, id), (Health::Critical, "b".repeat(128)));
     }
-    assert_eq!(states(&registry)[0].2.len(), 4000, "the agent itself has the full output");
+    assert_eq!(
+        states(&registry)[0].2.len(),
+        4000,
+        "the agent itself has the full output"
+    );
     assert!(registry.counters().outputs_cut > 0);
 }
 
@@ -702,11 +1123,22 @@ async fn an_invalid_address_is_rejected_but_does_not_prevent_a_restart() {
     let node = node().await;
     let mut stored = web("old", 80, vec![]);
     stored.service.address = "10.0.0.1;\nserver other".to_owned();
-    node.services().register(stored.service.clone(), &[]).await.unwrap();
+    node.services()
+        .register(stored.service.clone(), &[])
+        .await
+        .unwrap();
     let registry = Registry::start(&node).await.unwrap();
-    let refused = registry.register_service(stored, ExistingChecks::Keep, Source::Program).await;
-    assert!(matches!(refused, Err(RegistryError::Invalid(_))), "{refused:?}");
-    registry.maintain_service("old", Some(String::new())).await.unwrap();
+    let refused = registry
+        .register_service(stored, ExistingChecks::Keep, Source::Program)
+        .await;
+    assert!(
+        matches!(refused, Err(RegistryError::Invalid(_))),
+        "{refused:?}"
+    );
+    registry
+        .maintain_service("old", Some(String::new()))
+        .await
+        .unwrap();
     registry.deregister_service("old").await.unwrap();
 }
 
@@ -719,18 +1151,27 @@ async fn options_and_placement_survive_a_restart() {
     let body = br#"{"Name": "web", "SocketPath": "/s", "Locality": {"Region": "eu"}, "Check": {"H2PING": "127.0.0.1:1", "Interval": "1h",
         "TLSServerName": "shop", "DisableRedirects": true, "FailuresBeforeWarning": 1, "FailuresBeforeCritical": 2}}"#;
     let spec = request::service_spec(body).unwrap();
-    registry.register_service(spec.clone(), ExistingChecks::Keep, Source::Program).await.unwrap();
+    registry
+        .register_service(spec.clone(), ExistingChecks::Keep, Source::Program)
+        .await
+        .unwrap();
     drop(registry);
     let mut write = node.services().own().remove(0);
     // The first probe may already have finished.
-    let written =
-        String::from_utf8_lossy(&write.private[1..]).replace("\"has_result\":true", "\"has_result\":false");
+    let written = String::from_utf8_lossy(&write.private[1..])
+        .replace("\"has_result\":true", "\"has_result\":false");
     assert_eq!(written, PERSISTED_OPTIONS.trim_end());
     write.private = [&[1], PERSISTED_OPTIONS.as_bytes()].concat().into();
     let entry = Entry::restore(write).unwrap().unwrap();
-    assert_eq!(entry.defined["service:web"].spec.options, spec.checks[0].options);
+    assert_eq!(
+        entry.defined["service:web"].spec.options,
+        spec.checks[0].options
+    );
     let service = entry.service().unwrap();
-    assert_eq!((service.socket_path(), service.locality().unwrap().region), ("/s", "eu"));
+    assert_eq!(
+        (service.socket_path(), service.locality().unwrap().region),
+        ("/s", "eu")
+    );
     assert_eq!(service.checks[0].kind, "h2ping");
 }
 
@@ -749,15 +1190,23 @@ fn a_change_evaluates_only_the_aliases_that_depend_on_it() {
         for number in 0..10 {
             let target = format!("db{number}");
             let follower = format!("web{number}");
-            for definition in [web(&target, 1, vec![ttl(None)]), web(&follower, 1, vec![alias(&target)])] {
-                draft.register_service(definition, ExistingChecks::Keep, Source::Program).unwrap();
+            for definition in [
+                web(&target, 1, vec![ttl(None)]),
+                web(&follower, 1, vec![alias(&target)]),
+            ] {
+                draft
+                    .register_service(definition, ExistingChecks::Keep, Source::Program)
+                    .unwrap();
             }
         }
     });
     for (output, expected) in [("first", &["service:web3"][..]), ("second", &[])] {
         apply(&mut state, |draft| {
             draft.set_result("service:db3", Health::Passing, output.to_owned());
-            assert_eq!(draft.stale_aliases().into_keys().collect::<Vec<_>>(), expected);
+            assert_eq!(
+                draft.stale_aliases().into_keys().collect::<Vec<_>>(),
+                expected
+            );
         });
     }
 }
@@ -827,24 +1276,52 @@ async fn replace_expiry(node: &thane::Node, expiry: serde_json::Value) -> serde_
 async fn a_restart_does_not_renew_a_ttl() {
     let (node, registry) = registry().await;
     register(&registry, web("web", 80, vec![ttl(None)])).await;
-    registry.report("service:web", Health::Passing, String::new()).await.unwrap();
+    registry
+        .report("service:web", Health::Passing, String::new())
+        .await
+        .unwrap();
     drop(registry);
-    assert_eq!(health(&Registry::start(&node).await.unwrap(), "service:web"), Health::Passing);
+    assert_eq!(
+        health(&Registry::start(&node).await.unwrap(), "service:web"),
+        Health::Passing
+    );
 
     assert!(replace_expiry(&node, 1000.into()).await.is_u64());
     let registry = Registry::start(&node).await.unwrap();
-    assert_eq!(states(&registry), [("service:web".to_owned(), Health::Critical, "TTL expired".to_owned())]);
+    assert_eq!(
+        states(&registry),
+        [(
+            "service:web".to_owned(),
+            Health::Critical,
+            "TTL expired".to_owned()
+        )]
+    );
 }
 
 #[tokio::test]
 async fn a_missing_or_outdated_expiry_is_saved_without_a_change_of_state() {
     let (node, registry) = registry().await;
-    register(&registry, web("web", 80, vec![CheckDefinition { initial: Health::Passing, ..ttl(None) }]))
-        .await;
+    register(
+        &registry,
+        web(
+            "web",
+            80,
+            vec![CheckDefinition {
+                initial: Health::Passing,
+                ..ttl(None)
+            }],
+        ),
+    )
+    .await;
     drop(registry);
-    let is_saved = |text: &str| String::from_utf8_lossy(&node.services().own()[0].private).contains(text);
+    let is_saved =
+        |text: &str| String::from_utf8_lossy(&node.services().own()[0].private).contains(text);
 
-    assert!(replace_expiry(&node, serde_json::Value::Null).await.is_u64());
+    assert!(
+        replace_expiry(&node, serde_json::Value::Null)
+            .await
+            .is_u64()
+    );
     let registry = Registry::start(&node).await.unwrap();
     until(&registry, |_| !is_saved("\"expiry\":null")).await;
     assert_eq!(health(&registry, "service:web"), Health::Passing);
@@ -854,13 +1331,18 @@ async fn a_missing_or_outdated_expiry_is_saved_without_a_change_of_state() {
     let distant = 99_999_999_999_999_u64;
     assert!(replace_expiry(&node, distant.into()).await.is_u64());
     let registry = Registry::start(&node).await.unwrap();
-    registry.report("service:web", Health::Passing, String::new()).await.unwrap();
+    registry
+        .report("service:web", Health::Passing, String::new())
+        .await
+        .unwrap();
     until(&registry, |_| !is_saved(&distant.to_string())).await;
 }
 
 #[tokio::test]
 async fn the_id_of_the_member_check_is_reserved() {
     let (_node, registry) = registry().await;
-    let refused = registry.register_check(ttl(Some("serfHealth")), Source::Program).await;
+    let refused = registry
+        .register_check(ttl(Some("serfHealth")), Source::Program)
+        .await;
     assert!(refused.unwrap_err().to_string().contains("is reserved"));
 }

@@ -131,20 +131,26 @@ impl Aging {
 
     fn join(&mut self, host: HostId) -> Result<(), Violation> {
         self.begin_records(host)?;
-        let answer = self
-            .world
-            .command(host, |node, now| node.command_layer(now, calls::NUMBER, calls::DEFER_TO_VOTERS));
+        let answer = self.world.command(host, |node, now| {
+            node.command_layer(now, calls::NUMBER, calls::DEFER_TO_VOTERS)
+        });
         self.accepted(host, answer)?;
-        let running =
-            self.residents.iter().filter(|other| **other != host && self.world.node(**other).is_some());
+        let running = self
+            .residents
+            .iter()
+            .filter(|other| **other != host && self.world.node(**other).is_some());
         let seeds: Vec<_> = running.map(|other| self.world.addr(*other)).collect();
         if seeds.is_empty() {
             return Ok(());
         }
         let seed = seeds[self.rng.below(seeds.len())];
-        self.world.command(host, |node, now| node.join(now, &[seed], Replay::Ignore));
+        self.world
+            .command(host, |node, now| node.join(now, &[seed], Replay::Ignore));
         self.settle(|aging| {
-            let is_alone = aging.world.node(host).is_none_or(|node| node.stats().live < 2);
+            let is_alone = aging
+                .world
+                .node(host)
+                .is_none_or(|node| node.stats().live < 2);
             Ok(is_alone.then(|| format!("{} could not join", aging.world.name(host))))
         })?;
         // The layers' part of the state exchange follows the member list.
@@ -156,14 +162,22 @@ impl Aging {
     pub(super) fn wait_until_gone(&mut self, hosts: &[HostId]) -> Result<(), Violation> {
         self.settle(|aging| {
             let world = &aging.world;
-            let running = world.hosts().filter(|host| world.node(*host).is_some()).count();
-            let is_listed =
-                world.node(aging.residents[0]).map(Node::stats).is_some_and(|it| it.live > running);
+            let running = world
+                .hosts()
+                .filter(|host| world.node(*host).is_some())
+                .count();
+            let is_listed = world
+                .node(aging.residents[0])
+                .map(Node::stats)
+                .is_some_and(|it| it.live > running);
             let remains = is_listed || hosts.iter().any(|host| world.node(*host).is_some());
-            Ok(remains.then(|| "a member that has left or crashed is still listed as alive".to_owned()))
+            Ok(remains
+                .then(|| "a member that has left or crashed is still listed as alive".to_owned()))
         })?;
         // No application reads these notifications.
-        self.world.hosts().for_each(|host| _ = self.world.take_told(host));
+        self.world
+            .hosts()
+            .for_each(|host| _ = self.world.take_told(host));
         Ok(())
     }
 }

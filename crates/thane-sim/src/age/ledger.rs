@@ -14,8 +14,11 @@ use super::{Aging, VOTERS, Violation};
 use crate::HostId;
 
 /// Each topic, with its order and token.
-const TOPICS: [(&str, &str, &str); 3] =
-    [(PLAIN, "sender", "hash"), (SIGNED, "causal", "ed25519"), (ORDERED, "total", "ed25519")];
+const TOPICS: [(&str, &str, &str); 3] = [
+    (PLAIN, "sender", "hash"),
+    (SIGNED, "causal", "ed25519"),
+    (ORDERED, "total", "ed25519"),
+];
 const PLAIN: &str = "log";
 const SIGNED: &str = "audit";
 const ORDERED: &str = "orders";
@@ -62,12 +65,19 @@ impl Ledger {
 }
 
 fn edit(key: &str, action: Action) -> Edit {
-    Edit { key: key.to_owned(), action, expects: None, lasts: None }
+    Edit {
+        key: key.to_owned(),
+        action,
+        expects: None,
+        lasts: None,
+    }
 }
 
 impl Aging {
     fn ask(&mut self, host: HostId, command: TopicCommand) -> Result<TopicAnswer, Violation> {
-        let answer = self.world.command(host, |node, now| node.command_topics(now, command));
+        let answer = self
+            .world
+            .command(host, |node, now| node.command_topics(now, command));
         self.accepted(host, answer)
     }
 
@@ -80,36 +90,66 @@ impl Aging {
         let answer = answer.map(|answer| answer.map_err(|error| error.to_string()));
         let answer = answer.unwrap_or_else(|| Err("it has stopped".to_owned()));
         answer.map_err(|reason| {
-            self.violation(format!("a command failed on {}: {reason}", self.world.name(host)))
+            self.violation(format!(
+                "a command failed on {}: {reason}",
+                self.world.name(host)
+            ))
         })
     }
 
     pub(super) fn create_topics(&mut self) -> Result<(), Violation> {
         let first = self.residents[0];
         for (name, order, token) in TOPICS {
-            let settings =
-                [("order", order), ("token", token)].map(|(key, value)| (key.into(), value.into())).into();
-            self.ask(first, TopicCommand::Create { name: name.to_owned(), settings })?;
+            let settings = [("order", order), ("token", token)]
+                .map(|(key, value)| (key.into(), value.into()))
+                .into();
+            self.ask(
+                first,
+                TopicCommand::Create {
+                    name: name.to_owned(),
+                    settings,
+                },
+            )?;
         }
         let voters = self.residents[..VOTERS].to_vec();
-        let card =
-            Card { voters: voters.iter().map(|host| self.world.name(*host).to_owned()).collect(), groups: 1 };
+        let card = Card {
+            voters: voters
+                .iter()
+                .map(|host| self.world.name(*host).to_owned())
+                .collect(),
+            groups: 1,
+        };
         self.ask(first, TopicCommand::Authority(Request::Announce(card)))?;
-        voters.into_iter().try_for_each(|host| self.make_voter(host))?;
+        voters
+            .into_iter()
+            .try_for_each(|host| self.make_voter(host))?;
         self.world.run_for(super::SETTLING);
         Ok(())
     }
 
     pub(super) fn make_voter(&mut self, host: HostId) -> Result<(), Violation> {
-        self.ask(host, TopicCommand::Authority(Request::Keys { group: 0, keys: vec![([7; 32], 0)] }))
-            .map(drop)
+        self.ask(
+            host,
+            TopicCommand::Authority(Request::Keys {
+                group: 0,
+                keys: vec![([7; 32], 0)],
+            }),
+        )
+        .map(drop)
     }
 
     /// Gives a visitor the topics' definitions, which it would otherwise learn by anti-entropy.
     pub(super) fn copy_definitions(&mut self, host: HostId) -> Result<(), Violation> {
-        let bounds = Bytes::from_static(&[DEFINITION_ROW])..Bytes::from_static(&[DEFINITION_ROW + 1]);
-        let rows = self.world.rows(self.residents[0]).of(topics::NUMBER).range(bounds);
-        let rows = rows.map(|(key, value)| (key.clone(), value.clone())).collect();
+        let bounds =
+            Bytes::from_static(&[DEFINITION_ROW])..Bytes::from_static(&[DEFINITION_ROW + 1]);
+        let rows = self
+            .world
+            .rows(self.residents[0])
+            .of(topics::NUMBER)
+            .range(bounds);
+        let rows = rows
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect();
         self.ask(host, TopicCommand::Restore { rows }).map(drop)
     }
 
@@ -126,7 +166,11 @@ impl Aging {
             self.ledger.unread.insert(signed);
             self.publish_ordered(host, format!("{name} ordered").into())?;
         }
-        let service = OwnRecord { id: "worker".into(), record: Some(name.into()), private: Bytes::new() };
+        let service = OwnRecord {
+            id: "worker".into(),
+            record: Some(name.into()),
+            private: Bytes::new(),
+        };
         let answer = self.world.write_services(host, vec![service]);
         self.accepted(host, answer).map(drop)
     }
@@ -140,7 +184,10 @@ impl Aging {
     }
 
     fn write(&mut self, host: HostId, key: &str) -> Result<Bytes, Violation> {
-        let edits = vec![edit(COUNTER, Action::Count(1)), edit(key, Action::Put("done".into()))];
+        let edits = vec![
+            edit(COUNTER, Action::Count(1)),
+            edit(key, Action::Put("done".into())),
+        ];
         let answer = self.world.write_store(host, edits);
         self.accepted(host, answer)?;
         self.publish(host, PLAIN, format!("wrote {key}"))
@@ -151,25 +198,50 @@ impl Aging {
         let time = self.world.wall_clock(host);
         self.ask(
             host,
-            TopicCommand::Publish { topic: topic.to_owned(), time, payloads: vec![payload.clone()] },
+            TopicCommand::Publish {
+                topic: topic.to_owned(),
+                time,
+                payloads: vec![payload.clone()],
+            },
         )?;
         Ok(payload)
     }
 
     fn publish_ordered(&mut self, host: HostId, payload: Bytes) -> Result<(), Violation> {
-        let answer = self.ask(host, TopicCommand::Authority(Request::Routes(vec![ORDERED.to_owned()])))?;
-        let TopicAnswer::Authority(Reply::Routes { sender, routes, .. }) = answer else { return Ok(()) };
+        let answer = self.ask(
+            host,
+            TopicCommand::Authority(Request::Routes(vec![ORDERED.to_owned()])),
+        )?;
+        let TopicAnswer::Authority(Reply::Routes { sender, routes, .. }) = answer else {
+            return Ok(());
+        };
         let [Route::Ordered { topic, .. }] = routes[..] else {
-            return Err(self.violation(format!("{} does not know the ordered topic", sender.member)));
+            return Err(
+                self.violation(format!("{} does not know the ordered topic", sender.member))
+            );
         };
         self.ledger.ordered += 1;
         self.ledger.unread.insert(payload.clone());
         let first = self.ledger.ordered;
         let time = self.world.wall_clock(self.residents[0]);
-        let origins = vec![Origin { sender, count: 1, ahead: 0 }];
-        let batch = Batch { group: 0, topic, first, time, origins, payloads: vec![payload] };
+        let origins = vec![Origin {
+            sender,
+            count: 1,
+            ahead: 0,
+        }];
+        let batch = Batch {
+            group: 0,
+            topic,
+            first,
+            time,
+            origins,
+            payloads: vec![payload],
+        };
         for index in 0..VOTERS {
-            let release = Request::Release { batches: vec![batch.clone()], spreads: index == 0 };
+            let release = Request::Release {
+                batches: vec![batch.clone()],
+                spreads: index == 0,
+            };
             self.ask(self.residents[index], TopicCommand::Authority(release))?;
         }
         Ok(())
@@ -178,7 +250,12 @@ impl Aging {
     /// Deletes the oldest keys, and lets the operator forget old tokens.
     pub(super) fn tidy_up(&mut self) -> Result<(), Violation> {
         let surplus = self.ledger.keys.len().saturating_sub(KEYS);
-        let edits: Vec<_> = self.ledger.keys.drain(..surplus).map(|key| edit(&key, Action::Delete)).collect();
+        let edits: Vec<_> = self
+            .ledger
+            .keys
+            .drain(..surplus)
+            .map(|key| edit(&key, Action::Delete))
+            .collect();
         if !edits.is_empty() {
             let answer = self.world.write_store(self.residents[0], edits);
             self.accepted(self.residents[0], answer)?;
@@ -200,7 +277,10 @@ impl Aging {
             let names = writers.iter().map(|host| aging.world.name(*host));
             let missing = names.filter(|name| services.of(name).is_empty()).min();
             let missing = missing.map(|name| format!("the service of {name} is lost"));
-            Ok(aging.read_messages()?.or(missing).or_else(|| aging.store_problem(first)))
+            Ok(aging
+                .read_messages()?
+                .or(missing)
+                .or_else(|| aging.store_problem(first)))
         })
     }
 
@@ -208,7 +288,9 @@ impl Aging {
     pub(super) fn wait_until_complete(&mut self, host: HostId) -> Result<(), Violation> {
         self.wait_until_delivered(&[])?;
         self.settle(|aging| {
-            let problem = aging.store_problem(host).or_else(|| aging.token_problem(host));
+            let problem = aging
+                .store_problem(host)
+                .or_else(|| aging.token_problem(host));
             Ok(problem.or_else(|| aging.topic_problem(host)))
         })?;
         // The member may have brought something back.
@@ -218,23 +300,51 @@ impl Aging {
     /// Reads the new messages on the first resident. Returns a problem if some have not arrived yet.
     fn read_messages(&mut self) -> Result<Option<String>, Violation> {
         for (index, (topic, ..)) in TOPICS.into_iter().enumerate() {
-            let (payloads, next) = self.read(self.residents[0], topic, self.ledger.cursors[index])?;
+            let (payloads, next) =
+                self.read(self.residents[0], topic, self.ledger.cursors[index])?;
             self.ledger.cursors[index] = next;
             for payload in payloads {
                 if !self.ledger.unread.remove(&payload) {
-                    return Err(self.violation(format!("the message {payload:?} was delivered twice")));
+                    return Err(
+                        self.violation(format!("the message {payload:?} was delivered twice"))
+                    );
                 }
                 self.ledger.latest[index] = Some(payload);
             }
         }
-        Ok(self.ledger.unread.first().map(|payload| format!("the acknowledged message {payload:?} is lost")))
+        Ok(self
+            .ledger
+            .unread
+            .first()
+            .map(|payload| format!("the acknowledged message {payload:?} is lost")))
     }
 
-    fn read(&mut self, host: HostId, topic: &str, from: StartAt) -> Result<(Vec<Bytes>, StartAt), Violation> {
-        let read = TopicCommand::Read { topic: topic.to_owned(), from, count: u32::MAX, bytes: u32::MAX };
-        let TopicAnswer::Read { items, next } = self.ask(host, read)? else { return Ok((Vec::new(), from)) };
-        let payload = |item| if let Delivery::Message { payload, .. } = item { Some(payload) } else { None };
-        Ok((items.into_iter().filter_map(payload).collect(), StartAt::Cursor(next)))
+    fn read(
+        &mut self,
+        host: HostId,
+        topic: &str,
+        from: StartAt,
+    ) -> Result<(Vec<Bytes>, StartAt), Violation> {
+        let read = TopicCommand::Read {
+            topic: topic.to_owned(),
+            from,
+            count: u32::MAX,
+            bytes: u32::MAX,
+        };
+        let TopicAnswer::Read { items, next } = self.ask(host, read)? else {
+            return Ok((Vec::new(), from));
+        };
+        let payload = |item| {
+            if let Delivery::Message { payload, .. } = item {
+                Some(payload)
+            } else {
+                None
+            }
+        };
+        Ok((
+            items.into_iter().filter_map(payload).collect(),
+            StartAt::Cursor(next),
+        ))
     }
 
     /// Checks that a member has the latest message of each topic, unless that has expired on the first resident.
@@ -244,20 +354,30 @@ impl Aging {
             let [expected, is_there] = [self.residents[0], host].map(|host| {
                 let retained = self.read(host, topic, StartAt::Oldest);
                 retained.is_ok_and(|(payloads, _)| {
-                    latest.as_ref().is_some_and(|latest| payloads.contains(latest))
+                    latest
+                        .as_ref()
+                        .is_some_and(|latest| payloads.contains(latest))
                 })
             });
             expected && !is_there
         })?;
-        Some(format!("{} does not receive the messages of the topic {topic:?}", self.world.name(host)))
+        Some(format!(
+            "{} does not receive the messages of the topic {topic:?}",
+            self.world.name(host)
+        ))
     }
 
     fn store_problem(&self, host: HostId) -> Option<String> {
         let name = self.world.name(host);
         let store = self.world.store(host)?;
-        let count = store.get(COUNTER).map_or(Value::Counter(0), |entry| entry.value);
+        let count = store
+            .get(COUNTER)
+            .map_or(Value::Counter(0), |entry| entry.value);
         if count != Value::Counter(self.ledger.count) {
-            return Some(format!("{name} has {count:?} after {} increments", self.ledger.count));
+            return Some(format!(
+                "{name} has {count:?} after {} increments",
+                self.ledger.count
+            ));
         }
         if let Some(key) = self.ledger.keys.iter().find(|key| store.get(key).is_none()) {
             return Some(format!("{name} has lost the key {key:?}"));

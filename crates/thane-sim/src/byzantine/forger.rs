@@ -9,7 +9,9 @@ use thane_wire::gossip::{
     Ack, Alive, Dead, IndirectPing, Message, Nack, NodeState, NodeStateKind, Ping, Suspect,
 };
 use thane_wire::packet::{Checksum, Codec, CodecConfig};
-use thane_wire::serf::{Join, Leave, PushPullState, Query, QueryResponse, Relay, SerfMessage, UserEvent};
+use thane_wire::serf::{
+    Join, Leave, PushPullState, Query, QueryResponse, Relay, SerfMessage, UserEvent,
+};
 use thane_wire::stream::{PushPull, Role};
 
 use super::Lie;
@@ -61,8 +63,9 @@ impl Forger {
             ..CodecConfig::default()
         });
         Self {
-            codec: codec
-                .unwrap_or_else(|_too_long| unreachable!("invariant: the cluster's label is short enough")),
+            codec: codec.unwrap_or_else(|_too_long| {
+                unreachable!("invariant: the cluster's label is short enough")
+            }),
             name: config.name.clone(),
             addr: config.advertise,
             members,
@@ -78,12 +81,18 @@ impl Forger {
             self.overheard.pop_front();
         }
         self.overheard.push_back(packet.to_vec());
-        let Ok(opened) = self.codec.open_packet(Bytes::copy_from_slice(packet)) else { return };
+        let Ok(opened) = self.codec.open_packet(Bytes::copy_from_slice(packet)) else {
+            return;
+        };
         for message in &opened.messages {
             match Message::decode(message) {
                 Ok(
-                    Message::Alive(Alive { incarnation, node, .. })
-                    | Message::Dead(Dead { incarnation, node, .. }),
+                    Message::Alive(Alive {
+                        incarnation, node, ..
+                    })
+                    | Message::Dead(Dead {
+                        incarnation, node, ..
+                    }),
                 ) if self.members.iter().any(|(name, _)| name == node) => {
                     let known = self.incarnations.entry(node.to_owned()).or_default();
                     *known = incarnation.max(*known);
@@ -118,8 +127,11 @@ impl Forger {
                 let packet = self.replayed(rng)?;
                 match self.codec.open_packet(Bytes::from(packet.clone())) {
                     Ok(opened) if !opened.messages.is_empty() => {
-                        let messages: Vec<Vec<u8>> =
-                            opened.messages.iter().map(|message| changed(message, rng)).collect();
+                        let messages: Vec<Vec<u8>> = opened
+                            .messages
+                            .iter()
+                            .map(|message| changed(message, rng))
+                            .collect();
                         self.seal(&messages, rng)
                     }
                     _ => changed(&packet, rng),
@@ -182,8 +194,13 @@ impl Forger {
         }
         match rng.below(3) {
             0 => random_bytes(rng, 3000),
-            1 => self.codec.seal_stream(Role::Dialer, &changed(&message, rng), nonce(rng)),
-            _ => changed(&self.codec.seal_stream(Role::Dialer, &message, nonce(rng)), rng),
+            1 => self
+                .codec
+                .seal_stream(Role::Dialer, &changed(&message, rng), nonce(rng)),
+            _ => changed(
+                &self.codec.seal_stream(Role::Dialer, &message, nonce(rng)),
+                rng,
+            ),
         }
     }
 
@@ -198,8 +215,12 @@ impl Forger {
                 continue;
             }
             let addr = ip_bytes(*addr);
-            let kinds =
-                [NodeStateKind::Alive, NodeStateKind::Suspect, NodeStateKind::Dead, NodeStateKind::Left];
+            let kinds = [
+                NodeStateKind::Alive,
+                NodeStateKind::Suspect,
+                NodeStateKind::Dead,
+                NodeStateKind::Left,
+            ];
             let state = NodeState {
                 name,
                 addr: &addr,
@@ -255,14 +276,43 @@ impl Forger {
         let ghost = format!("ghost-{}", rng.below(GHOSTS));
         let meta = random_bytes(rng, 40);
         let own = ip_bytes(self.addr);
-        let alive = Alive { incarnation, node: victim, addr: &bytes, port, meta: None, versions: &VERSIONS };
+        let alive = Alive {
+            incarnation,
+            node: victim,
+            addr: &bytes,
+            port,
+            meta: None,
+            versions: &VERSIONS,
+        };
         let message = match rng.below(15) {
-            0 => Message::Suspect(Suspect { incarnation, node: victim, from: other }),
-            1 => Message::Dead(Dead { incarnation, node: victim, from: other }),
-            2 => Message::Dead(Dead { incarnation, node: victim, from: victim }),
-            3 => Message::Alive(Alive { meta: Some(&meta), ..alive }),
-            4 => Message::Alive(Alive { node: &ghost, ..alive }),
-            5 => Message::Alive(Alive { node: &self.name, addr: &own, ..alive }),
+            0 => Message::Suspect(Suspect {
+                incarnation,
+                node: victim,
+                from: other,
+            }),
+            1 => Message::Dead(Dead {
+                incarnation,
+                node: victim,
+                from: other,
+            }),
+            2 => Message::Dead(Dead {
+                incarnation,
+                node: victim,
+                from: victim,
+            }),
+            3 => Message::Alive(Alive {
+                meta: Some(&meta),
+                ..alive
+            }),
+            4 => Message::Alive(Alive {
+                node: &ghost,
+                ..alive
+            }),
+            5 => Message::Alive(Alive {
+                node: &self.name,
+                addr: &own,
+                ..alive
+            }),
             6 => Message::Ping(Ping {
                 seq,
                 node: victim,
@@ -280,7 +330,10 @@ impl Forger {
                 source_port: port,
                 source_node: other,
             }),
-            8 => Message::Ack(Ack { seq, payload: Some(&meta) }),
+            8 => Message::Ack(Ack {
+                seq,
+                payload: Some(&meta),
+            }),
             9 => Message::Nack(Nack { seq }),
             _ => return self.serf_message(victim, (other, *other_addr), rng),
         };
@@ -288,15 +341,27 @@ impl Forger {
         out
     }
 
-    fn serf_message(&self, victim: &str, (other, addr): (&str, SocketAddr), rng: &mut SimRng) -> Vec<u8> {
+    fn serf_message(
+        &self,
+        victim: &str,
+        (other, addr): (&str, SocketAddr),
+        rng: &mut SimRng,
+    ) -> Vec<u8> {
         let ltime = self.time(rng);
         let id = rng.below(1000) as u32;
         let bytes = ip_bytes(addr);
         let payload = random_bytes(rng, 60);
         let mut inner = Vec::new();
         let message = match rng.below(6) {
-            0 => SerfMessage::Leave(Leave { ltime, node: victim, prune: rng.chance(0.2) }),
-            1 => SerfMessage::Join(Join { ltime, node: victim }),
+            0 => SerfMessage::Leave(Leave {
+                ltime,
+                node: victim,
+                prune: rng.chance(0.2),
+            }),
+            1 => SerfMessage::Join(Join {
+                ltime,
+                node: victim,
+            }),
             2 => SerfMessage::UserEvent(UserEvent {
                 ltime,
                 name: "forged",
@@ -324,8 +389,16 @@ impl Forger {
                 payload: Some(&payload),
             }),
             _ => {
-                SerfMessage::Join(Join { ltime, node: victim }).encode(&mut inner);
-                SerfMessage::Relay(Relay { dest: Some(addr), dest_name: other, inner: &inner })
+                SerfMessage::Join(Join {
+                    ltime,
+                    node: victim,
+                })
+                .encode(&mut inner);
+                SerfMessage::Relay(Relay {
+                    dest: Some(addr),
+                    dest_name: other,
+                    inner: &inner,
+                })
             }
         };
         let mut body = Vec::new();
@@ -337,7 +410,9 @@ impl Forger {
 }
 
 fn random_bytes(rng: &mut SimRng, most: usize) -> Vec<u8> {
-    (0..rng.between(0, most)).map(|_| rng.below(256) as u8).collect()
+    (0..rng.between(0, most))
+        .map(|_| rng.below(256) as u8)
+        .collect()
 }
 
 /// Corrupts the input by overwriting, truncating or repeating bytes.

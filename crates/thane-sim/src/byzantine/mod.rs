@@ -68,7 +68,11 @@ impl Byzantine {
 }
 
 /// Like `Byzantine::can_forge`, but takes the peer's properties separately.
-pub(crate) fn can_forge(has_key: bool, encrypted: bool, mut lies: impl Iterator<Item = Lie>) -> bool {
+pub(crate) fn can_forge(
+    has_key: bool,
+    encrypted: bool,
+    mut lies: impl Iterator<Item = Lie>,
+) -> bool {
     (has_key || !encrypted) && lies.any(|lie| lie != Lie::Replayed)
 }
 
@@ -91,8 +95,11 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If another host has the same address.
     pub fn add_byzantine(&mut self, config: Config, what: Byzantine) -> HostId {
-        let others: Vec<(String, SocketAddr)> =
-            self.hosts.iter().map(|host| (host.config.name.clone(), host.config.advertise)).collect();
+        let others: Vec<(String, SocketAddr)> = self
+            .hosts
+            .iter()
+            .map(|host| (host.config.name.clone(), host.config.advertise))
+            .collect();
         let mut known = config.clone();
         if !what.has_key && !known.keyring.is_empty() {
             known.keyring = thane_wire::Keyring::new(Key::new(&[99; 32]).ok());
@@ -102,9 +109,22 @@ impl<O: Observer> World<O> {
         let forger = Forger::new(&known, others);
         let host = self.add_host(config);
         let wait = rng.span(Duration::ZERO, what.pace * 2);
-        let peer = Peer { host, what, forger, rng, sent: 0, streams: 0, is_active: true };
+        let peer = Peer {
+            host,
+            what,
+            forger,
+            rng,
+            sent: 0,
+            streams: 0,
+            is_active: true,
+        };
         self.byzantine.push(peer);
-        self.schedule(self.now + wait, Happening::Lie { peer: number as usize });
+        self.schedule(
+            self.now + wait,
+            Happening::Lie {
+                peer: number as usize,
+            },
+        );
         host
     }
 
@@ -140,7 +160,10 @@ impl<O: Observer> World<O> {
             return;
         }
         peer.sent += 1;
-        let wait = peer.rng.span(Duration::ZERO, peer.what.pace * 2).max(Duration::from_millis(1));
+        let wait = peer
+            .rng
+            .span(Duration::ZERO, peer.what.pace * 2)
+            .max(Duration::from_millis(1));
         self.schedule(self.now + wait, Happening::Lie { peer: number });
         let peer = &mut self.byzantine[number];
         // Skip hosts that have never run a process.
@@ -148,7 +171,8 @@ impl<O: Observer> World<O> {
             .filter(|(host, _)| host.life > 0)
             .map(|(_, number)| HostId(number))
             .collect();
-        let (Some(&target), Some(&lie)) = (peer.rng.pick(&targets), peer.rng.pick(&peer.what.lies)) else {
+        let (Some(&target), Some(&lie)) = (peer.rng.pick(&targets), peer.rng.pick(&peer.what.lies))
+        else {
             return;
         };
         match lie {
@@ -169,14 +193,29 @@ impl<O: Observer> World<O> {
             Lie::Impersonating => Some(peer.forger.impersonating(&mut peer.rng)),
         };
         // UDP does not verify source addresses.
-        let from =
-            if peer.rng.chance(0.5) { *peer.rng.pick(&targets).unwrap_or(&peer.host) } else { peer.host };
-        let (host, Some(packet)) = (peer.host, packet) else { return };
-        let fate = self.network.packet_fate(&mut self.rng, self.now, host, target, packet.len());
+        let from = if peer.rng.chance(0.5) {
+            *peer.rng.pick(&targets).unwrap_or(&peer.host)
+        } else {
+            peer.host
+        };
+        let (host, Some(packet)) = (peer.host, packet) else {
+            return;
+        };
+        let fate = self
+            .network
+            .packet_fate(&mut self.rng, self.now, host, target, packet.len());
         if let Fate::Arrives { after, .. } = fate {
             let number = self.schedule.next_number();
             let bytes = Bytes::from(packet);
-            self.schedule(self.now + after, Happening::Packet { to: target, from, bytes, number });
+            self.schedule(
+                self.now + after,
+                Happening::Packet {
+                    to: target,
+                    from,
+                    bytes,
+                    number,
+                },
+            );
         }
     }
 
@@ -189,12 +228,29 @@ impl<O: Observer> World<O> {
         let wait = peer.rng.span(Duration::from_millis(10), HESITATION_MAX);
         let closes = peer.rng.chance(0.5);
         // The host runs no node, so replies are never read, and its kernel responds with a reset.
-        let process = ProcessId { host: peer.host, life: 0 };
+        let process = ProcessId {
+            host: peer.host,
+            life: 0,
+        };
         self.dial(process, stream, to, Duration::from_secs(10));
-        self.schedule(self.now + wait, Happening::LieOnStream { peer: number, stream, bytes, closes });
+        self.schedule(
+            self.now + wait,
+            Happening::LieOnStream {
+                peer: number,
+                stream,
+                bytes,
+                closes,
+            },
+        );
     }
 
-    pub(crate) fn lie_on_stream(&mut self, number: usize, stream: StreamId, bytes: Vec<u8>, closes: bool) {
+    pub(crate) fn lie_on_stream(
+        &mut self,
+        number: usize,
+        stream: StreamId,
+        bytes: Vec<u8>,
+        closes: bool,
+    ) {
         let host = self.byzantine[number].host;
         self.write(host, stream, bytes.into());
         if closes {

@@ -35,10 +35,14 @@ pub enum Truth {
 /// * No two views disagree about a member that is gone. A view may omit it, since newcomers do not learn of dead
 ///   members.
 /// * No view lists a name that never existed.
-pub fn disagreements(truth: &BTreeMap<String, Truth>, views: &BTreeMap<String, Vec<Member>>) -> Vec<String> {
+pub fn disagreements(
+    truth: &BTreeMap<String, Truth>,
+    views: &BTreeMap<String, Vec<Member>>,
+) -> Vec<String> {
     let mut wrong = Vec::new();
     for (holder, view) in views {
-        let listed: BTreeMap<&str, &Member> = view.iter().map(|member| (&*member.name, member)).collect();
+        let listed: BTreeMap<&str, &Member> =
+            view.iter().map(|member| (&*member.name, member)).collect();
         for (name, real) in truth {
             match (real, listed.get(name.as_str())) {
                 (Truth::Runs(..), None) => {
@@ -46,10 +50,19 @@ pub fn disagreements(truth: &BTreeMap<String, Truth>, views: &BTreeMap<String, V
                 }
                 (Truth::Runs(_, own), Some(seen)) => {
                     if let Some(difference) = differs_from_itself(own, seen) {
-                        wrong.push(format!("{holder} is wrong about {name}, which is running: {difference}"));
+                        wrong.push(format!(
+                            "{holder} is wrong about {name}, which is running: {difference}"
+                        ));
                     }
                 }
-                (Truth::Ended { ending, ever_left, leave_was_heard }, Some(seen)) => {
+                (
+                    Truth::Ended {
+                        ending,
+                        ever_left,
+                        leave_was_heard,
+                    },
+                    Some(seen),
+                ) => {
                     let may_fail = !(*ending == Ending::Left && *leave_was_heard);
                     let may_leave = *ending == Ending::Left || *ever_left;
                     let fine = match seen.status {
@@ -91,16 +104,26 @@ fn differs_from_itself(own: &Member, seen: &Member) -> Option<String> {
     if seen.meta != own.meta {
         return Some("tags are outdated".into());
     }
-    (seen.addr != own.addr).then(|| format!("at {}, but its actual address is {}", seen.addr, own.addr))
+    (seen.addr != own.addr)
+        .then(|| format!("at {}, but its actual address is {}", seen.addr, own.addr))
 }
 
-fn two_opinions(truth: &BTreeMap<String, Truth>, views: &BTreeMap<String, Vec<Member>>) -> Vec<String> {
+fn two_opinions(
+    truth: &BTreeMap<String, Truth>,
+    views: &BTreeMap<String, Vec<Member>>,
+) -> Vec<String> {
     let mut opinions: BTreeMap<&str, BTreeMap<Status, Vec<&str>>> = BTreeMap::new();
     for (holder, view) in views {
-        for member in
-            view.iter().filter(|member| matches!(truth.get(&*member.name), Some(Truth::Ended { .. })))
+        for member in view
+            .iter()
+            .filter(|member| matches!(truth.get(&*member.name), Some(Truth::Ended { .. })))
         {
-            opinions.entry(&member.name).or_default().entry(member.status).or_default().push(holder);
+            opinions
+                .entry(&member.name)
+                .or_default()
+                .entry(member.status)
+                .or_default()
+                .push(holder);
         }
     }
     opinions
@@ -112,7 +135,9 @@ fn two_opinions(truth: &BTreeMap<String, Truth>, views: &BTreeMap<String, Vec<Me
 
 /// Checks that all running processes have the same keys and the same primary key, as they must after a rotation.
 pub fn keyrings_agree(rings: &BTreeMap<String, Keyring>) -> Vec<String> {
-    let Some((first, expected)) = rings.first_key_value() else { return Vec::new() };
+    let Some((first, expected)) = rings.first_key_value() else {
+        return Vec::new();
+    };
     let sorted = |ring: &Keyring| {
         let mut keys: Vec<String> = ring.keys().iter().map(Key::to_base64).collect();
         keys.sort_unstable();
@@ -124,7 +149,11 @@ pub fn keyrings_agree(rings: &BTreeMap<String, Keyring>) -> Vec<String> {
             wrong.push(format!("{name} has a different primary key from {first}"));
         }
         if sorted(ring) != sorted(expected) {
-            wrong.push(format!("{name} holds {:?}, but {first} holds {:?}", sorted(ring), sorted(expected)));
+            wrong.push(format!(
+                "{name} holds {:?}, but {first} holds {:?}",
+                sorted(ring),
+                sorted(expected)
+            ));
         }
     }
     wrong
@@ -168,16 +197,34 @@ mod tests {
 
     #[test]
     fn an_event_that_was_sent_again_with_a_new_time_is_one_event() {
-        let [sender, late, deaf] = [0, 1, 2].map(|host| ProcessId { host: HostId(host), life: 1 });
+        let [sender, late, deaf] = [0, 1, 2].map(|host| ProcessId {
+            host: HostId(host),
+            life: 1,
+        });
         let mut delivered = Delivered::default();
         for (process, ltime) in [(sender, 3), (late, 900)] {
             let payload = Bytes::from_static(b"v42");
-            let event = UserEvent { ltime, name: "deploy".into(), payload, coalesce: false };
+            let event = UserEvent {
+                ltime,
+                name: "deploy".into(),
+                payload,
+                coalesce: false,
+            };
             delivered.see(process, &Observation::Told(Event::User(event)));
         }
-        let listening = |from, processes: &[ProcessId]| processes.iter().map(|id| (*id, from)).collect();
-        assert_eq!(events_agree(&delivered, &listening(900, &[sender, late])), [""; 0]);
-        assert_eq!(events_agree(&delivered, &listening(900, &[sender, late, deaf])).len(), 1);
-        assert_eq!(events_agree(&delivered, &listening(901, &[sender, late, deaf])), [""; 0]);
+        let listening =
+            |from, processes: &[ProcessId]| processes.iter().map(|id| (*id, from)).collect();
+        assert_eq!(
+            events_agree(&delivered, &listening(900, &[sender, late])),
+            [""; 0]
+        );
+        assert_eq!(
+            events_agree(&delivered, &listening(900, &[sender, late, deaf])).len(),
+            1
+        );
+        assert_eq!(
+            events_agree(&delivered, &listening(901, &[sender, late, deaf])),
+            [""; 0]
+        );
     }
 }

@@ -55,7 +55,9 @@ impl Checker for EventsAreGenuine {
     fn see(&mut self, _: Time, _: ProcessId, seen: &Observation) -> Result<(), String> {
         match seen {
             Observation::Sending { name, payload } => {
-                self.sent.entry((name.clone(), payload.clone())).or_insert(None);
+                self.sent
+                    .entry((name.clone(), payload.clone()))
+                    .or_insert(None);
                 Ok(())
             }
             Observation::Told(Event::User(event)) => {
@@ -114,6 +116,8 @@ impl Delivered {
 
     /// Whether a process delivered the event with this Lamport time, name and payload.
     pub fn has(&self, process: ProcessId, ltime: u64, name: &str, payload: &Bytes) -> bool {
-        self.by.get(&(ltime, name.to_owned(), payload.clone())).is_some_and(|by| by.contains(&process))
+        self.by
+            .get(&(ltime, name.to_owned(), payload.clone()))
+            .is_some_and(|by| by.contains(&process))
     }
 }

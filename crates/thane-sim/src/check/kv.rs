@@ -28,13 +28,22 @@ struct Done {
 
 /// All values under a key: the one that wins, and its concurrent siblings.
 pub fn values(entry: &Entry) -> BTreeSet<String> {
-    let text = |value: &Value| value.bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
-    std::iter::once(&entry.value).chain(&entry.others).filter_map(text).collect()
+    let text = |value: &Value| {
+        value
+            .bytes()
+            .map(|bytes| String::from_utf8_lossy(bytes).into_owned())
+    };
+    std::iter::once(&entry.value)
+        .chain(&entry.others)
+        .filter_map(text)
+        .collect()
 }
 
 /// The contents of a store: the values under each key.
 pub fn contents(view: &View) -> BTreeMap<String, BTreeSet<String>> {
-    view.all("").map(|entry: Entry| (entry.key.to_string(), values(&entry))).collect()
+    view.all("")
+        .map(|entry: Entry| (entry.key.to_string(), values(&entry)))
+        .collect()
 }
 
 impl StoreHistory {
@@ -42,42 +51,75 @@ impl StoreHistory {
     ///
     /// # Panics
     /// If a value is written twice, since the checker could not tell the two writes apart.
-    pub fn wrote(&mut self, member: &str, at: Time, key: &str, value: Option<&str>, saw: BTreeSet<String>) {
-        let done: Done = Done { key: key.to_owned(), member: member.to_owned(), at, may_be_lost: false };
+    pub fn wrote(
+        &mut self,
+        member: &str,
+        at: Time,
+        key: &str,
+        value: Option<&str>,
+        saw: BTreeSet<String>,
+    ) {
+        let done: Done = Done {
+            key: key.to_owned(),
+            member: member.to_owned(),
+            at,
+            may_be_lost: false,
+        };
         for value in saw {
             self.replaced.entry(value).or_default().push(done.clone());
         }
         if let Some(value) = value {
             let before: Option<Done> = self.values.insert(value.to_owned(), done);
-            assert!(before.is_none(), "{value} was written twice; the checker requires unique values");
+            assert!(
+                before.is_none(),
+                "{value} was written twice; the checker requires unique values"
+            );
         }
     }
 
     /// Records that a member stopped. Its operations from `since` onward may be lost.
     pub fn ended(&mut self, member: &str, since: Time) {
-        let all = self.values.values_mut().chain(self.replaced.values_mut().flatten());
+        let all = self
+            .values
+            .values_mut()
+            .chain(self.replaced.values_mut().flatten());
         for done in all.filter(|done: &&mut Done| done.member == member && done.at >= since) {
             done.may_be_lost = true;
         }
     }
 
     /// Compares the members' final contents with the history, and returns the violations.
-    pub fn judge(&self, members: &BTreeMap<String, BTreeMap<String, BTreeSet<String>>>) -> Vec<String> {
+    pub fn judge(
+        &self,
+        members: &BTreeMap<String, BTreeMap<String, BTreeSet<String>>>,
+    ) -> Vec<String> {
         let mut wrong: Vec<String> = Vec::new();
-        let Some((first, expected)) = members.first_key_value() else { return wrong };
+        let Some((first, expected)) = members.first_key_value() else {
+            return wrong;
+        };
         for (member, found) in members {
             if found != expected {
                 wrong.push(format!("{member} has different contents from {first}"));
             }
-            for (key, value) in
-                found.iter().flat_map(|(key, values)| values.iter().map(move |value| (key, value)))
+            for (key, value) in found
+                .iter()
+                .flat_map(|(key, values)| values.iter().map(move |value| (key, value)))
             {
-                let done: Option<&Done> = self.values.get(value).filter(|done: &&Done| done.key == *key);
+                let done: Option<&Done> = self
+                    .values
+                    .get(value)
+                    .filter(|done: &&Done| done.key == *key);
                 if done.is_none() {
-                    wrong.push(format!("{member} has {value:?} under {key:?}, which was never written"));
+                    wrong.push(format!(
+                        "{member} has {value:?} under {key:?}, which was never written"
+                    ));
                 }
-                if let Some(by) =
-                    self.replaced.get(value).into_iter().flatten().find(|by: &&Done| !by.may_be_lost)
+                if let Some(by) = self
+                    .replaced
+                    .get(value)
+                    .into_iter()
+                    .flatten()
+                    .find(|by: &&Done| !by.may_be_lost)
                 {
                     wrong.push(format!(
                         "{value:?} is back at {member}, although {} had replaced it under {key:?}",
@@ -86,7 +128,9 @@ impl StoreHistory {
                 }
             }
             let lost = self.values.iter().filter(|(value, done)| {
-                let is_there: bool = found.get(&done.key).is_some_and(|values| values.contains(*value));
+                let is_there: bool = found
+                    .get(&done.key)
+                    .is_some_and(|values| values.contains(*value));
                 !is_there && !done.may_be_lost && !self.replaced.contains_key(*value)
             });
             for (value, done) in lost {
@@ -122,7 +166,10 @@ mod tests {
     use super::*;
 
     fn set(values: &[&str]) -> BTreeSet<String> {
-        values.iter().map(|value: &&str| (*value).to_owned()).collect()
+        values
+            .iter()
+            .map(|value: &&str| (*value).to_owned())
+            .collect()
     }
 
     #[test]
@@ -132,7 +179,8 @@ mod tests {
         history.wrote("b", Time::ZERO, "key", Some("2"), set(&["1"]));
         history.wrote("c", Time::ZERO, "key", Some("3"), set(&["1"]));
         let judge = |history: &StoreHistory, values: &[&str]| {
-            let found: BTreeMap<String, BTreeSet<String>> = [("key".to_owned(), set(values))].into();
+            let found: BTreeMap<String, BTreeSet<String>> =
+                [("key".to_owned(), set(values))].into();
             history.judge(&[("a".to_owned(), found)].into())
         };
         assert_eq!(judge(&history, &["2", "3"]), [""; 0]);

@@ -41,7 +41,9 @@ impl Checker for WithinLimits {
                 Ok(())
             }
             Observation::State { stats, .. } => {
-                let Some(limits) = self.limits.get(&process) else { return Ok(()) };
+                let Some(limits) = self.limits.get(&process) else {
+                    return Ok(());
+                };
                 let names = self.names.len() + self.forged;
                 let depth = if limits.min_queue_depth > 0 {
                     limits.min_queue_depth.max(2 * stats.members)
@@ -50,23 +52,40 @@ impl Checker for WithinLimits {
                 };
                 // Between two of the node's depth checks, a queue may briefly grow to twice its limit.
                 let depth = 2 * depth;
-                let complaints = if limits.complaints { names + COMPLAINTS_MAX } else { 0 };
+                let complaints = if limits.complaints {
+                    names + COMPLAINTS_MAX
+                } else {
+                    0
+                };
                 let rows = [
                     ("members", stats.members, names),
                     ("living members", stats.live, names),
-                    ("statements about members", stats.membership_queue, names + complaints),
+                    (
+                        "statements about members",
+                        stats.membership_queue,
+                        names + complaints,
+                    ),
                     ("queued intents", stats.intent_queue, depth),
                     ("queued user events", stats.event_queue, depth),
                     ("queued queries", stats.query_queue, depth),
-                    ("health score", stats.health_score as usize, limits.health_score as usize - 1),
+                    (
+                        "health score",
+                        stats.health_score as usize,
+                        limits.health_score as usize - 1,
+                    ),
                 ];
                 match rows.into_iter().find(|(_, is, limit)| is > limit) {
-                    Some((what, is, limit)) => Err(format!("{what}: {is}, over the limit of {limit}")),
+                    Some((what, is, limit)) => {
+                        Err(format!("{what}: {is}, over the limit of {limit}"))
+                    }
                     None => Ok(()),
                 }
             }
             Observation::Sizes(sizes) => match sizes.iter().find(|size| size.held > size.limit) {
-                Some(it) => Err(format!("{}: {}, over the limit of {}", it.what, it.held, it.limit)),
+                Some(it) => Err(format!(
+                    "{}: {}, over the limit of {}",
+                    it.what, it.held, it.limit
+                )),
                 None => Ok(()),
             },
             _ => Ok(()),

@@ -42,12 +42,19 @@ pub enum Action {
 
 impl Action {
     /// Returns the next state, or `None` if the result is impossible in this state.
-    #[expect(clippy::option_option, reason = "the inner `None` is the state of an empty register")]
+    #[expect(
+        clippy::option_option,
+        reason = "the inner `None` is the state of an empty register"
+    )]
     fn apply(self, state: Option<u64>) -> Option<Option<u64>> {
         match self {
             Self::Write(value) => Some(value),
             Self::Read(value) => (value == state).then_some(state),
-            Self::CompareAndSet { expected, new, is_done } => {
+            Self::CompareAndSet {
+                expected,
+                new,
+                is_done,
+            } => {
                 let fits = expected == state;
                 (is_done.unwrap_or(fits) == fits).then_some(if fits { new } else { state })
             }
@@ -66,9 +73,15 @@ impl Action {
         match self {
             Self::Write(value) => Self::Write(value.map(map)),
             Self::Read(_) => self,
-            Self::CompareAndSet { expected, new, is_done } => {
-                Self::CompareAndSet { expected, new: new.map(map), is_done }
-            }
+            Self::CompareAndSet {
+                expected,
+                new,
+                is_done,
+            } => Self::CompareAndSet {
+                expected,
+                new: new.map(map),
+                is_done,
+            },
         }
     }
 }
@@ -83,7 +96,13 @@ pub fn is_linearizable(history: Vec<Operation>) -> bool {
             return true;
         }
         // In reverse, so that the earliest call is tried first.
-        stack.extend(search.successors(&state).into_iter().rev().filter(|next| seen.insert(next.clone())));
+        stack.extend(
+            search
+                .successors(&state)
+                .into_iter()
+                .rev()
+                .filter(|next| seen.insert(next.clone())),
+        );
     }
     false
 }
@@ -102,7 +121,10 @@ struct State {
 
 impl State {
     fn after(&self, index: usize, value: Option<u64>) -> Self {
-        let mut next = Self { value, ..self.clone() };
+        let mut next = Self {
+            value,
+            ..self.clone()
+        };
         next.applied.insert(index);
         while next.applied.remove(&next.first_open) {
             next.first_open += 1;
@@ -123,17 +145,33 @@ impl Search {
         history.sort_by_key(|operation| operation.called);
         // Values that no operation reads or compares with are interchangeable, so replace them all with the first such
         // value.
-        let observed: BTreeSet<_> =
-            history.iter().filter_map(|operation| operation.action.observed()).collect();
+        let observed: BTreeSet<_> = history
+            .iter()
+            .filter_map(|operation| operation.action.observed())
+            .collect();
         let mut unobserved = None;
-        let mut search = Self { completed: Vec::new(), unknown: BTreeMap::new() };
+        let mut search = Self {
+            completed: Vec::new(),
+            unknown: BTreeMap::new(),
+        };
         for operation in history {
             let action = operation.action.map_written(|value| {
-                if observed.contains(&value) { value } else { *unobserved.get_or_insert(value) }
+                if observed.contains(&value) {
+                    value
+                } else {
+                    *unobserved.get_or_insert(value)
+                }
             });
             match operation.returned {
-                Some(_) => search.completed.push(Operation { action, ..operation }),
-                None => search.unknown.entry(action).or_default().push(operation.called),
+                Some(_) => search.completed.push(Operation {
+                    action,
+                    ..operation
+                }),
+                None => search
+                    .unknown
+                    .entry(action)
+                    .or_default()
+                    .push(operation.called),
             }
         }
         search
@@ -185,8 +223,14 @@ impl Search {
             if !is_available || is_chained && matches!(unknown, Action::Write(_)) {
                 continue;
             }
-            if let Some(value) = unknown.apply(state.value).filter(|value| *value != state.value) {
-                let mut next = State { value, ..state.clone() };
+            if let Some(value) = unknown
+                .apply(state.value)
+                .filter(|value| *value != state.value)
+            {
+                let mut next = State {
+                    value,
+                    ..state.clone()
+                };
                 next.spent.insert(*unknown, spent + 1);
                 self.explain(index, &next, deadline, true, successors);
             }
@@ -201,20 +245,35 @@ mod tests {
     use super::*;
 
     fn operation(called: u64, returned: impl Into<Option<u64>>, action: Action) -> Operation {
-        Operation { called, returned: returned.into(), action }
+        Operation {
+            called,
+            returned: returned.into(),
+            action,
+        }
     }
 
     #[test]
     fn histories_are_judged_as_in_the_literature() {
         use Action::{Read, Write};
-        let cas = |expected, new, is_done| Action::CompareAndSet { expected, new, is_done };
+        let cas = |expected, new, is_done| Action::CompareAndSet {
+            expected,
+            new,
+            is_done,
+        };
         for (what, history, is_correct) in [
             (
                 "a read of the last write",
-                vec![operation(1, 2, Write(Some(1))), operation(3, 4, Read(Some(1)))],
+                vec![
+                    operation(1, 2, Write(Some(1))),
+                    operation(3, 4, Read(Some(1))),
+                ],
                 true,
             ),
-            ("a stale read", vec![operation(1, 2, Write(Some(1))), operation(3, 4, Read(None))], false),
+            (
+                "a stale read",
+                vec![operation(1, 2, Write(Some(1))), operation(3, 4, Read(None))],
+                false,
+            ),
             (
                 "a read concurrent with a write",
                 vec![operation(1, 9, Write(Some(1))), operation(3, 4, Read(None))],
@@ -269,7 +328,11 @@ mod tests {
             let timed_out = [
                 Action::Write(lost),
                 Action::Write(None),
-                Action::CompareAndSet { expected: None, new: lost, is_done: None },
+                Action::CompareAndSet {
+                    expected: None,
+                    new: lost,
+                    is_done: None,
+                },
             ];
             history.push(operation(at, None, timed_out[round as usize % 3]));
             history.push(operation(at + 1, at + 2, Action::Write(Some(round))));
@@ -286,11 +349,16 @@ mod tests {
         if open().all(|index| history[index].returned.is_none()) {
             return true;
         }
-        let until = open().filter_map(|index| history[index].returned).min().unwrap_or(u64::MAX);
-        open().filter(|index| history[*index].called <= until).any(|index| {
-            let next = history[index].action.apply(state);
-            next.is_some_and(|next| by_brute_force(history, done | 1 << index, next))
-        })
+        let until = open()
+            .filter_map(|index| history[index].returned)
+            .min()
+            .unwrap_or(u64::MAX);
+        open()
+            .filter(|index| history[*index].called <= until)
+            .any(|index| {
+                let next = history[index].action.apply(state);
+                next.is_some_and(|next| by_brute_force(history, done | 1 << index, next))
+            })
     }
 
     proptest! {

@@ -19,7 +19,9 @@ impl Checker for SelfNeverFails {
     }
 
     fn see(&mut self, _: Time, _: ProcessId, seen: &Observation) -> Result<(), String> {
-        let Observation::State { local, life, .. } = seen else { return Ok(()) };
+        let Observation::State { local, life, .. } = seen else {
+            return Ok(());
+        };
         let fine = match life {
             LifeState::Alive => local.status == Status::Alive && local.state == State::Alive,
             LifeState::Leaving => {
@@ -30,7 +32,10 @@ impl Checker for SelfNeverFails {
         if fine {
             Ok(())
         } else {
-            Err(format!("the node is {life:?}, but it lists itself as {} / {}", local.status, local.state))
+            Err(format!(
+                "the node is {life:?}, but it lists itself as {} / {}",
+                local.status, local.state
+            ))
         }
     }
 }
@@ -57,14 +62,17 @@ impl Checker for IncarnationsRise {
                 for member in view {
                     let now = (member.incarnation, member.state, member.state_since);
                     let name = member.name.to_string();
-                    let Some((held, state, since)) = self.held.insert((process, name), now) else { continue };
+                    let Some((held, state, since)) = self.held.insert((process, name), now) else {
+                        continue;
+                    };
                     let forgettable = match state {
                         State::Forgotten => true,
                         // A clock may run up to 10% fast.
                         State::Dead | State::Left => at.since(since) >= self.remembered * 10 / 11,
                         State::Alive | State::Suspect => false,
                     };
-                    if member.incarnation < held && !forgettable && member.state != State::Forgotten {
+                    if member.incarnation < held && !forgettable && member.state != State::Forgotten
+                    {
                         return Err(format!(
                             "incarnation of {} fell from {held} ({state} since {since}) to {} ({})",
                             member.name, member.incarnation, member.state
@@ -97,8 +105,9 @@ impl Checker for ClocksRise {
             Observation::State { stats, .. } => {
                 let now = [stats.member_time, stats.event_time, stats.query_time];
                 if let Some(held) = self.held.insert(process, now) {
-                    for (clock, (before, after)) in
-                        ["member", "event", "query"].iter().zip(held.into_iter().zip(now))
+                    for (clock, (before, after)) in ["member", "event", "query"]
+                        .iter()
+                        .zip(held.into_iter().zip(now))
                     {
                         if after < before {
                             return Err(format!("its {clock} clock fell from {before} to {after}"));
@@ -143,9 +152,13 @@ impl Checker for LeftStaysLeft {
             }
             // Most inputs change nothing here, so copy the name only if there is something to record.
             Observation::State { local, .. }
-                if self.highest.get(&*local.name).is_none_or(|highest| *highest < local.incarnation) =>
+                if self
+                    .highest
+                    .get(&*local.name)
+                    .is_none_or(|highest| *highest < local.incarnation) =>
             {
-                self.highest.insert(local.name.to_string(), local.incarnation);
+                self.highest
+                    .insert(local.name.to_string(), local.incarnation);
             }
             Observation::Stopped(ending) => {
                 if let (Ending::Left, Some(name)) = (ending, self.names.get(&process.host.0)) {
@@ -157,7 +170,9 @@ impl Checker for LeftStaysLeft {
                 for member in view.iter().filter(|member| member.state == State::Left) {
                     let highest = self.highest.get(&*member.name).copied().unwrap_or(0);
                     if self.gone.contains(&*member.name) && member.incarnation >= highest {
-                        self.heard.entry((process, member.name.to_string())).or_insert(at);
+                        self.heard
+                            .entry((process, member.name.to_string()))
+                            .or_insert(at);
                     }
                 }
             }
@@ -226,8 +241,9 @@ impl Checker for NobodyIsGivenUp {
                 self.sought.insert(process, names.iter().cloned().collect());
             }
             Observation::View(view) if !self.going.contains(&process) => {
-                let gone =
-                    view.iter().filter(|member| matches!(member.status, Status::Leaving | Status::Left));
+                let gone = view
+                    .iter()
+                    .filter(|member| matches!(member.status, Status::Leaving | Status::Left));
                 let gone: Vec<String> = gone.map(|it| it.name.to_string()).collect();
                 for name in &gone {
                     self.depart(name);
@@ -236,13 +252,15 @@ impl Checker for NobodyIsGivenUp {
                 let listed: BTreeSet<&str> = view.iter().map(|member| &*member.name).collect();
                 let sought = self.sought.get(&process);
                 let lost = |name: &&String| {
-                    !listed.contains(name.as_str()) && !sought.is_some_and(|them| them.contains(*name))
+                    !listed.contains(name.as_str())
+                        && !sought.is_some_and(|them| them.contains(*name))
                 };
                 if let Some(name) = owed.iter().find(lost) {
                     return Err(format!("{name} is no longer listed or retried"));
                 }
-                for member in
-                    view.iter().filter(|listed| matches!(listed.status, Status::Alive | Status::Failed))
+                for member in view
+                    .iter()
+                    .filter(|listed| matches!(listed.status, Status::Alive | Status::Failed))
                 {
                     if !self.departed.contains(&*member.name) && !owed.contains(&*member.name) {
                         owed.insert(member.name.to_string());
@@ -289,9 +307,11 @@ impl Checker for PeaceIsQuiet {
                 Event::Suspected(change) | Event::Failed(change) | Event::Unreachable(change),
             ) => {
                 let name = &change.member.name;
-                let Some(since) = self.calm_since else { return Ok(()) };
-                let is_late: bool =
-                    matches!(change.cause, Cause::Unsteady { .. }) && at.since(since) < COMPLAINTS_COUNT;
+                let Some(since) = self.calm_since else {
+                    return Ok(());
+                };
+                let is_late: bool = matches!(change.cause, Cause::Unsteady { .. })
+                    && at.since(since) < COMPLAINTS_COUNT;
                 if !is_late && self.running.values().any(|running| running == &**name) {
                     return Err(format!(
                         "{name} is running, but is {}: {:?}",
@@ -338,8 +358,14 @@ mod tests {
 
     fn member(incarnation: u32, state: State) -> Member {
         let config = Config::lan("n1", SocketAddr::from(([10, 0, 0, 2], 7946)));
-        let member = Node::new(config, Seed::from(1), Time::ZERO).unwrap().local();
-        Member { incarnation, state, ..member }
+        let member = Node::new(config, Seed::from(1), Time::ZERO)
+            .unwrap()
+            .local();
+        Member {
+            incarnation,
+            state,
+            ..member
+        }
     }
 
     /// Whether the checker fails when host 0 reports a join of `n1`, although the last process of `n1` has left.
@@ -347,7 +373,10 @@ mod tests {
     fn objects(lives: &[u32]) -> bool {
         let mut checker = LeftStaysLeft::default();
         let mut see = |process, seen| checker.see(Time::ZERO, process, &seen);
-        let process = |host, life| ProcessId { host: HostId(host), life };
+        let process = |host, life| ProcessId {
+            host: HostId(host),
+            life,
+        };
         let limits = Limits {
             queue_depth: 1,
             min_queue_depth: 0,
@@ -358,20 +387,54 @@ mod tests {
         for (life, incarnation) in (1..).zip(lives) {
             let it = process(1, life);
             let local = member(*incarnation, State::Alive);
-            see(it, Observation::Started { name: "n1".to_owned(), limits }).unwrap();
-            see(it, Observation::State { local, life: LifeState::Alive, stats: Stats::default() }).unwrap();
+            see(
+                it,
+                Observation::Started {
+                    name: "n1".to_owned(),
+                    limits,
+                },
+            )
+            .unwrap();
+            see(
+                it,
+                Observation::State {
+                    local,
+                    life: LifeState::Alive,
+                    stats: Stats::default(),
+                },
+            )
+            .unwrap();
         }
         let last = *lives.last().unwrap();
-        see(process(1, lives.len() as u32), Observation::Stopped(Ending::Left)).unwrap();
-        see(process(0, 1), Observation::View(vec![member(last, State::Left)])).unwrap();
-        let cause = Cause::Announced { incarnation: last + 1, via: Path::Local };
-        let joined = Change { member: member(last + 1, State::Alive), cause };
+        see(
+            process(1, lives.len() as u32),
+            Observation::Stopped(Ending::Left),
+        )
+        .unwrap();
+        see(
+            process(0, 1),
+            Observation::View(vec![member(last, State::Left)]),
+        )
+        .unwrap();
+        let cause = Cause::Announced {
+            incarnation: last + 1,
+            via: Path::Local,
+        };
+        let joined = Change {
+            member: member(last + 1, State::Alive),
+            cause,
+        };
         see(process(0, 1), Observation::Told(Event::Joined(joined))).is_err()
     }
 
     #[test]
     fn only_a_leave_at_the_highest_incarnation_is_final() {
-        for (lives, wanted) in [(&[1][..], true), (&[1, 2], true), (&[3, 3], true), (&[3, 1], false)] {
+        for (lives, wanted) in [
+            (&[1][..], true),
+            (&[1, 2], true),
+            (&[3, 3], true),
+            (&[3, 1], false),
+        ] {
             assert_eq!(objects(lives), wanted, "{lives:?}");
         }
     }
@@ -386,10 +449,12 @@ pub struct ClustersStayApart {
 }
 
 fn cluster_of(member: &Member) -> Option<String> {
-    member
-        .tags()
-        .remove("cluster")
-        .or_else(|| member.name.split_once('/').map(|(cluster, _)| cluster.to_owned()))
+    member.tags().remove("cluster").or_else(|| {
+        member
+            .name
+            .split_once('/')
+            .map(|(cluster, _)| cluster.to_owned())
+    })
 }
 
 impl Checker for ClustersStayApart {
@@ -407,10 +472,16 @@ impl Checker for ClustersStayApart {
                     .names
                     .get(&process.host.0)
                     .and_then(|name| view.iter().find(|it| *it.name == **name));
-                let Some(own) = local.and_then(cluster_of) else { return Ok(()) };
-                let is_foreign = |member: &&Member| cluster_of(member).is_some_and(|cluster| cluster != own);
+                let Some(own) = local.and_then(cluster_of) else {
+                    return Ok(());
+                };
+                let is_foreign =
+                    |member: &&Member| cluster_of(member).is_some_and(|cluster| cluster != own);
                 if let Some(stranger) = view.iter().find(is_foreign) {
-                    return Err(format!("a member of {own} lists {} at {}", stranger.name, stranger.addr));
+                    return Err(format!(
+                        "a member of {own} lists {} at {}",
+                        stranger.name, stranger.addr
+                    ));
                 }
             }
             _ => {}

@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::{
-    Event, LifeState, Member, Node, Occupancy, Output, QueryEvent, QueryId, QueryReply, Stats, StopReason,
-    Time,
+    Event, LifeState, Member, Node, Occupancy, Output, QueryEvent, QueryId, QueryReply, Stats,
+    StopReason, Time,
 };
 
 use crate::world::{Ending, HostId, Observer, ProcessId};
@@ -33,11 +33,13 @@ pub use events::{Delivered, DeliveredAtMostOnce, EventKey, EventsAreGenuine};
 pub use kv::{Seen, StoreHistory, contents, values};
 pub use limits::WithinLimits;
 pub use membership::{
-    ClocksRise, ClustersStayApart, IncarnationsRise, LeftStaysLeft, NeverStopsItself, NobodyIsGivenUp,
-    PeaceIsQuiet, SelfNeverFails,
+    ClocksRise, ClustersStayApart, IncarnationsRise, LeftStaysLeft, NeverStopsItself,
+    NobodyIsGivenUp, PeaceIsQuiet, SelfNeverFails,
 };
 pub use queries::{QueriesEnd, Replies};
-pub use topics::{MessageId, Published, topic_kept_its_promises, topic_outlives_others_of_its_name};
+pub use topics::{
+    MessageId, Published, topic_kept_its_promises, topic_outlives_others_of_its_name,
+};
 
 /// An event at one process, as plain data.
 #[derive(Debug, Clone, PartialEq)]
@@ -150,7 +152,11 @@ pub struct Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at {}, {}: {}\n  the rule: {}", self.at, self.process, self.what, self.rule)
+        write!(
+            f,
+            "at {}, {}: {}\n  the rule: {}",
+            self.at, self.process, self.what, self.rule
+        )
     }
 }
 
@@ -182,7 +188,9 @@ pub struct Watch {
 
 impl fmt::Debug for Watch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Watch").field("violation", &self.violation).finish_non_exhaustive()
+        f.debug_struct("Watch")
+            .field("violation", &self.violation)
+            .finish_non_exhaustive()
     }
 }
 
@@ -248,7 +256,14 @@ impl Watch {
 
     /// Tells the checkers whether the whole world is free of faults from now on.
     pub fn calm(&mut self, at: Time, is_calm: bool) {
-        self.see(at, ProcessId { host: HostId(0), life: 0 }, Observation::Calm(is_calm));
+        self.see(
+            at,
+            ProcessId {
+                host: HostId(0),
+                life: 0,
+            },
+            Observation::Calm(is_calm),
+        );
     }
 
     /// Takes the queries that were delivered since the last call.
@@ -259,7 +274,8 @@ impl Watch {
     /// Declares that a peer may send up to this many forged messages that members will accept. Disables the rules that
     /// require honest members.
     pub fn expect_forgery(&mut self, messages: usize) {
-        self.checkers.retain_mut(|checker| checker.survives_forgery(messages));
+        self.checkers
+            .retain_mut(|checker| checker.survives_forgery(messages));
     }
 
     /// Adds a line to the history, to record an action of the scenario.
@@ -279,7 +295,9 @@ impl Watch {
         }
         match &seen {
             Observation::Told(event) => self.note(at, &format!("{process}: {}", in_short(event))),
-            Observation::Started { name, .. } => self.note(at, &format!("{process}: {name} starts")),
+            Observation::Started { name, .. } => {
+                self.note(at, &format!("{process}: {name} starts"))
+            }
             Observation::Stopped(ending) => self.note(at, &format!("{process}: {ending:?}")),
             _ => {}
         }
@@ -289,13 +307,23 @@ impl Watch {
             if let Err(what) = checker.see(at, process, &seen)
                 && self.violation.is_none()
             {
-                self.violation = Some(Violation { at, process, rule: checker.rule(), what });
+                self.violation = Some(Violation {
+                    at,
+                    process,
+                    rule: checker.rule(),
+                    what,
+                });
             }
         }
     }
 
     /// Applies the tamper function to a view, and returns the view as the checkers would see it.
-    pub fn through_tamper(&mut self, at: Time, process: ProcessId, view: Vec<Member>) -> Vec<Member> {
+    pub fn through_tamper(
+        &mut self,
+        at: Time,
+        process: ProcessId,
+        view: Vec<Member>,
+    ) -> Vec<Member> {
         let mut seen = Observation::View(view);
         if let Some(tamper) = self.tamper.as_mut()
             && !tamper(at, process, &mut seen)
@@ -327,7 +355,14 @@ impl Observer for Watch {
             remembered: config.gossip_to_the_dead_time,
             complaints: config.detector.unsteady,
         };
-        self.see(at, process, Observation::Started { name: config.name.clone(), limits });
+        self.see(
+            at,
+            process,
+            Observation::Started {
+                name: config.name.clone(),
+                limits,
+            },
+        );
     }
 
     fn stopped(&mut self, at: Time, process: ProcessId, ending: Ending) {
@@ -345,7 +380,14 @@ impl Observer for Watch {
             }
             Output::Done { op, outcome } => self.finished.push((process, *op, outcome.clone())),
             Output::Reply { query, reply } => {
-                self.see(at, process, Observation::Replied { query: *query, reply: reply.clone() });
+                self.see(
+                    at,
+                    process,
+                    Observation::Replied {
+                        query: *query,
+                        reply: reply.clone(),
+                    },
+                );
             }
             Output::Stop(reason) => self.see(at, process, Observation::AskedToStop(reason.clone())),
             _ => {}
@@ -353,13 +395,20 @@ impl Observer for Watch {
     }
 
     fn settled(&mut self, at: Time, process: ProcessId, node: &Node) {
-        let state = Observation::State { local: node.local(), life: node.life_state(), stats: node.stats() };
+        let state = Observation::State {
+            local: node.local(),
+            life: node.life_state(),
+            stats: node.stats(),
+        };
         self.see(at, process, state);
         let sample = self.sample_of(process);
         if sample.1 || sample.0 <= at {
             *sample = (at + SAMPLE_INTERVAL, false);
             node.check_invariants();
-            let sought = node.lost_members().map(|peer| peer.name.to_string()).collect();
+            let sought = node
+                .lost_members()
+                .map(|peer| peer.name.to_string())
+                .collect();
             self.see(at, process, Observation::Seeking(sought));
             self.see(at, process, Observation::View(view_of(node, at)));
             self.see(at, process, Observation::Sizes(node.occupancy().collect()));
@@ -388,7 +437,12 @@ fn in_short(event: &Event) -> String {
         let member = &change.member;
         format!(
             "{what} {} ({}, {}, incarnation {}, ltime {}): {:?}",
-            member.name, member.status, member.state, member.incarnation, member.status_ltime, change.cause
+            member.name,
+            member.status,
+            member.state,
+            member.incarnation,
+            member.status_ltime,
+            change.cause
         )
     };
     match event {

@@ -43,8 +43,14 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
                 None => _ = order.insert(message.number, (message, member)),
             }
         }
-        for pair in heard.windows(2).filter(|pair: &&[Heard]| pair[0].number >= pair[1].number) {
-            wrong.push(format!("{member} received number {} before {}", pair[0].number, pair[1].number));
+        for pair in heard
+            .windows(2)
+            .filter(|pair: &&[Heard]| pair[0].number >= pair[1].number)
+        {
+            wrong.push(format!(
+                "{member} received number {} before {}",
+                pair[0].number, pair[1].number
+            ));
         }
     }
     let mut places: BTreeMap<&str, u64> = BTreeMap::new();
@@ -52,13 +58,19 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
     let mut time: u64 = 0;
     for (number, (Heard { time: at, text, .. }, _)) in &order {
         if *number != expected {
-            wrong.push(format!("no member has number {expected}, although number {number} was delivered"));
+            wrong.push(format!(
+                "no member has number {expected}, although number {number} was delivered"
+            ));
         }
         if *at < time {
-            wrong.push(format!("the timestamp decreases from {time} to {at} at number {number}"));
+            wrong.push(format!(
+                "the timestamp decreases from {time} to {at} at number {number}"
+            ));
         }
         if let Some(first) = places.insert(text, *number) {
-            wrong.push(format!("{text:?} appears twice, as numbers {first} and {number}"));
+            wrong.push(format!(
+                "{text:?} appears twice, as numbers {first} and {number}"
+            ));
         }
         expected = number + 1;
         time = *at;
@@ -69,7 +81,10 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
         if let Some((at, number)) = it.acknowledged {
             acknowledged.push((it, at, number));
             match place {
-                None => wrong.push(format!("{:?} was acknowledged as number {number}, but is lost", it.text)),
+                None => wrong.push(format!(
+                    "{:?} was acknowledged as number {number}, but is lost",
+                    it.text
+                )),
                 Some(place) if *place != number => wrong.push(format!(
                     "{:?} was acknowledged as number {number}, but is number {place}",
                     it.text
@@ -89,8 +104,10 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
 
 /// Real-time order: a message that was acknowledged before another was sent comes before it.
 fn overtaken(acknowledged: &mut [(&Wanted, u64, u64)]) -> Vec<String> {
-    let mut ended: Vec<(u64, u64, &str)> =
-        acknowledged.iter().map(|(message, at, number)| (*at, *number, message.text.as_str())).collect();
+    let mut ended: Vec<(u64, u64, &str)> = acknowledged
+        .iter()
+        .map(|(message, at, number)| (*at, *number, message.text.as_str()))
+        .collect();
     ended.sort_unstable();
     acknowledged.sort_unstable_by_key(|(it, ..)| it.since);
     let mut next: usize = 0;
@@ -118,7 +135,11 @@ mod tests {
     use super::*;
 
     fn wanted(text: &str, since: u64, acknowledged: Option<(u64, u64)>) -> Wanted {
-        Wanted { text: text.into(), since, acknowledged }
+        Wanted {
+            text: text.into(),
+            since,
+            acknowledged,
+        }
     }
 
     fn heard(messages: &[(u64, u64, &str)]) -> Vec<Heard> {
@@ -131,31 +152,63 @@ mod tests {
     }
 
     fn problems(wanted: &[Wanted], members: &[Vec<Heard>]) -> String {
-        let members: BTreeMap<String, Vec<Heard>> =
-            members.iter().zip(["a", "b"]).map(|(heard, name)| (name.to_owned(), heard.clone())).collect();
+        let members: BTreeMap<String, Vec<Heard>> = members
+            .iter()
+            .zip(["a", "b"])
+            .map(|(heard, name)| (name.to_owned(), heard.clone()))
+            .collect();
         one_order(wanted, &members).join("; ")
     }
 
     #[test]
     fn each_violated_guarantee_is_reported() {
-        let all: [Wanted; 3] =
-            [wanted("x", 1, Some((2, 1))), wanted("y", 3, Some((4, 2))), wanted("z", 3, None)];
+        let all: [Wanted; 3] = [
+            wanted("x", 1, Some((2, 1))),
+            wanted("y", 3, Some((4, 2))),
+            wanted("z", 3, None),
+        ];
         let good: Vec<Heard> = heard(&[(1, 5, "x"), (2, 5, "y")]);
         assert_eq!(problems(&all, &[good.clone(), good[1..].to_vec()]), "");
-        assert_eq!(problems(&all, &[heard(&[(1, 5, "x"), (2, 5, "y"), (3, 6, "z")])]), "");
+        assert_eq!(
+            problems(&all, &[heard(&[(1, 5, "x"), (2, 5, "y"), (3, 6, "z")])]),
+            ""
+        );
         for (members, problem) in [
-            (vec![good.clone(), heard(&[(2, 5, "z")])], "b has \"z\" as number 2, but a has \"y\""),
-            (vec![heard(&[(1, 5, "x")])], "\"y\" was acknowledged as number 2, but is lost"),
-            (vec![heard(&[(1, 5, "x"), (2, 4, "y")])], "the timestamp decreases from 5 to 4 at number 2"),
-            (vec![heard(&[(1, 5, "x"), (2, 5, "y"), (4, 5, "z")])], "no member has number 3"),
-            (vec![heard(&[(1, 5, "x"), (2, 5, "y"), (3, 5, "y")])], "\"y\" appears twice"),
-            (vec![heard(&[(2, 5, "y"), (1, 5, "x")])], "a received number 2 before 1"),
-            (vec![heard(&[(1, 5, "x"), (2, 5, "y"), (3, 5, "q")])], "never published"),
+            (
+                vec![good.clone(), heard(&[(2, 5, "z")])],
+                "b has \"z\" as number 2, but a has \"y\"",
+            ),
+            (
+                vec![heard(&[(1, 5, "x")])],
+                "\"y\" was acknowledged as number 2, but is lost",
+            ),
+            (
+                vec![heard(&[(1, 5, "x"), (2, 4, "y")])],
+                "the timestamp decreases from 5 to 4 at number 2",
+            ),
+            (
+                vec![heard(&[(1, 5, "x"), (2, 5, "y"), (4, 5, "z")])],
+                "no member has number 3",
+            ),
+            (
+                vec![heard(&[(1, 5, "x"), (2, 5, "y"), (3, 5, "y")])],
+                "\"y\" appears twice",
+            ),
+            (
+                vec![heard(&[(2, 5, "y"), (1, 5, "x")])],
+                "a received number 2 before 1",
+            ),
+            (
+                vec![heard(&[(1, 5, "x"), (2, 5, "y"), (3, 5, "q")])],
+                "never published",
+            ),
         ] {
             let told: String = problems(&all, &members);
             assert!(told.contains(problem), "{told}");
         }
         let late: [Wanted; 2] = [wanted("x", 1, Some((2, 2))), wanted("y", 3, Some((4, 1)))];
-        assert!(problems(&late, &[heard(&[(1, 5, "y"), (2, 5, "x")])]).contains("was submitted after"));
+        assert!(
+            problems(&late, &[heard(&[(1, 5, "y"), (2, 5, "x")])]).contains("was submitted after")
+        );
     }
 }

@@ -17,7 +17,9 @@ pub struct Replies {
 
 impl Replies {
     pub(super) fn see(&mut self, process: ProcessId, seen: &Observation) {
-        let Observation::Replied { query, reply } = seen else { return };
+        let Observation::Replied { query, reply } = seen else {
+            return;
+        };
         let (of, from) = match reply {
             QueryReply::Ack { from } => (0, from),
             QueryReply::Response { from, .. } => (1, from),
@@ -76,11 +78,17 @@ impl QueriesEnd {
     /// Describes a query of this process that should have finished by now, if any.
     fn overdue(&mut self, at: Time, process: ProcessId) -> Option<String> {
         let first = (process, QueryId(0));
-        let own = self.asked.range_mut(first..).take_while(|((asker, _), _)| *asker == process);
+        let own = self
+            .asked
+            .range_mut(first..)
+            .take_while(|((asker, _), _)| *asker == process);
         for ((_, query), asked) in own.filter(|(_, asked)| !asked.is_over && asked.until < at) {
             let since = *asked.late_since.get_or_insert(at);
             if at.since(since) > LATE {
-                return Some(format!("query {} should have ended at {}", query.0, asked.until));
+                return Some(format!(
+                    "query {} should have ended at {}",
+                    query.0, asked.until
+                ));
             }
         }
         None
@@ -95,12 +103,21 @@ impl Checker for QueriesEnd {
     fn see(&mut self, at: Time, process: ProcessId, seen: &Observation) -> Result<(), String> {
         match seen {
             Observation::Asked { query, until } => {
-                self.asked.insert((process, *query), OpenQuery { until: *until, ..OpenQuery::default() });
+                self.asked.insert(
+                    (process, *query),
+                    OpenQuery {
+                        until: *until,
+                        ..OpenQuery::default()
+                    },
+                );
                 Ok(())
             }
             // Ignore queries that the simulated application did not send.
             Observation::Replied { query, reply } => {
-                let broken = self.asked.get_mut(&(process, *query)).and_then(|asked| asked.replied(reply));
+                let broken = self
+                    .asked
+                    .get_mut(&(process, *query))
+                    .and_then(|asked| asked.replied(reply));
                 broken.map_or(Ok(()), |what| Err(format!("query {}: {what}", query.0)))
             }
             Observation::State { .. } => self.overdue(at, process).map_or(Ok(()), Err),

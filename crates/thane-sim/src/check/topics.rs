@@ -27,14 +27,26 @@ pub fn topic_kept_its_promises(
     delivered: &BTreeMap<String, Vec<Delivery>>,
     complete: bool,
 ) -> Vec<String> {
-    let sent: BTreeMap<&MessageId, &Published> =
-        published.iter().map(|message: &Published| (&message.id, message)).collect();
+    let sent: BTreeMap<&MessageId, &Published> = published
+        .iter()
+        .map(|message: &Published| (&message.id, message))
+        .collect();
     let mut wrong: Vec<String> = Vec::new();
     for (member, items) in delivered {
         let mut before: BTreeSet<MessageId> = BTreeSet::new();
-        let has_gap: bool = items.iter().any(|item: &Delivery| matches!(item, Delivery::Gap { .. }));
+        let has_gap: bool = items
+            .iter()
+            .any(|item: &Delivery| matches!(item, Delivery::Gap { .. }));
         for item in items {
-            let Delivery::Message { sender, number, payload, .. } = item else { continue };
+            let Delivery::Message {
+                sender,
+                number,
+                payload,
+                ..
+            } = item
+            else {
+                continue;
+            };
             let id: MessageId = (sender.clone(), *number);
             let name: String = format!("message {number} of {}", sender.member);
             let Some(original) = sent.get(&id) else {
@@ -47,10 +59,16 @@ pub fn topic_kept_its_promises(
             let follows: Vec<MessageId> = match order {
                 Order::None => Vec::new(),
                 Order::Sender | Order::Total => earlier(&id),
-                Order::Causal => earlier(&id).into_iter().chain(original.seen.iter().cloned()).collect(),
+                Order::Causal => earlier(&id)
+                    .into_iter()
+                    .chain(original.seen.iter().cloned())
+                    .collect(),
             };
             // Messages that were trimmed or lost must have been reported as a gap.
-            if let Some(missing) = follows.iter().find(|id: &&MessageId| !has_gap && !before.contains(id)) {
+            if let Some(missing) = follows
+                .iter()
+                .find(|id: &&MessageId| !has_gap && !before.contains(id))
+            {
                 wrong.push(format!(
                     "{member} received {name} before message {} of {}",
                     missing.1, missing.0.member
@@ -61,10 +79,14 @@ pub fn topic_kept_its_promises(
             }
         }
         if complete
-            && let Some(missing) = published.iter().find(|message: &&Published| !before.contains(&message.id))
+            && let Some(missing) = published
+                .iter()
+                .find(|message: &&Published| !before.contains(&message.id))
         {
-            wrong
-                .push(format!("{member} never received message {} of {}", missing.id.1, missing.id.0.member));
+            wrong.push(format!(
+                "{member} never received message {} of {}",
+                missing.id.1, missing.id.0.member
+            ));
         }
     }
     wrong
@@ -78,9 +100,13 @@ pub fn topic_outlives_others_of_its_name(
 ) -> Vec<String> {
     let mut wrong = Vec::new();
     for (member, (theirs, items)) in have {
-        if let Some((setting, value)) = settings.iter().find(|(name, value)| theirs.get(*name) != Some(value))
+        if let Some((setting, value)) = settings
+            .iter()
+            .find(|(name, value)| theirs.get(*name) != Some(value))
         {
-            wrong.push(format!("{member} has a different topic definition: {setting} is no longer {value}"));
+            wrong.push(format!(
+                "{member} has a different topic definition: {setting} is no longer {value}"
+            ));
         }
         let delivered = |message: &&Published| {
             items.iter().any(|item| match item {
@@ -90,7 +116,10 @@ pub fn topic_outlives_others_of_its_name(
                 Delivery::Gap { .. } => false,
             })
         };
-        let lost = published.iter().filter(|message| !delivered(message)).count();
+        let lost = published
+            .iter()
+            .filter(|message| !delivered(message))
+            .count();
         if lost > 0 {
             wrong.push(format!("{member} has lost {lost} messages of the topic"));
         }
@@ -100,5 +129,9 @@ pub fn topic_outlives_others_of_its_name(
 
 /// The same sender's previous message, if any.
 fn earlier((sender, number): &MessageId) -> Vec<MessageId> {
-    if *number > 1 { vec![(sender.clone(), number - 1)] } else { Vec::new() }
+    if *number > 1 {
+        vec![(sender.clone(), number - 1)]
+    } else {
+        Vec::new()
+    }
 }

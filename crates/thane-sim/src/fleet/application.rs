@@ -55,16 +55,28 @@ impl Fleet {
     pub(super) fn serve(&mut self) {
         while let Some((host, output)) = self.world.observer.inbox.pop_front() {
             let Output::Told { what, .. } = output else {
-                self.world.command(host, |node, now| node.handle_seeds_looked_up(now, &self.seeds));
+                self.world.command(host, |node, now| {
+                    node.handle_seeds_looked_up(now, &self.seeds)
+                });
                 continue;
             };
             match Notification::decode(&what) {
-                Ok(Notification::Called { stream, service, body }) => {
+                Ok(Notification::Called {
+                    stream,
+                    service,
+                    body,
+                }) => {
                     let answer = self.execute(host, service, &String::from_utf8_lossy(&body));
                     self.command(host, &Command::Answer { stream, answer });
                 }
                 Ok(Notification::Ended { id, answer, .. }) => {
-                    _ = self.calls.insert(id, Ended { at: self.world.now(), answer });
+                    _ = self.calls.insert(
+                        id,
+                        Ended {
+                            at: self.world.now(),
+                            answer,
+                        },
+                    );
                 }
                 Ok(Notification::Abandoned { .. }) | Err(_) => {}
             }
@@ -72,18 +84,32 @@ impl Fleet {
     }
 
     fn command(&mut self, host: HostId, command: &Command) {
-        self.world.command(host, |node, now| node.command_layer(now, cells::NUMBER, &command.encode()));
+        self.world.command(host, |node, now| {
+            node.command_layer(now, cells::NUMBER, &command.encode())
+        });
     }
 
     fn execute(&mut self, host: HostId, service: u8, name: &str) -> Result<Bytes, CallError> {
         let done = self.world.command(host, |node, now| match service {
-            EVENT => node.user_event(now, name, &[], false).map(|_ltime| Bytes::new()),
-            _ => Ok(node.member(name).map(|it| it.addr.to_string().into()).unwrap_or_default()),
+            EVENT => node
+                .user_event(now, name, &[], false)
+                .map(|_ltime| Bytes::new()),
+            _ => Ok(node
+                .member(name)
+                .map(|it| it.addr.to_string().into())
+                .unwrap_or_default()),
         });
-        done.ok_or(CallError::Uncertain)?.map_err(|refused| CallError::Failed(refused.to_string()))
+        done.ok_or(CallError::Uncertain)?
+            .map_err(|refused| CallError::Failed(refused.to_string()))
     }
 
-    fn call_all(&mut self, from: HostId, service: u8, name: &str, retry_for: Duration) -> Vec<(u64, String)> {
+    fn call_all(
+        &mut self,
+        from: HostId,
+        service: u8,
+        name: &str,
+        retry_for: Duration,
+    ) -> Vec<(u64, String)> {
         let now = self.world.now();
         let own = cell_name(self.world.observer.cell_of(from));
         let mut calls = Vec::new();
@@ -96,7 +122,12 @@ impl Fleet {
                 let answer = self.execute(from, service, name);
                 self.calls.insert(id, Ended { at: now, answer });
             } else {
-                let request = Request { cell, service, body: name.to_owned().into(), retry_for };
+                let request = Request {
+                    cell,
+                    service,
+                    body: name.to_owned().into(),
+                    retry_for,
+                };
                 self.command(from, &Command::Call { id, request });
             }
         }
@@ -108,14 +139,19 @@ impl Fleet {
             let (_, cell) = calls.iter().find(|(id, _)| !fleet.calls.contains_key(id))?;
             Some(format!("the call to {cell} never completed"))
         };
-        self.demand(Promise::DeliversOnce, EVENT_RETRY * 3, pending).map(drop)
+        self.demand(Promise::DeliversOnce, EVENT_RETRY * 3, pending)
+            .map(drop)
     }
 
     /// Sends a user event to all cells.
     pub fn broadcast(&mut self, from: HostId) -> Broadcast {
         let name = format!("event-{}", self.next_call);
         let begun = self.world.now();
-        Broadcast { calls: self.call_all(from, EVENT, &name, EVENT_RETRY), name, begun }
+        Broadcast {
+            calls: self.call_all(from, EVENT, &name, EVENT_RETRY),
+            name,
+            begun,
+        }
     }
 
     /// Runs until an event has reached every member that has been running since it was sent, except in the cells that
@@ -123,21 +159,32 @@ impl Fleet {
     ///
     /// # Errors
     /// If the event is not delivered in time, or another guarantee is violated first.
-    pub fn deliver(&mut self, Broadcast { name, begun, calls }: Broadcast) -> Result<Reach, Violation> {
+    pub fn deliver(
+        &mut self,
+        Broadcast { name, begun, calls }: Broadcast,
+    ) -> Result<Reach, Violation> {
         self.wait_for_calls(&calls)?;
-        let missed = calls.into_iter().filter(|(id, _)| self.calls[id].answer.is_err());
+        let missed = calls
+            .into_iter()
+            .filter(|(id, _)| self.calls[id].answer.is_err());
         let missed: Vec<_> = missed.map(|(_, cell)| cell).collect();
         self.demand(Promise::DeliversOnce, DELIVERY_MAX, |fleet| {
             let auditor = &fleet.world.observer;
             let is_named = |host| missed.contains(&cell_name(auditor.cell_of(host)));
-            let (_, node) =
-                fleet.living().find(|(host, _)| auditor.is_owed(*host, &name, begun) && !is_named(*host))?;
+            let (_, node) = fleet
+                .living()
+                .find(|(host, _)| auditor.is_owed(*host, &name, begun) && !is_named(*host))?;
             Some(format!(
                 "{} did not receive {name}, and its cell was not reported as missed",
                 node.config().name
             ))
         })?;
-        let mut delays: Vec<_> = self.world.observer.deliveries(&name).map(|at| at.since(begun)).collect();
+        let mut delays: Vec<_> = self
+            .world
+            .observer
+            .deliveries(&name)
+            .map(|at| at.since(begun))
+            .collect();
         delays.sort_unstable();
         Ok(Reach { delays, missed })
     }
@@ -161,7 +208,11 @@ impl Fleet {
         self.command(from, &Command::Call { id, request });
         self.run_for(super::CHECK_PERIOD);
         self.wait_for_calls(&[(id, cell)])?;
-        Ok(self.calls[&id].answer.as_ref().ok().map(|addr| !addr.is_empty()))
+        Ok(self.calls[&id]
+            .answer
+            .as_ref()
+            .ok()
+            .map(|addr| !addr.is_empty()))
     }
 
     /// Searches all cells for the member with this name.
@@ -172,9 +223,20 @@ impl Fleet {
         let begun = self.world.now();
         let calls = self.call_all(from, FIND, member, Duration::ZERO);
         self.wait_for_calls(&calls)?;
-        let took = calls.iter().map(|(id, _)| self.calls[id].at.since(begun)).max().unwrap_or_default();
-        let found =
-            calls.into_iter().filter(|(id, _)| self.calls[id].answer.as_ref().is_ok_and(|it| !it.is_empty()));
-        Ok(Search { found_in: found.map(|(_, cell)| cell).collect(), took })
+        let took = calls
+            .iter()
+            .map(|(id, _)| self.calls[id].at.since(begun))
+            .max()
+            .unwrap_or_default();
+        let found = calls.into_iter().filter(|(id, _)| {
+            self.calls[id]
+                .answer
+                .as_ref()
+                .is_ok_and(|it| !it.is_empty())
+        });
+        Ok(Search {
+            found_in: found.map(|(_, cell)| cell).collect(),
+            took,
+        })
     }
 }

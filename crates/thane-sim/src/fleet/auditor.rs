@@ -49,7 +49,11 @@ pub struct Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} was violated at {}: {}", self.promise, self.at, self.what)
+        write!(
+            f,
+            "{:?} was violated at {}: {}",
+            self.promise, self.at, self.what
+        )
     }
 }
 
@@ -93,8 +97,13 @@ impl Auditor {
                 is_troubled: false,
             });
         }
-        self.cells[cell].hosts.push(HostId::numbered(self.hosts.len()));
-        self.hosts.push(HostRecord { cell, ..HostRecord::default() });
+        self.cells[cell]
+            .hosts
+            .push(HostId::numbered(self.hosts.len()));
+        self.hosts.push(HostRecord {
+            cell,
+            ..HostRecord::default()
+        });
     }
 
     pub(super) fn move_host(&mut self, host: HostId, to: usize) {
@@ -124,22 +133,36 @@ impl Auditor {
     /// Whether a process that was running when an event was sent has yet to deliver it.
     pub(super) fn is_owed(&self, host: HostId, event: &str, sent: Time) -> bool {
         self.hosts[host.index()].started < sent
-            && self.deliveries.get(event).is_none_or(|times| times[host.index()].is_none())
+            && self
+                .deliveries
+                .get(event)
+                .is_none_or(|times| times[host.index()].is_none())
     }
 
     pub(super) fn deliveries(&self, event: &str) -> impl Iterator<Item = Time> {
-        self.deliveries.get(event).into_iter().flatten().flatten().copied()
+        self.deliveries
+            .get(event)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .copied()
     }
 
     fn broken(&mut self, promise: Promise, what: String) {
-        self.violation.get_or_insert(Violation { promise, at: self.now, what });
+        self.violation.get_or_insert(Violation {
+            promise,
+            at: self.now,
+            what,
+        });
     }
 
     /// Members without a cell tag are identified by name: `n` followed by the host's index.
     fn belongs(&self, member: &Member, cell: usize) -> bool {
         match tags::raw_value(&member.meta, CELL_TAG) {
             Some(tag) => tag == self.cells[cell].tag.as_bytes(),
-            None => member.name[1..].parse().is_ok_and(|host: usize| self.hosts[host].cell == cell),
+            None => member.name[1..]
+                .parse()
+                .is_ok_and(|host: usize| self.hosts[host].cell == cell),
         }
     }
 
@@ -161,11 +184,16 @@ impl Auditor {
                 );
             }
             Event::User(event) => {
-                let times =
-                    self.deliveries.entry(event.name.clone()).or_insert_with(|| vec![None; self.hosts.len()]);
+                let times = self
+                    .deliveries
+                    .entry(event.name.clone())
+                    .or_insert_with(|| vec![None; self.hosts.len()]);
                 let earlier = times[process.host.index()].replace(self.now);
                 if earlier.is_some_and(|at| at > self.hosts[process.host.index()].started) {
-                    self.broken(Promise::DeliversOnce, format!("{process} received {} twice", event.name));
+                    self.broken(
+                        Promise::DeliversOnce,
+                        format!("{process} received {} twice", event.name),
+                    );
                 }
             }
             _ => {}
@@ -189,7 +217,11 @@ impl Observer for Auditor {
         self.now = at;
         match output {
             Output::Event(event) => self.event(process, event),
-            Output::LookUpSeeds | Output::Told { layer: cells::NUMBER, .. } => {
+            Output::LookUpSeeds
+            | Output::Told {
+                layer: cells::NUMBER,
+                ..
+            } => {
                 self.inbox.push_back((process.host, output.clone()));
             }
             Output::Dial { .. } => self.bytes += HANDSHAKE_BYTES,
@@ -197,8 +229,14 @@ impl Observer for Auditor {
                 let record = &mut self.hosts[process.host.index()];
                 let silence = at.since(record.last_packet.replace(at).unwrap_or(at));
                 // A restarted member refutes claims about its previous run, and then probes more slowly.
-                if silence > record.silence_max && process.life == 1 && !self.cells[record.cell].is_troubled {
-                    self.broken(Promise::ProbesOnTime, format!("{process} sent no packet for {silence:?}"));
+                if silence > record.silence_max
+                    && process.life == 1
+                    && !self.cells[record.cell].is_troubled
+                {
+                    self.broken(
+                        Promise::ProbesOnTime,
+                        format!("{process} sent no packet for {silence:?}"),
+                    );
                 }
             }
             _ => {}
@@ -217,7 +255,10 @@ impl Observer for Auditor {
             || receiver.former_cell == Some(sender.cell);
         if matches!(what, Carried::Packet(_)) && !may_talk {
             let [from, to] = [sender.cell, receiver.cell].map(cell_name);
-            self.broken(Promise::ContainsTrouble, format!("a packet was sent from {from} to {to}"));
+            self.broken(
+                Promise::ContainsTrouble,
+                format!("a packet was sent from {from} to {to}"),
+            );
         }
     }
 

@@ -110,22 +110,34 @@ pub fn drill_with_bug(
     fault: Fault,
     plant: impl FnOnce(&mut Fleet),
 ) -> Result<(), Violation> {
-    let mut fleet = Fleet::new(seed, shape, |config, place| match (fault, &mut config.cell) {
-        (Fault::GatewaysOnly, Some(cell)) => cell.is_gateway = place < GATEWAYS,
-        (Fault::GatewayRestarts, Some(cell)) => cell.is_gateway = place == 0,
-        (Fault::MembersMove, _) => config.kv = true,
-        (Fault::WrongJoins, cell) if place % 2 == 1 => *cell = None,
-        (Fault::FleetDivided(span), _) if span > LAN_PACE_MAX => config.probe_interval = 10 * MINUTE,
-        _ => {}
+    let mut fleet = Fleet::new(seed, shape, |config, place| {
+        match (fault, &mut config.cell) {
+            (Fault::GatewaysOnly, Some(cell)) => cell.is_gateway = place < GATEWAYS,
+            (Fault::GatewayRestarts, Some(cell)) => cell.is_gateway = place == 0,
+            (Fault::MembersMove, _) => config.kv = true,
+            (Fault::WrongJoins, cell) if place % 2 == 1 => *cell = None,
+            (Fault::FleetDivided(span), _) if span > LAN_PACE_MAX => {
+                config.probe_interval = 10 * MINUTE
+            }
+            _ => {}
+        }
     });
-    if matches!(fault, Fault::MembersMove | Fault::CellRenumbered | Fault::ClocksWrong) {
-        fleet.world.hosts().for_each(|host| fleet.world.add_disk(host, false));
+    if matches!(
+        fault,
+        Fault::MembersMove | Fault::CellRenumbered | Fault::ClocksWrong
+    ) {
+        fleet
+            .world
+            .hosts()
+            .for_each(|host| fleet.world.add_disk(host, false));
     }
     if fault == Fault::FoundedTwice {
         fleet.start_cold(Duration::from_secs(1));
     } else {
         fleet.start_for(fault)?;
-        let calm = fleet.rng.span(Duration::from_secs(5), Duration::from_secs(80));
+        let calm = fleet
+            .rng
+            .span(Duration::from_secs(5), Duration::from_secs(80));
         fleet.run_for(calm);
         plant(&mut fleet);
         fleet.befall(fault)?;
@@ -134,7 +146,11 @@ pub fn drill_with_bug(
     fleet.reach_all()?;
     for value in [Some("blue"), Some("red"), None] {
         let writer = fleet.any_member();
-        fleet.edit_shared(writer, "color", value.map_or(Action::Delete, |it| Action::Put(it.into())));
+        fleet.edit_shared(
+            writer,
+            "color",
+            value.map_or(Action::Delete, |it| Action::Put(it.into())),
+        );
         fleet.agree_on("color", value)?;
     }
     Ok(())
@@ -147,7 +163,9 @@ impl Fleet {
             Fault::SeedRebuilt => self.seeds.truncate(1),
             Fault::ClocksWrong => {
                 let error = [CLOCK_ERROR, -CLOCK_ERROR][self.rng.below(2)];
-                self.hosts_of(1).into_iter().for_each(|host| self.world.set_wall_clock(host, error));
+                self.hosts_of(1)
+                    .into_iter()
+                    .for_each(|host| self.world.set_wall_clock(host, error));
             }
             Fault::CellRenumbered => {}
             _ => {
@@ -167,13 +185,22 @@ impl Fleet {
         let cell = self.rng.below(cells);
         let other = (cell + 1 + self.rng.below(cells - 1)) % cells;
         let hosts = self.hosts_of(cell);
-        let listing = self.directory(hosts[0]).get(&cell_name(cell), self.world.now());
-        let contacts = listing.into_iter().flat_map(|it| it.summary.contacts).take(hosts.len() - 1);
-        let contacts: Vec<_> = contacts.filter_map(|it| self.world.addrs.find(it.addr)).collect();
+        let listing = self
+            .directory(hosts[0])
+            .get(&cell_name(cell), self.world.now());
+        let contacts = listing
+            .into_iter()
+            .flat_map(|it| it.summary.contacts)
+            .take(hosts.len() - 1);
+        let contacts: Vec<_> = contacts
+            .filter_map(|it| self.world.addrs.find(it.addr))
+            .collect();
         let some_contacts = &contacts[..self.rng.between(1, contacts.len())];
         match fault {
             Fault::MostEnd(crash) => self.crash_share(0.8, crash),
-            Fault::ContactsEnd => contacts.iter().for_each(|host| self.world.crash(*host, Crash::Machine)),
+            Fault::ContactsEnd => contacts
+                .iter()
+                .for_each(|host| self.world.crash(*host, Crash::Machine)),
             Fault::ContactsHang => {
                 self.world.observer.trouble(cell);
                 for host in some_contacts {
@@ -187,7 +214,10 @@ impl Fleet {
             Fault::CellDivided => {
                 let (half, rest) = hosts.split_at(self.rng.between(1, hosts.len() - 1));
                 self.world.observer.trouble(cell);
-                self.world.fault_for(LinkFault::partition(half.to_vec(), rest.to_vec()), 3 * MINUTE);
+                self.world.fault_for(
+                    LinkFault::partition(half.to_vec(), rest.to_vec()),
+                    3 * MINUTE,
+                );
                 self.run_for(3 * MINUTE);
                 return Ok(());
             }
@@ -202,15 +232,20 @@ impl Fleet {
             Fault::WrongJoins => self.join_wrongly(),
             Fault::SeedOfOtherFleet => self.intrude(contacts[0])?,
             Fault::GatewaysOnly => {
-                self.world.network.firewalled =
-                    self.world.hosts().filter(|it| it.index() % hosts.len() >= GATEWAYS).collect();
+                self.world.network.firewalled = self
+                    .world
+                    .hosts()
+                    .filter(|it| it.index() % hosts.len() >= GATEWAYS)
+                    .collect();
                 self.world.crash(hosts[0], Crash::Machine);
                 return self.reach_all();
             }
             Fault::ContactDefects => self.defect(contacts[0])?,
             Fault::FoundedTwice => {}
             Fault::SeedRebuilt => self.rebuild_seed()?,
-            Fault::CellReplaced => self.replace_cell(cell, self.hosts_of(other)[0], Heritage::Nothing)?,
+            Fault::CellReplaced => {
+                self.replace_cell(cell, self.hosts_of(other)[0], Heritage::Nothing)?
+            }
             Fault::CellRenumbered => {
                 self.replace_cell(cell, self.hosts_of(other)[0], Heritage::NamesAndDisks)?;
             }
@@ -236,13 +271,19 @@ impl Fleet {
     fn reach_all(&mut self) -> Result<(), Violation> {
         let missed = self.reach()?;
         let flaw = |_: &Self| {
-            missed.first().map(|cell| format!("the event missed {cell}, although that cell is reachable"))
+            missed
+                .first()
+                .map(|cell| format!("the event missed {cell}, although that cell is reachable"))
         };
-        self.demand(Promise::DeliversOnce, Duration::ZERO, flaw).map(drop)
+        self.demand(Promise::DeliversOnce, Duration::ZERO, flaw)
+            .map(drop)
     }
 
     fn end_cells(&mut self) -> Result<(), Violation> {
-        let hosts: Vec<_> = (1..self.shape.cells).step_by(4).flat_map(|cell| self.hosts_of(cell)).collect();
+        let hosts: Vec<_> = (1..self.shape.cells)
+            .step_by(4)
+            .flat_map(|cell| self.hosts_of(cell))
+            .collect();
         for host in &hosts {
             self.world.crash(*host, Crash::Machine);
         }
@@ -265,9 +306,13 @@ impl Fleet {
         self.world.network.heal();
         self.demand(Promise::FindsOthers, WHOLE_WITHIN, |fleet| {
             let has_met = |host: &HostId| {
-                fleet.world.hosts[host.index()].shared.iter().any(|it| it.get("there").is_some())
+                fleet.world.hosts[host.index()]
+                    .shared
+                    .iter()
+                    .any(|it| it.get("there").is_some())
             };
-            (!part.iter().any(has_met)).then(|| "the partitions of the fleet have not reconnected".to_owned())
+            (!part.iter().any(has_met))
+                .then(|| "the partitions of the fleet have not reconnected".to_owned())
         })?;
         self.agree_on("there", Some("written"))?;
         self.agree_on("here", Some("written")).map(drop)
@@ -287,15 +332,21 @@ impl Fleet {
     /// At least one side of each join has a cell, because a join between two members without a cell is never rejected.
     fn join_wrongly(&mut self) {
         for _ in 0..self.shape.cells * 2 {
-            let mut pair = [self.any_member(), HostId::numbered(self.rng.below(self.world.hosts.len()))];
+            let mut pair = [
+                self.any_member(),
+                HostId::numbered(self.rng.below(self.world.hosts.len())),
+            ];
             pair.rotate_left(self.rng.below(2));
             let addr = self.world.addr(pair[1]);
-            self.world.command(pair[0], |node, now| node.join(now, &[addr], Replay::Old));
+            self.world
+                .command(pair[0], |node, now| node.join(now, &[addr], Replay::Old));
         }
     }
 
     fn defect(&mut self, host: HostId) -> Result<(), Violation> {
-        self.world.observer.trouble(self.world.observer.cell_of(host));
+        self.world
+            .observer
+            .trouble(self.world.observer.cell_of(host));
         self.world.leave(host);
         self.run_for(MINUTE);
         self.world.hosts[host.index()].config.cell = None;
@@ -321,7 +372,9 @@ impl Fleet {
             let cells = fleet.directory(host).all(fleet.world.now()).count();
             let members = fleet.world.node(host)?.stats().members;
             (cells + members > 2).then(|| {
-                format!("a member of another fleet has discovered {cells} cells and {members} members")
+                format!(
+                    "a member of another fleet has discovered {cells} cells and {members} members"
+                )
             })
         })?;
         self.world.crash(host, Crash::Process);

@@ -31,7 +31,11 @@ fn data_key(cell: usize) -> String {
 
 impl Fleet {
     /// Runs for a while, and fails as soon as `flaw` returns a description.
-    fn forbid(&mut self, promise: Promise, flaw: impl Fn(&Self) -> Option<String>) -> Result<(), Violation> {
+    fn forbid(
+        &mut self,
+        promise: Promise,
+        flaw: impl Fn(&Self) -> Option<String>,
+    ) -> Result<(), Violation> {
         let until = self.world.now() + LOOK_TIME;
         while self.world.now() < until {
             self.demand(promise, Duration::ZERO, &flaw)?;
@@ -43,8 +47,12 @@ impl Fleet {
     /// Writes a different key to the store of each cell.
     pub(super) fn fill_stores(&mut self) {
         for cell in 0..self.shape.cells {
-            let edit =
-                Edit { key: data_key(cell), action: Action::Put("yes".into()), expects: None, lasts: None };
+            let edit = Edit {
+                key: data_key(cell),
+                action: Action::Put("yes".into()),
+                expects: None,
+                lasts: None,
+            };
             self.world.write_store(self.hosts_of(cell)[0], vec![edit]);
         }
     }
@@ -53,7 +61,10 @@ impl Fleet {
     pub(super) fn keep_stores_apart(&mut self, from: usize, to: usize) -> Result<(), Violation> {
         self.forbid(Promise::StaysApart, |fleet| {
             let has_key = |host: &HostId| {
-                fleet.world.store(*host).is_some_and(|store| store.get(&data_key(from)).is_some())
+                fleet
+                    .world
+                    .store(*host)
+                    .is_some_and(|store| store.get(&data_key(from)).is_some())
             };
             let host = fleet.hosts_of(to).into_iter().find(has_key)?;
             Some(format!(
@@ -82,8 +93,14 @@ impl Fleet {
         self.forbid(Promise::FindsOthers, |fleet| {
             hosts.iter().find_map(|host| {
                 let directory = fleet.directory(*host);
-                let is_missing = |cell: &usize| directory.get(&cell_name(*cell), fleet.world.now()).is_none();
-                let cell = (1..fleet.shape.cells).filter(|_| directory.is_loaded()).find(is_missing)?;
+                let is_missing = |cell: &usize| {
+                    directory
+                        .get(&cell_name(*cell), fleet.world.now())
+                        .is_none()
+                };
+                let cell = (1..fleet.shape.cells)
+                    .filter(|_| directory.is_loaded())
+                    .find(is_missing)?;
                 Some(format!(
                     "{}'s directory of cells is missing {}",
                     fleet.world.name(*host),
@@ -110,7 +127,9 @@ impl Fleet {
         }
         for host in &hosts {
             self.start(*host);
-            let pause = self.rng.span(Duration::ZERO, BOOT_SPAN * 2 / hosts.len() as u32);
+            let pause = self
+                .rng
+                .span(Duration::ZERO, BOOT_SPAN * 2 / hosts.len() as u32);
             self.run_for(pause);
         }
         let mut events = Vec::new();
@@ -118,7 +137,9 @@ impl Fleet {
             self.run_for(2 * SECOND);
             events.push(self.broadcast(sender));
         }
-        events.into_iter().try_for_each(|event| self.deliver(event).map(drop))
+        events
+            .into_iter()
+            .try_for_each(|event| self.deliver(event).map(drop))
     }
 
     /// Restarts a cell's only gateway, and repeatedly queries the gateway about another member of its cell.
@@ -133,14 +154,18 @@ impl Fleet {
         while self.world.now() < until {
             let is_denied = self.is_member_of(caller, cell, &member)? == Some(false);
             self.demand(Promise::ContainsTrouble, Duration::ZERO, |_| {
-                is_denied.then(|| format!("{} reports that it has no member {member}", cell_name(cell)))
+                is_denied
+                    .then(|| format!("{} reports that it has no member {member}", cell_name(cell)))
             })?;
         }
         Ok(())
     }
 
     /// Restarts members from their disks, and checks that no cell's summary appears to be older than the fleet itself.
-    pub(super) fn restart_with_wrong_clocks(&mut self, hosts: [HostId; 2]) -> Result<(), Violation> {
+    pub(super) fn restart_with_wrong_clocks(
+        &mut self,
+        hosts: [HostId; 2],
+    ) -> Result<(), Violation> {
         for host in hosts {
             self.world.crash(host, Crash::Process);
             self.start(host);
@@ -149,7 +174,9 @@ impl Fleet {
             hosts.iter().find_map(|host| {
                 let now = fleet.world.now();
                 let directory = fleet.directory(*host);
-                let listing = directory.all(now).find(|listing| listing.age > now.since_start() + SECOND)?;
+                let listing = directory
+                    .all(now)
+                    .find(|listing| listing.age > now.since_start() + SECOND)?;
                 Some(format!(
                     "{} has had no update from {} for {:?}",
                     fleet.world.name(*host),
@@ -170,8 +197,12 @@ impl Fleet {
             self.run_for(pause);
         }
         let listed = |fleet: &Self| {
-            let lists =
-                |host: HostId| fleet.directory(host).get(&cell_name(cell), fleet.world.now()).is_some();
+            let lists = |host: HostId| {
+                fleet
+                    .directory(host)
+                    .get(&cell_name(cell), fleet.world.now())
+                    .is_some()
+            };
             let (host, _) = fleet.living().find(|(host, _)| lists(*host))?;
             Some(format!(
                 "{} still lists {}, whose members have left",
@@ -179,6 +210,7 @@ impl Fleet {
                 cell_name(cell)
             ))
         };
-        self.demand(Promise::FindsOthers, CLOSED_WITHIN, listed).map(drop)
+        self.demand(Promise::FindsOthers, CLOSED_WITHIN, listed)
+            .map(drop)
     }
 }

@@ -103,7 +103,10 @@ impl Lies {
 
     /// Iterates over the kinds in the set.
     pub fn kinds(self) -> impl Iterator<Item = Lie> {
-        LIES.into_iter().zip(self.0).filter(|(_, is_chosen)| *is_chosen).map(|((lie, _), _)| lie)
+        LIES.into_iter()
+            .zip(self.0)
+            .filter(|(_, is_chosen)| *is_chosen)
+            .map(|((lie, _), _)| lie)
     }
 }
 
@@ -165,7 +168,10 @@ impl FaultKind {
     /// Whether `every` is the interval between the fault's steps, rather than the interval at which the whole fault
     /// repeats.
     pub(super) fn has_own_beat(self) -> bool {
-        matches!(self, Self::RollingRestart | Self::Flapping | Self::Byzantine { .. })
+        matches!(
+            self,
+            Self::RollingRestart | Self::Flapping | Self::Byzantine { .. }
+        )
     }
 
     /// Whether the fault affects files, which members have only if snapshots are enabled.
@@ -176,26 +182,65 @@ impl FaultKind {
 
 /// An example of each kind of fault, with a one-line description.
 pub const FAULT_KINDS: &[(&str, &str)] = &[
-    ("crash 10 at 10s", "Processes crash; with 'for TIME', they restart after that time."),
-    ("power-loss node-3 at 10s for 1m", "Machines lose power and stop responding entirely."),
+    (
+        "crash 10 at 10s",
+        "Processes crash; with 'for TIME', they restart after that time.",
+    ),
+    (
+        "power-loss node-3 at 10s for 1m",
+        "Machines lose power and stop responding entirely.",
+    ),
     (
         "remove 2 at 10s",
         "Containers are removed: processes crash, and their addresses disappear 100 ms later.",
     ),
     ("leave 2 at 10s", "Members leave gracefully."),
-    ("rolling-restart all at 10s for 3s every 5s", "One member leaves every 5 s and returns 3 s later."),
-    ("pause 5 at 10s for 8s every 30s", "Processes stop running, while their kernels still respond."),
-    ("freeze 1 at 10s for 3s", "Machines are suspended, so that not even their kernels respond."),
-    ("slow 50ms of 5 at 10s for 1m", "Each message and timer takes this long to handle."),
-    ("block 5 at 10s for 8s", "The members' traffic is held back, while their timers keep running."),
-    ("partition 30% at 10s for 1m", "The members are cut off from the rest of the cluster."),
-    ("flapping 1 at 10s for 1m every 5s", "The members are alternately disconnected and reconnected."),
+    (
+        "rolling-restart all at 10s for 3s every 5s",
+        "One member leaves every 5 s and returns 3 s later.",
+    ),
+    (
+        "pause 5 at 10s for 8s every 30s",
+        "Processes stop running, while their kernels still respond.",
+    ),
+    (
+        "freeze 1 at 10s for 3s",
+        "Machines are suspended, so that not even their kernels respond.",
+    ),
+    (
+        "slow 50ms of 5 at 10s for 1m",
+        "Each message and timer takes this long to handle.",
+    ),
+    (
+        "block 5 at 10s for 8s",
+        "The members' traffic is held back, while their timers keep running.",
+    ),
+    (
+        "partition 30% at 10s for 1m",
+        "The members are cut off from the rest of the cluster.",
+    ),
+    (
+        "flapping 1 at 10s for 1m every 5s",
+        "The members are alternately disconnected and reconnected.",
+    ),
     ("deaf 1% at 10s", "All incoming traffic is dropped."),
     ("mute 1% at 10s", "All outgoing traffic is dropped."),
-    ("loss 80% of 10 at 10s", "This share of incoming and outgoing packets is dropped."),
-    ("delay 200ms of 5 at 10s for 1m", "Incoming and outgoing traffic is delayed."),
-    ("disk-full 5 at 10s for 1m", "Disks have no space for snapshots; requires snapshots=true."),
-    ("disk-failing 5 at 10s for 1m", "Half of all snapshot writes fail; requires snapshots=true."),
+    (
+        "loss 80% of 10 at 10s",
+        "This share of incoming and outgoing packets is dropped.",
+    ),
+    (
+        "delay 200ms of 5 at 10s for 1m",
+        "Incoming and outgoing traffic is delayed.",
+    ),
+    (
+        "disk-full 5 at 10s for 1m",
+        "Disks have no space for snapshots; requires snapshots=true.",
+    ),
+    (
+        "disk-failing 5 at 10s for 1m",
+        "Half of all snapshot writes fail; requires snapshots=true.",
+    ),
     ("join 20 at 10s", "New members join."),
     (
         "byzantine forged of 1 at 10s for 1m",
@@ -225,7 +270,9 @@ impl Fault {
 
     fn read(text: &str) -> Result<Self, SetupError> {
         let mut words = text.split_whitespace();
-        let word = words.next().ok_or_else(|| SetupError("the fault is empty".to_owned()))?;
+        let word = words
+            .next()
+            .ok_or_else(|| SetupError("the fault is empty".to_owned()))?;
         let kind = match word {
             "crash" => FaultKind::Crash,
             "power-loss" => FaultKind::PowerLoss,
@@ -243,21 +290,34 @@ impl Fault {
             "disk-full" => FaultKind::DiskFull,
             "disk-failing" => FaultKind::DiskFailing,
             "loss" | "delay" | "slow" | "byzantine" => {
-                let what = if word == "byzantine" { "a behavior" } else { "an amount" };
-                let amount = words.next().ok_or_else(|| SetupError(format!("'{word}' needs {what}")))?;
+                let what = if word == "byzantine" {
+                    "a behavior"
+                } else {
+                    "an amount"
+                };
+                let amount = words
+                    .next()
+                    .ok_or_else(|| SetupError(format!("'{word}' needs {what}")))?;
                 if words.next() != Some("of") {
-                    return Err(SetupError(format!("expected 'of' and a target after '{word} {amount}'")));
+                    return Err(SetupError(format!(
+                        "expected 'of' and a target after '{word} {amount}'"
+                    )));
                 }
                 match word {
                     "loss" => FaultKind::Loss(share(amount)?),
                     "slow" => FaultKind::Slow(time_over_zero(amount)?),
-                    "byzantine" => FaultKind::Byzantine { lies: Lies::parse(amount)?, has_key: true },
+                    "byzantine" => FaultKind::Byzantine {
+                        lies: Lies::parse(amount)?,
+                        has_key: true,
+                    },
                     _ => FaultKind::Delay(time_over_zero(amount)?),
                 }
             }
             other => return Err(SetupError(format!("unknown fault '{other}'"))),
         };
-        let whom = words.next().ok_or_else(|| SetupError(format!("'{word}' needs a target")))?;
+        let whom = words
+            .next()
+            .ok_or_else(|| SetupError(format!("'{word}' needs a target")))?;
         let mut fault = Self {
             kind,
             target: Target::parse(whom)?,
@@ -269,7 +329,9 @@ impl Fault {
             let Some(span) = words.next() else {
                 return Err(SetupError(format!("'{when}' needs a time after it")));
             };
-            if let ("without", "key", FaultKind::Byzantine { has_key, .. }) = (when, span, &mut fault.kind) {
+            if let ("without", "key", FaultKind::Byzantine { has_key, .. }) =
+                (when, span, &mut fault.kind)
+            {
                 *has_key = false;
                 continue;
             }
@@ -277,7 +339,11 @@ impl Fault {
                 "at" => fault.at = time(span)?,
                 "for" => fault.lasting = Some(time_over_zero(span)?),
                 "every" => fault.every = Some(time_over_zero(span)?),
-                other => return Err(SetupError(format!("expected at, for or every, found '{other}'"))),
+                other => {
+                    return Err(SetupError(format!(
+                        "expected at, for or every, found '{other}'"
+                    )));
+                }
             }
         }
         fault.check()?;
@@ -287,29 +353,50 @@ impl Fault {
     fn check(&self) -> Result<(), SetupError> {
         let word = self.kind.word();
         let needs_beat = matches!(self.kind, FaultKind::RollingRestart | FaultKind::Flapping);
-        let needs_span =
-            needs_beat || matches!(self.kind, FaultKind::Pause | FaultKind::Freeze | FaultKind::Block);
+        let needs_span = needs_beat
+            || matches!(
+                self.kind,
+                FaultKind::Pause | FaultKind::Freeze | FaultKind::Block
+            );
         if needs_span && self.lasting.is_none() {
             return Err(SetupError(format!("'{word}' needs 'for TIME'")));
         }
         if needs_beat && self.every.is_none() {
             return Err(SetupError(format!("'{word}' needs 'every TIME'")));
         }
-        if self.every.is_some_and(|every| every < Duration::from_millis(10)) {
-            return Err(SetupError("the minimum interval for 'every' is 10 ms".to_owned()));
+        if self
+            .every
+            .is_some_and(|every| every < Duration::from_millis(10))
+        {
+            return Err(SetupError(
+                "the minimum interval for 'every' is 10 ms".to_owned(),
+            ));
         }
         if self.kind.brings_hosts() && !matches!(self.target, Target::Count(_)) {
-            let whose = if self.kind == FaultKind::Join { "members" } else { "peers" };
-            return Err(SetupError(format!("'{word}' needs the number of new {whose}")));
+            let whose = if self.kind == FaultKind::Join {
+                "members"
+            } else {
+                "peers"
+            };
+            return Err(SetupError(format!(
+                "'{word}' needs the number of new {whose}"
+            )));
         }
-        if let (FaultKind::Byzantine { .. }, Target::Count(LIARS_MAX..)) = (self.kind, &self.target) {
-            return Err(SetupError(format!("there must be fewer than {LIARS_MAX} byzantine peers")));
+        if let (FaultKind::Byzantine { .. }, Target::Count(LIARS_MAX..)) = (self.kind, &self.target)
+        {
+            return Err(SetupError(format!(
+                "there must be fewer than {LIARS_MAX} byzantine peers"
+            )));
         }
         if self.kind == FaultKind::Join && self.lasting.is_some() {
-            return Err(SetupError("'join' takes no duration; use 'leave' to remove members".to_owned()));
+            return Err(SetupError(
+                "'join' takes no duration; use 'leave' to remove members".to_owned(),
+            ));
         }
         if self.kind == FaultKind::Partition && self.target == Target::All {
-            return Err(SetupError("'partition all' leaves no members on the other side".to_owned()));
+            return Err(SetupError(
+                "'partition all' leaves no members on the other side".to_owned(),
+            ));
         }
         Ok(())
     }
@@ -372,9 +459,18 @@ impl Target {
             };
         }
         if let Some(number) = text.strip_prefix("node-") {
-            return number.parse().ok().filter(|number| *number > 0).map(Self::Node).ok_or_else(wrong);
+            return number
+                .parse()
+                .ok()
+                .filter(|number| *number > 0)
+                .map(Self::Node)
+                .ok_or_else(wrong);
         }
-        text.parse().ok().filter(|count| *count > 0).map(Self::Count).ok_or_else(wrong)
+        text.parse()
+            .ok()
+            .filter(|count| *count > 0)
+            .map(Self::Count)
+            .ok_or_else(wrong)
     }
 
     /// The number of members, in a cluster of `nodes`.
@@ -415,7 +511,10 @@ mod tests {
             let fault = Fault::parse(example).unwrap_or_else(|why| panic!("{why}"));
             assert_eq!(fault.to_string(), *example);
         }
-        assert_eq!(Fault::parse("crash 3").map(|fault| fault.to_string()), Ok("crash 3 at 10s".to_owned()));
+        assert_eq!(
+            Fault::parse("crash 3").map(|fault| fault.to_string()),
+            Ok("crash 3 at 10s".to_owned())
+        );
     }
 
     #[test]
@@ -428,8 +527,12 @@ mod tests {
             ("33.3%", 10, 4),
             ("0.1%", 10, 1),
         ] {
-            let fault = Fault::parse(&format!("crash {text} at 10s")).unwrap_or_else(|why| panic!("{why}"));
-            assert_eq!((fault.target.count(nodes), fault.title()), (count, format!("crash {text}")));
+            let fault =
+                Fault::parse(&format!("crash {text} at 10s")).unwrap_or_else(|why| panic!("{why}"));
+            assert_eq!(
+                (fault.target.count(nodes), fault.title()),
+                (count, format!("crash {text}"))
+            );
         }
         let loss = Fault::parse("loss 7% of 14% at 10s").unwrap_or_else(|why| panic!("{why}"));
         assert_eq!(loss.to_string(), "loss 7% of 14% at 10s");
@@ -462,8 +565,14 @@ mod tests {
             ("byzantine white of 2", "unknown byzantine behavior 'white'"),
             ("byzantine forged of 10%", "number of new peers"),
             ("byzantine forged of 1000", "fewer than"),
-            ("byzantine forged of 1 without at 5s", "expected at, for or every, found 'without'"),
-            ("crash 1 without key", "expected at, for or every, found 'without'"),
+            (
+                "byzantine forged of 1 without at 5s",
+                "expected at, for or every, found 'without'",
+            ),
+            (
+                "crash 1 without key",
+                "expected at, for or every, found 'without'",
+            ),
             ("partition all", "no members on the other side"),
         ] {
             let why = Fault::parse(text).expect_err(text);

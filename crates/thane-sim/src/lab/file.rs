@@ -23,7 +23,11 @@ impl Setup {
     ///
     /// # Errors
     /// Returns the first setting that is invalid on its own, with its line number.
-    pub fn with_toml_beside(self, text: &str, path: &dyn Fn(&str) -> String) -> Result<Self, SetupError> {
+    pub fn with_toml_beside(
+        self,
+        text: &str,
+        path: &dyn Fn(&str) -> String,
+    ) -> Result<Self, SetupError> {
         let line = |start: usize| text[..start].matches('\n').count() + 1;
         let table = DeTable::parse(text).map_err(|error| {
             let line = error.span().map_or(1, |span| line(span.start));
@@ -34,22 +38,35 @@ impl Setup {
         entries.sort_by_key(|entry| (entry.key != "scenario", entry.at));
         let mut setup = self;
         let mut lines: BTreeMap<String, usize> = BTreeMap::new();
-        for Entry { group, key, value, at } in entries {
+        for Entry {
+            group,
+            key,
+            value,
+            at,
+        } in entries
+        {
             let at_line = |wrong: SetupError| SetupError(format!("line {}: {wrong}", line(at)));
             let name = match group.as_deref() {
                 None => key.clone(),
                 Some("other") => format!("{OTHER}{key}"),
-                Some(group) => keys::in_group(group, &key).map(|()| key.clone()).map_err(at_line)?,
+                Some(group) => keys::in_group(group, &key)
+                    .map(|()| key.clone())
+                    .map_err(at_line)?,
             };
             let values = value.map_err(at_line)?;
             if !FAULTS.contains(&&*name)
                 && let Some(before) = lines.insert(name.clone(), line(at))
             {
-                return Err(at_line(SetupError(format!("{key} is already set in line {before}"))));
+                return Err(at_line(SetupError(format!(
+                    "{key} is already set in line {before}"
+                ))));
             }
             for value in values {
-                let is_path = name == FILE_KEY && crate::network::Matrix::built_in(&value).is_none();
-                setup = setup.with(&name, &if is_path { path(&value) } else { value }).map_err(at_line)?;
+                let is_path =
+                    name == FILE_KEY && crate::network::Matrix::built_in(&value).is_none();
+                setup = setup
+                    .with(&name, &if is_path { path(&value) } else { value })
+                    .map_err(at_line)?;
             }
         }
         Ok(setup)
@@ -75,18 +92,36 @@ fn collect(table: &DeTable<'_>, group: Option<&str>, entries: &mut Vec<Entry>) {
             }
             DeValue::Array(items) if FAULTS.contains(&&**key.get_ref()) => {
                 let texts = items.iter().map(|item| scalar(item.get_ref()));
-                let texts =
-                    texts.collect::<Option<Vec<_>>>().ok_or_else(|| invalid("takes a list of strings"));
+                let texts = texts
+                    .collect::<Option<Vec<_>>>()
+                    .ok_or_else(|| invalid("takes a list of strings"));
                 // An empty list means that there are no faults.
-                texts.map(|texts| if texts.is_empty() { vec!["none".to_owned()] } else { texts })
+                texts.map(|texts| {
+                    if texts.is_empty() {
+                        vec!["none".to_owned()]
+                    } else {
+                        texts
+                    }
+                })
             }
-            DeValue::Array(_) => {
-                Err(invalid("takes one value, not a list; use 'thane sim compare' to try several"))
-            }
-            other => scalar(other).map(|text| vec![text]).ok_or_else(|| invalid("has an unsupported type")),
+            DeValue::Array(_) => Err(invalid(
+                "takes one value, not a list; use 'thane sim compare' to try several",
+            )),
+            other => scalar(other)
+                .map(|text| vec![text])
+                .ok_or_else(|| invalid("has an unsupported type")),
         };
-        let (group, key, at) = (group.map(str::to_owned), key.get_ref().to_string(), key.span().start);
-        entries.push(Entry { group, key, value, at });
+        let (group, key, at) = (
+            group.map(str::to_owned),
+            key.get_ref().to_string(),
+            key.span().start,
+        );
+        entries.push(Entry {
+            group,
+            key,
+            value,
+            at,
+        });
     }
 }
 
@@ -100,7 +135,11 @@ fn scalar(value: &DeValue<'_>) -> Option<String> {
             if number.radix() == 10 {
                 Some(digits)
             } else {
-                Some(u64::from_str_radix(&digits, number.radix()).ok()?.to_string())
+                Some(
+                    u64::from_str_radix(&digits, number.radix())
+                        .ok()?
+                        .to_string(),
+                )
             }
         }
         DeValue::Float(number) => Some(number.as_str().replace('_', "")),

@@ -18,7 +18,12 @@ pub const GALLERY: &[Named] = &[
         about: "All processes start in the same second and join through one seed: how long until every member \
              knows all the others?",
         // Avoid spending time on repeatedly compressing the member list of a large cluster.
-        sets: &[("start", "together"), ("end", "agreed"), ("duration", "10m"), ("compression", "false")],
+        sets: &[
+            ("start", "together"),
+            ("end", "agreed"),
+            ("duration", "10m"),
+            ("compression", "false"),
+        ],
     },
     Named {
         name: "byzantine",
@@ -27,7 +32,10 @@ pub const GALLERY: &[Named] = &[
             ("nodes", "30"),
             ("encrypted", "true"),
             ("rules", "true"),
-            ("fault", "byzantine malformed+replayed+forged of 1 at 10s for 1m"),
+            (
+                "fault",
+                "byzantine malformed+replayed+forged of 1 at 10s for 1m",
+            ),
             ("duration", "3m"),
         ],
     },
@@ -54,7 +62,10 @@ pub const GALLERY: &[Named] = &[
     Named {
         name: "flapping",
         about: "One member's link goes up and down: is it declared failed, and how often?",
-        sets: &[("fault", "flapping 1 at 10s for 2m every 10s"), ("duration", "3m")],
+        sets: &[
+            ("fault", "flapping 1 at 10s for 2m every 10s"),
+            ("duration", "3m"),
+        ],
     },
     Named {
         name: "gossip",
@@ -75,17 +86,27 @@ pub const GALLERY: &[Named] = &[
     Named {
         name: "mixed",
         about: "Half of the members follow Serf's rules, and five processes crash: does every member detect it in time?",
-        sets: &[("other_share", "50%"), ("other.detector", "serf"), ("fault", "crash 5 at 10s")],
+        sets: &[
+            ("other_share", "50%"),
+            ("other.detector", "serf"),
+            ("fault", "crash 5 at 10s"),
+        ],
     },
     Named {
         name: "partition",
         about: "A third of the members are cut off for a minute: how long until the cluster heals?",
-        sets: &[("fault", "partition 33% at 10s for 60s"), ("duration", "4m")],
+        sets: &[
+            ("fault", "partition 33% at 10s for 60s"),
+            ("duration", "4m"),
+        ],
     },
     Named {
         name: "paused",
         about: "Every 10 s, five members freeze for 5 s, as on overloaded machines: which members are falsely declared failed?",
-        sets: &[("fault", "pause 5 at 10s for 5s every 10s"), ("duration", "3m")],
+        sets: &[
+            ("fault", "pause 5 at 10s for 5s every 10s"),
+            ("duration", "3m"),
+        ],
     },
     Named {
         name: "power-loss",
@@ -108,7 +129,10 @@ pub const GALLERY: &[Named] = &[
     Named {
         name: "rolling-restart",
         about: "Members leave one at a time and return after 3 s, as in an upgrade: what do the others see?",
-        sets: &[("nodes", "30"), ("fault", "rolling-restart all at 10s for 3s every 5s")],
+        sets: &[
+            ("nodes", "30"),
+            ("fault", "rolling-restart all at 10s for 3s every 5s"),
+        ],
     },
     Named {
         name: "wan",
@@ -140,7 +164,8 @@ mod tests {
     fn every_scenario_is_valid_and_matches_its_settings() {
         assert!(GALLERY.is_sorted_by_key(|named| named.name));
         for named in GALLERY {
-            let setup = Setup::named(named.name).unwrap_or_else(|wrong| panic!("{}: {wrong}", named.name));
+            let setup =
+                Setup::named(named.name).unwrap_or_else(|wrong| panic!("{}: {wrong}", named.name));
             assert_eq!(setup.arguments(), format!("-scenario {}", named.name));
             assert_eq!(setup.complete(), Ok(()), "{}", named.name);
             // A file with the same keys must produce the same setup.
@@ -151,14 +176,24 @@ mod tests {
             for (key, value) in named.sets.iter().filter(|(key, _)| *key != "fault") {
                 writeln!(file, "\"{key}\" = \"{value}\"").unwrap_or_default();
             }
-            let of_file = Setup::default().with_toml(&file).unwrap_or_else(|wrong| panic!("{file}: {wrong}"));
+            let of_file = Setup::default()
+                .with_toml(&file)
+                .unwrap_or_else(|wrong| panic!("{file}: {wrong}"));
             assert_eq!(of_file.complete(), Ok(()), "{file}");
             let runs = |setup: &Setup| {
                 let network = (&setup.quality, &setup.topology);
                 let times = (setup.start, setup.duration, setup.end, setup.watch);
                 format!(
                     "{:?}",
-                    (setup.nodes, &setup.config, &setup.other, network, &setup.faults, setup.load, times)
+                    (
+                        setup.nodes,
+                        &setup.config,
+                        &setup.other,
+                        network,
+                        &setup.faults,
+                        setup.load,
+                        times
+                    )
                 )
             };
             assert_eq!(runs(&of_file), runs(&setup), "{}", named.name);

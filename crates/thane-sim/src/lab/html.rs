@@ -49,12 +49,23 @@ pub fn page(study: &Study, command: &str) -> String {
 pub fn comparison_page(both: &Comparison, command: &str) -> String {
     let studies = [("A", &both.a), ("B", &both.b)];
     let mut body = String::new();
-    heading(&mut body, "Comparison of two configurations", &studies, command);
+    heading(
+        &mut body,
+        "Comparison of two configurations",
+        &studies,
+        command,
+    );
     write_summaries(&mut body, &studies);
     compared(&mut body, both);
     let first = |study: &Study| study.reports.first().and_then(lanes);
-    let lanes = studies.iter().filter_map(|(name, study)| Some(first(study)?.titled(name))).collect();
-    let drawings = Drawings { charts: charts(&studies), lanes };
+    let lanes = studies
+        .iter()
+        .filter_map(|(name, study)| Some(first(study)?.titled(name)))
+        .collect();
+    let drawings = Drawings {
+        charts: charts(&studies),
+        lanes,
+    };
     places(&mut body, &drawings);
     tables(&mut body, &studies);
     whole("Comparison of two configurations", &body, &drawings)
@@ -78,15 +89,23 @@ fn whole(title: &str, body: &str, drawings: &Drawings) -> String {
 
 /// Escapes text for HTML.
 fn plain(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('"', "&quot;")
 }
 
 fn heading(page: &mut String, title: &str, studies: &[(&str, &Study)], command: &str) {
-    _ = writeln!(page, "<header>\n<p class=\"brand\">thane sim</p>\n<h1>{title}</h1>");
+    _ = writeln!(
+        page,
+        "<header>\n<p class=\"brand\">thane sim</p>\n<h1>{title}</h1>"
+    );
     for (name, study) in studies {
         let badge = badge(name);
         let setup = plain(&study.setup.title());
-        let Some(first) = study.reports.first() else { continue };
+        let Some(first) = study.reports.first() else {
+            continue;
+        };
         let time = seconds(first.seconds);
         let seeds = match study.reports.len() {
             1 => format!("seed {}", first.seed),
@@ -106,7 +125,11 @@ fn heading(page: &mut String, title: &str, studies: &[(&str, &Study)], command: 
 }
 
 fn badge(name: &str) -> String {
-    if name.is_empty() { String::new() } else { format!("<b class=\"badge {name}\">{name}</b> ") }
+    if name.is_empty() {
+        String::new()
+    } else {
+        format!("<b class=\"badge {name}\">{name}</b> ")
+    }
 }
 
 fn write_summaries(page: &mut String, studies: &[(&str, &Study)]) {
@@ -134,12 +157,18 @@ fn tiles(page: &mut String, study: &Study) {
         "packet_bytes",
     ];
     _ = writeln!(page, "<div class=\"tiles\">");
-    for measure in FIRST.iter().filter_map(|key| MEASURES.iter().find(|measure| measure.key == *key)) {
+    for measure in FIRST
+        .iter()
+        .filter_map(|key| MEASURES.iter().find(|measure| measure.key == *key))
+    {
         if let Some(summary) = study.summary(measure) {
             let value = measure.unit.show(summary.median);
             let title = plain(measure.title);
             let group = plain(measure.group);
-            _ = writeln!(page, "<div class=\"tile\"><b>{value}</b><span>{title}</span><i>{group}</i></div>");
+            _ = writeln!(
+                page,
+                "<div class=\"tile\"><b>{value}</b><span>{title}</span><i>{group}</i></div>"
+            );
         }
     }
     _ = writeln!(page, "</div>");
@@ -180,7 +209,10 @@ fn entries(lanes: &Lanes) -> String {
         let by = plain(&entry.seen_by);
         let word = entry.kind.word();
         let why = plain(&entry.why);
-        _ = writeln!(rows, "<tr><td class=\"n\">{at}</td><td>{by}</td><td>{word}</td><td>{why}</td></tr>");
+        _ = writeln!(
+            rows,
+            "<tr><td class=\"n\">{at}</td><td>{by}</td><td>{word}</td><td>{why}</td></tr>"
+        );
     }
     format!(
         "<details><summary>Show as a table</summary>\n<div class=\"wide\"><table>\n<tr><th \
@@ -190,16 +222,25 @@ fn entries(lanes: &Lanes) -> String {
 
 fn measures(page: &mut String, study: &Study) {
     let several = study.reports.len() > 1;
-    _ = writeln!(page, "<section>\n<h2>All measures</h2>\n<div class=\"wide\"><table>");
+    _ = writeln!(
+        page,
+        "<section>\n<h2>All measures</h2>\n<div class=\"wide\"><table>"
+    );
     let columns = if several {
         "<th class=\"n\">median</th><th class=\"n\">least</th><th class=\"n\">most</th>"
     } else {
         "<th class=\"n\">value</th>"
     };
     grouped(page, columns, |measure| {
-        let Summary { median, min, max, .. } = study.summary(measure)?;
+        let Summary {
+            median, min, max, ..
+        } = study.summary(measure)?;
         let cell = |value| format!("<td class=\"n\">{}</td>", measure.unit.show(value));
-        Some(if several { format!("{}{}{}", cell(median), cell(min), cell(max)) } else { cell(median) })
+        Some(if several {
+            format!("{}{}{}", cell(median), cell(min), cell(max))
+        } else {
+            cell(median)
+        })
     });
     _ = writeln!(page, "</table></div>\n</section>");
 }
@@ -217,7 +258,10 @@ fn compared(page: &mut String, both: &Comparison) {
             return None;
         }
         let show = |summary: Option<Summary>| {
-            summary.map_or_else(|| "–".to_owned(), |summary| measure.unit.show(summary.median))
+            summary.map_or_else(
+                || "–".to_owned(),
+                |summary| measure.unit.show(summary.median),
+            )
         };
         let verdict = verdict(measure, both);
         let class = match () {
@@ -238,7 +282,9 @@ fn compared(page: &mut String, both: &Comparison) {
 fn grouped(page: &mut String, columns: &str, cells: impl Fn(&Measure) -> Option<String>) {
     let mut group = "";
     for measure in MEASURES {
-        let Some(cells) = cells(measure) else { continue };
+        let Some(cells) = cells(measure) else {
+            continue;
+        };
         if measure.group != group {
             group = measure.group;
             _ = writeln!(page, "<tr><th>{}</th>{columns}</tr>", plain(group));
@@ -250,8 +296,14 @@ fn grouped(page: &mut String, columns: &str, cells: impl Fn(&Measure) -> Option<
 /// Renders the tables of crashes, and of changes with their convergence times.
 fn tables(page: &mut String, studies: &[(&str, &Study)]) {
     for (name, study) in studies {
-        let Some(report) = study.reports.first() else { continue };
-        let of = if study.reports.len() > 1 { format!(" (seed {})", report.seed) } else { String::new() };
+        let Some(report) = study.reports.first() else {
+            continue;
+        };
+        let of = if study.reports.len() > 1 {
+            format!(" (seed {})", report.seed)
+        } else {
+            String::new()
+        };
         let time = |value: Option<f64>| value.map_or_else(|| "never".to_owned(), seconds);
         if !report.crashes.is_empty() {
             _ = writeln!(

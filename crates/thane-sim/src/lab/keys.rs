@@ -61,7 +61,13 @@ const fn key(
     help: &'static str,
     set: fn(&mut Setup, &str) -> Result<(), SetupError>,
 ) -> Key {
-    Key { name, group, help, has_flag: false, set: Set::Setup(set) }
+    Key {
+        name,
+        group,
+        help,
+        has_flag: false,
+        set: Set::Setup(set),
+    }
 }
 
 const fn flag(
@@ -70,7 +76,10 @@ const fn flag(
     help: &'static str,
     set: fn(&mut Setup, &str) -> Result<(), SetupError>,
 ) -> Key {
-    Key { has_flag: true, ..key(group, name, help, set) }
+    Key {
+        has_flag: true,
+        ..key(group, name, help, set)
+    }
 }
 
 /// Sets one field, with a parser from [`super::values`].
@@ -97,18 +106,28 @@ macro_rules! setting {
 /// so [`Setup::complete`] validates the final result.
 pub const KEYS: &[Key] = &[
     // This must come first, because it resets all member settings.
-    flag("cluster", "profile", "Serf's profile: lan, wan or local.", |setup, text| {
-        let name = setup.config.name.clone();
-        let addr = setup.config.advertise;
-        setup.config = match text {
-            "lan" => Config::lan(name, addr),
-            "wan" => Config::wan(name, addr),
-            "local" => Config::local(name, addr),
-            other => return Err(unknown("profile", other, "lan, wan and local")),
-        };
-        Ok(())
-    }),
-    flag("cluster", "nodes", "Number of members.", set!(nodes, |text| whole(text, 1, NODES_MAX))),
+    flag(
+        "cluster",
+        "profile",
+        "Serf's profile: lan, wan or local.",
+        |setup, text| {
+            let name = setup.config.name.clone();
+            let addr = setup.config.advertise;
+            setup.config = match text {
+                "lan" => Config::lan(name, addr),
+                "wan" => Config::wan(name, addr),
+                "local" => Config::local(name, addr),
+                other => return Err(unknown("profile", other, "lan, wan and local")),
+            };
+            Ok(())
+        },
+    ),
+    flag(
+        "cluster",
+        "nodes",
+        "Number of members.",
+        set!(nodes, |text| whole(text, 1, NODES_MAX)),
+    ),
     key(
         "cluster",
         "start",
@@ -129,20 +148,30 @@ pub const KEYS: &[Key] = &[
         "With start=formed: the age of the cluster at time zero. Members gradually learn which peers are nearby.",
         set!(age, time),
     ),
-    key("cluster", "start_every", "With start=one-by-one: the interval between starts.", |setup, text| {
-        let every = time_over_zero(text)?;
-        if matches!(setup.start, Start::OneByOne(_)) {
-            setup.start = Start::OneByOne(every);
-        }
-        Ok(())
-    }),
+    key(
+        "cluster",
+        "start_every",
+        "With start=one-by-one: the interval between starts.",
+        |setup, text| {
+            let every = time_over_zero(text)?;
+            if matches!(setup.start, Start::OneByOne(_)) {
+                setup.start = Start::OneByOne(every);
+            }
+            Ok(())
+        },
+    ),
     key(
         "cluster",
         "other_share",
         "Share of members that use different settings, given as other.KEY.",
         |_, text| share(text).map(|_checked| ()),
     ),
-    flag("cluster", "duration", "Length of the run, in virtual time.", set!(duration, time_over_zero)),
+    flag(
+        "cluster",
+        "duration",
+        "Length of the run, in virtual time.",
+        set!(duration, time_over_zero),
+    ),
     key(
         "cluster",
         "end",
@@ -162,11 +191,19 @@ pub const KEYS: &[Key] = &[
         "true: members keep a snapshot, and rejoin the members listed in it after a restart.",
         set!(snapshots, switch),
     ),
-    key("cluster", "encrypted", "true: members encrypt their traffic with a gossip key.", |setup, text| {
-        let key = switch(text)?.then(|| thane_core::Key::new(&[7; 32])).transpose();
-        setup.config.keyring = Keyring::new(key.map_err(|wrong| SetupError(wrong.to_string()))?);
-        Ok(())
-    }),
+    key(
+        "cluster",
+        "encrypted",
+        "true: members encrypt their traffic with a gossip key.",
+        |setup, text| {
+            let key = switch(text)?
+                .then(|| thane_core::Key::new(&[7; 32]))
+                .transpose();
+            setup.config.keyring =
+                Keyring::new(key.map_err(|wrong| SetupError(wrong.to_string()))?);
+            Ok(())
+        },
+    ),
     key(
         "cluster",
         "rules",
@@ -180,7 +217,9 @@ pub const KEYS: &[Key] = &[
         |setup, text| {
             setup.clock_drift = share(text)?;
             if setup.clock_drift > DRIFT_MAX {
-                return Err(SetupError(format!("clock drift {text:?} is too large; the maximum is 50%")));
+                return Err(SetupError(format!(
+                    "clock drift {text:?} is too large; the maximum is 50%"
+                )));
             }
             Ok(())
         },
@@ -201,17 +240,30 @@ pub const KEYS: &[Key] = &[
         "One-way packet latency: 20ms, 10ms..30ms, normal 20ms 5ms, lognormal 20ms 0.5, pareto 10ms 2.",
         set!(quality.latency, latency),
     ),
-    flag("network", "jitter", "Maximum random delay added to a fixed latency.", |setup, text| {
-        let jitter = time(text)?;
-        if let Latency::Constant(from) | Latency::Uniform { from, .. } = setup.quality.latency {
-            setup.quality.latency = Latency::Uniform { from, to: from + jitter };
-        }
-        Ok(())
-    }),
-    flag("network", "loss", "Share of packets that are lost: 0.05 or 5%.", |setup, text| {
-        setup.quality.loss = Loss::Uniform(share(text)?);
-        Ok(())
-    }),
+    flag(
+        "network",
+        "jitter",
+        "Maximum random delay added to a fixed latency.",
+        |setup, text| {
+            let jitter = time(text)?;
+            if let Latency::Constant(from) | Latency::Uniform { from, .. } = setup.quality.latency {
+                setup.quality.latency = Latency::Uniform {
+                    from,
+                    to: from + jitter,
+                };
+            }
+            Ok(())
+        },
+    ),
+    flag(
+        "network",
+        "loss",
+        "Share of packets that are lost: 0.05 or 5%.",
+        |setup, text| {
+            setup.quality.loss = Loss::Uniform(share(text)?);
+            Ok(())
+        },
+    ),
     key(
         "network",
         "loss_bursts",
@@ -225,18 +277,33 @@ pub const KEYS: &[Key] = &[
             let between = setup.quality.loss.mean();
             let lasting = time_over_zero(lasting)?;
             let every = time_over_zero(every)?;
-            setup.quality.loss = Loss::Bursts(Bursts { every, lasting, within: 1.0, between });
+            setup.quality.loss = Loss::Bursts(Bursts {
+                every,
+                lasting,
+                within: 1.0,
+                between,
+            });
             Ok(())
         },
     ),
-    key("network", "duplication", "Share of packets that arrive twice.", set!(quality.duplication, share)),
-    key("network", "reordering", "Share of packets that are held back.", |setup, text| {
-        setup.quality.reordering = share(text)?;
-        if setup.quality.reordering_delay.is_zero() {
-            setup.quality.reordering_delay = Duration::from_millis(50);
-        }
-        Ok(())
-    }),
+    key(
+        "network",
+        "duplication",
+        "Share of packets that arrive twice.",
+        set!(quality.duplication, share),
+    ),
+    key(
+        "network",
+        "reordering",
+        "Share of packets that are held back.",
+        |setup, text| {
+            setup.quality.reordering = share(text)?;
+            if setup.quality.reordering_delay.is_zero() {
+                setup.quality.reordering_delay = Duration::from_millis(50);
+            }
+            Ok(())
+        },
+    ),
     key(
         "network",
         "reordering_delay",
@@ -249,10 +316,15 @@ pub const KEYS: &[Key] = &[
         "Share of TCP writes that break the connection.",
         set!(quality.stream_breaks, share),
     ),
-    key("network", "mtu", "Maximum IP packet size in bytes; larger packets are lost.", |setup, text| {
-        setup.quality.mtu = Some(whole(text, 576, 65_535)?);
-        Ok(())
-    }),
+    key(
+        "network",
+        "mtu",
+        "Maximum IP packet size in bytes; larger packets are lost.",
+        |setup, text| {
+            setup.quality.mtu = Some(whole(text, 576, 65_535)?);
+            Ok(())
+        },
+    ),
     key(
         "network",
         "bandwidth",
@@ -261,18 +333,33 @@ pub const KEYS: &[Key] = &[
             let bytes_per_second = bytes_per_second(text)?;
             // Queue 100 ms of traffic, like a home router, but at least a few packets.
             let queue_bytes = (bytes_per_second / 10).max(16 * 1500);
-            setup.quality.bandwidth = Some(Bandwidth { bytes_per_second, queue_bytes });
+            setup.quality.bandwidth = Some(Bandwidth {
+                bytes_per_second,
+                queue_bytes,
+            });
             Ok(())
         },
     ),
-    key("network", "zones", "Number of zones, over which the members are spread evenly.", |setup, text| {
-        let count = whole(text, 2, 1000_usize)?;
-        let zone = |number: usize| Zone { name: format!("zone-{number}"), hosts: 1 };
-        let zones = (1..=count).map(zone).collect();
-        let apart = Latency::Constant(Duration::from_millis(20));
-        setup.topology = Topology::Zones(Zones { zones, links: Vec::new(), latency: apart });
-        Ok(())
-    }),
+    key(
+        "network",
+        "zones",
+        "Number of zones, over which the members are spread evenly.",
+        |setup, text| {
+            let count = whole(text, 2, 1000_usize)?;
+            let zone = |number: usize| Zone {
+                name: format!("zone-{number}"),
+                hosts: 1,
+            };
+            let zones = (1..=count).map(zone).collect();
+            let apart = Latency::Constant(Duration::from_millis(20));
+            setup.topology = Topology::Zones(Zones {
+                zones,
+                links: Vec::new(),
+                latency: apart,
+            });
+            Ok(())
+        },
+    ),
     key(
         "network",
         "zone_latency",
@@ -296,8 +383,8 @@ pub const KEYS: &[Key] = &[
             } else {
                 let csv = (setup.read)(text)
                     .map_err(|why| SetupError(format!("the file {text} cannot be read: {why}")))?;
-                let matrix =
-                    Matrix::from_csv(&csv).map_err(|wrong| SetupError(format!("{text}: {wrong}")))?;
+                let matrix = Matrix::from_csv(&csv)
+                    .map_err(|wrong| SetupError(format!("{text}: {wrong}")))?;
                 setup.matrices.insert(text.to_owned(), matrix.clone());
                 matrix
             };
@@ -317,18 +404,28 @@ pub const KEYS: &[Key] = &[
             Ok(())
         },
     ),
-    key("load", "events", "User events per second, across the cluster.", set!(load.events, rate)),
+    key(
+        "load",
+        "events",
+        "User events per second, across the cluster.",
+        set!(load.events, rate),
+    ),
     key(
         "load",
         "event_bytes",
         "Payload size of each event, in bytes.",
         set!(load.event_bytes, |text| whole(text, 0, 400)),
     ),
-    key("load", "messages", "Topic messages per second, across the cluster.", |setup, text| {
-        setup.load.messages = rate(text)?;
-        setup.config.topics = setup.load.messages > 0.0;
-        Ok(())
-    }),
+    key(
+        "load",
+        "messages",
+        "Topic messages per second, across the cluster.",
+        |setup, text| {
+            setup.load.messages = rate(text)?;
+            setup.config.topics = setup.load.messages > 0.0;
+            Ok(())
+        },
+    ),
     key(
         "load",
         "message_bytes",
@@ -345,20 +442,37 @@ pub const KEYS: &[Key] = &[
             let known = names().find(|name| *name == text);
             setup.load.stop = known.ok_or_else(|| {
                 let choices = names().collect::<Vec<_>>().join(", ");
-                SetupError(format!("unknown stop rule {text:?}; the choices are {choices}"))
+                SetupError(format!(
+                    "unknown stop rule {text:?}; the choices are {choices}"
+                ))
             })?;
             Ok(())
         },
     ),
-    key("load", "tag_updates", "Tag updates per second.", set!(load.tags, rate)),
-    key("load", "queries", "Queries per second; all members acknowledge them.", set!(load.queries, rate)),
+    key(
+        "load",
+        "tag_updates",
+        "Tag updates per second.",
+        set!(load.tags, rate),
+    ),
+    key(
+        "load",
+        "queries",
+        "Queries per second; all members acknowledge them.",
+        set!(load.queries, rate),
+    ),
     key(
         "load",
         "churn",
         "Members per second that alternately crash or leave, and later return.",
         set!(load.churn, rate),
     ),
-    key("load", "away", "How long a churned member stays away.", set!(load.away, time_over_zero)),
+    key(
+        "load",
+        "away",
+        "How long a churned member stays away.",
+        set!(load.away, time_over_zero),
+    ),
     Key {
         name: "detector",
         group: "settings",
@@ -367,45 +481,110 @@ pub const KEYS: &[Key] = &[
              lha-probe, lha-suspicion, buddy.",
         has_flag: true,
         set: Set::Config(|config, text| {
-            config.detector =
-                text.parse().map_err(|unknown: UnknownDetector| SetupError(unknown.to_string()))?;
+            config.detector = text
+                .parse()
+                .map_err(|unknown: UnknownDetector| SetupError(unknown.to_string()))?;
             Ok(())
         }),
     },
     setting!(probe_interval, time, "Interval between probes."),
     setting!(probe_timeout, time, "Timeout of a direct ping."),
-    setting!(indirect_checks, |text| whole(text, 0, 100), "Number of members that relay an indirect probe."),
+    setting!(
+        indirect_checks,
+        |text| whole(text, 0, 100),
+        "Number of members that relay an indirect probe."
+    ),
     setting!(tcp_pings, switch, "Ping over TCP when a probe fails."),
-    setting!(suspicion_mult, |text| whole(text, 1, 1000), "Multiplier for the minimum suspicion timeout."),
+    setting!(
+        suspicion_mult,
+        |text| whole(text, 1, 1000),
+        "Multiplier for the minimum suspicion timeout."
+    ),
     setting!(
         suspicion_max_timeout_mult,
         |text| whole(text, 1, 1000),
         "Maximum suspicion timeout, as a multiple of the minimum."
     ),
-    setting!(awareness_max_multiplier, |text| whole(text, 1, 1000), "One more than the worst health score."),
+    setting!(
+        awareness_max_multiplier,
+        |text| whole(text, 1, 1000),
+        "One more than the worst health score."
+    ),
     setting!(gossip_interval, time, "Interval between gossip rounds."),
-    setting!(gossip_nodes, |text| whole(text, 0, 1000), "Number of members gossiped to in each round."),
-    setting!(gossip_to_the_dead_time, time, "How long failed members still receive gossip."),
-    setting!(retransmit_mult, |text| whole(text, 1, 1000), "Multiplier for the number of retransmissions."),
-    setting!(push_pull_interval, time, "Interval between full state exchanges."),
-    setting!(udp_buffer_size, |text| whole(text, 512, 65_000), "Maximum packet size in bytes."),
+    setting!(
+        gossip_nodes,
+        |text| whole(text, 0, 1000),
+        "Number of members gossiped to in each round."
+    ),
+    setting!(
+        gossip_to_the_dead_time,
+        time,
+        "How long failed members still receive gossip."
+    ),
+    setting!(
+        retransmit_mult,
+        |text| whole(text, 1, 1000),
+        "Multiplier for the number of retransmissions."
+    ),
+    setting!(
+        push_pull_interval,
+        time,
+        "Interval between full state exchanges."
+    ),
+    setting!(
+        udp_buffer_size,
+        |text| whole(text, 512, 65_000),
+        "Maximum packet size in bytes."
+    ),
     setting!(tcp_timeout, time, "Timeout of a TCP stream."),
     setting!(compression, switch, "Compress outgoing messages."),
     setting!(coordinates, switch, "Compute network coordinates."),
-    setting!(near_first, switch, "Prefer nearby members. Requires coordinates."),
-    setting!(reconnect_interval, time, "Interval between attempts to reconnect to failed members."),
-    setting!(reconnect_timeout, time, "How long failed members are remembered."),
-    setting!(tombstone_timeout, time, "How long members that left are remembered."),
+    setting!(
+        near_first,
+        switch,
+        "Prefer nearby members. Requires coordinates."
+    ),
+    setting!(
+        reconnect_interval,
+        time,
+        "Interval between attempts to reconnect to failed members."
+    ),
+    setting!(
+        reconnect_timeout,
+        time,
+        "How long failed members are remembered."
+    ),
+    setting!(
+        tombstone_timeout,
+        time,
+        "How long members that left are remembered."
+    ),
     setting!(reap_interval, time, "Interval between reaper passes."),
-    setting!(broadcast_timeout, time, "How long a leave waits for its message to be sent."),
-    setting!(leave_propagate_delay, time, "How long a leaving member waits for its leave to spread."),
+    setting!(
+        broadcast_timeout,
+        time,
+        "How long a leave waits for its message to be sent."
+    ),
+    setting!(
+        leave_propagate_delay,
+        time,
+        "How long a leaving member waits for its leave to spread."
+    ),
     setting!(
         max_queue_depth,
         |text| whole(text, 1, 1_000_000),
         "Queue depth above which messages are dropped."
     ),
-    setting!(query_timeout_mult, |text| whole(text, 1, 1000), "Multiplier for the default query timeout."),
-    setting!(protocol, |text| whole(text, 2, 5), "Serf's protocol version."),
+    setting!(
+        query_timeout_mult,
+        |text| whole(text, 1, 1000),
+        "Multiplier for the default query timeout."
+    ),
+    setting!(
+        protocol,
+        |text| whole(text, 2, 5),
+        "Serf's protocol version."
+    ),
 ];
 
 /// Looks up a key by name. With the prefix `other.`, only member settings match.
@@ -414,38 +593,61 @@ pub(super) fn find(name: &str) -> Result<&'static Key, SetupError> {
         Some(rest) => (rest, true),
         None => (name, false),
     };
-    KEYS.iter().find(|key| key.name == wanted && (key.is_setting() || !only_settings)).ok_or_else(|| {
-        let near = nearest_lenient(wanted, KEYS.iter().map(|key| key.name).chain(["fault", "scenario"]));
-        let meant = near.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
-        let what = if only_settings { "member setting" } else { "key" };
-        SetupError(format!("unknown {what} '{wanted}'{meant}"))
-    })
+    KEYS.iter()
+        .find(|key| key.name == wanted && (key.is_setting() || !only_settings))
+        .ok_or_else(|| {
+            let near = nearest_lenient(
+                wanted,
+                KEYS.iter().map(|key| key.name).chain(["fault", "scenario"]),
+            );
+            let meant = near
+                .map(|near| format!("; did you mean '{near}'?"))
+                .unwrap_or_default();
+            let what = if only_settings {
+                "member setting"
+            } else {
+                "key"
+            };
+            SetupError(format!("unknown {what} '{wanted}'{meant}"))
+        })
 }
 
 /// Checks that a key may appear in the table with this name.
 pub(super) fn in_group(group: &str, name: &str) -> Result<(), SetupError> {
-    let mut groups: Vec<&str> =
-        KEYS.iter().map(|key| key.group).chain([OTHER.trim_end_matches('.')]).collect();
+    let mut groups: Vec<&str> = KEYS
+        .iter()
+        .map(|key| key.group)
+        .chain([OTHER.trim_end_matches('.')])
+        .collect();
     groups.dedup();
     if !groups.contains(&group) {
         let near = nearest_lenient(group, groups.iter().copied());
-        let meant = near.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
+        let meant = near
+            .map(|near| format!("; did you mean '{near}'?"))
+            .unwrap_or_default();
         let groups = groups.join(", ");
         return Err(unknown("table", group, &format!("{groups}{meant}")));
     }
     if name == "scenario" || FAULTS.contains(&name) {
-        return Err(SetupError(format!("'{name}' belongs before the first table, not in '{group}'")));
+        return Err(SetupError(format!(
+            "'{name}' belongs before the first table, not in '{group}'"
+        )));
     }
     let key = find(name)?;
     if key.group == group {
         Ok(())
     } else {
-        Err(SetupError(format!("'{name}' belongs in the table '{}', not in '{group}'", key.group)))
+        Err(SetupError(format!(
+            "'{name}' belongs in the table '{}', not in '{group}'",
+            key.group
+        )))
     }
 }
 
 fn unknown(what: &str, name: &str, choices: &str) -> SetupError {
-    SetupError(format!("unknown {what} '{name}'; the choices are {choices}"))
+    SetupError(format!(
+        "unknown {what} '{name}'; the choices are {choices}"
+    ))
 }
 
 /// Whether the text is a constant latency, to which jitter can be added.
@@ -460,11 +662,18 @@ fn latency(text: &str) -> Result<Latency, SetupError> {
     };
     let words: Vec<&str> = text.split_whitespace().collect();
     match words[..] {
-        ["normal", mean, deviation] => Ok(Latency::Normal { mean: time(mean)?, deviation: time(deviation)? }),
-        ["lognormal", median, sigma] => {
-            Ok(Latency::Lognormal { median: time(median)?, sigma: number(sigma)? })
-        }
-        ["pareto", least, shape] => Ok(Latency::Pareto { least: time(least)?, shape: number(shape)? }),
+        ["normal", mean, deviation] => Ok(Latency::Normal {
+            mean: time(mean)?,
+            deviation: time(deviation)?,
+        }),
+        ["lognormal", median, sigma] => Ok(Latency::Lognormal {
+            median: time(median)?,
+            sigma: number(sigma)?,
+        }),
+        ["pareto", least, shape] => Ok(Latency::Pareto {
+            least: time(least)?,
+            shape: number(shape)?,
+        }),
         // Three dots are a common spelling. Do not read the third as a decimal point.
         [single] => match single.split_once("...").or_else(|| single.split_once("..")) {
             Some((from, to)) => {

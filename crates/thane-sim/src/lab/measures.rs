@@ -103,7 +103,8 @@ fn at_quantile(values: impl Iterator<Item = Option<f64>>, share: f64) -> Option<
 
 /// A quantile in which `None` means "never" and sorts last. Returns `None` if the quantile falls on such a value.
 fn at_quantile_or_never(times: impl Iterator<Item = Option<f64>>, share: f64) -> Option<f64> {
-    at_quantile(times.map(|time| Some(time.unwrap_or(f64::INFINITY))), share).filter(|time| time.is_finite())
+    at_quantile(times.map(|time| Some(time.unwrap_or(f64::INFINITY))), share)
+        .filter(|time| time.is_finite())
 }
 
 fn median_or_never<T>(all: &[T], of: fn(&T) -> Option<f64>) -> Option<f64> {
@@ -112,20 +113,31 @@ fn median_or_never<T>(all: &[T], of: fn(&T) -> Option<f64>) -> Option<f64> {
 
 /// A quantile of the detection delays over all crashes and members. Members that never detected a crash sort last.
 fn of_all_who_should_know(report: &Report, share: f64) -> Option<f64> {
-    let delays = |crash: &Crash| crash.delays.iter().map(|delay| Some(f64::from(*delay))).collect::<Vec<_>>();
-    let all = report
-        .crashes
-        .iter()
-        .flat_map(|crash| delays(crash).into_iter().chain(std::iter::repeat_n(None, crash.unaware)));
+    let delays = |crash: &Crash| {
+        crash
+            .delays
+            .iter()
+            .map(|delay| Some(f64::from(*delay)))
+            .collect::<Vec<_>>()
+    };
+    let all = report.crashes.iter().flat_map(|crash| {
+        delays(crash)
+            .into_iter()
+            .chain(std::iter::repeat_n(None, crash.unaware))
+    });
     at_quantile_or_never(all, share)
 }
 
 /// The total number of missed deliveries.
 fn missing(spreads: &[Spread], run_seconds: f64) -> Option<f64> {
-    let missed = spreads.iter().filter(|spread| spread.end(run_seconds) == SpreadEnd::Missed);
+    let missed = spreads
+        .iter()
+        .filter(|spread| spread.end(run_seconds) == SpreadEnd::Missed);
     if_any(
         !spreads.is_empty(),
-        missed.map(|spread| spread.members.saturating_sub(spread.reached) as u64).sum(),
+        missed
+            .map(|spread| spread.members.saturating_sub(spread.reached) as u64)
+            .sum(),
     )
 }
 
@@ -141,7 +153,14 @@ const fn lower(
     unit: Unit,
     of: fn(&Report) -> Option<f64>,
 ) -> Measure {
-    Measure { key, group, title, unit, better: Better::Lower, of }
+    Measure {
+        key,
+        group,
+        title,
+        unit,
+        better: Better::Lower,
+        of,
+    }
 }
 
 /// The Ethernet, IPv4 and UDP headers of one packet.
@@ -160,13 +179,21 @@ const TRAFFIC: &str = "Traffic per member";
 pub const MEASURES: &[Measure] = &[
     Measure {
         better: Better::Neither,
-        ..lower(START, "start_last", "time until the last member starts", Unit::Seconds, |report| {
-            report.start?.last
-        })
+        ..lower(
+            START,
+            "start_last",
+            "time until the last member starts",
+            Unit::Seconds,
+            |report| report.start?.last,
+        )
     },
-    lower(START, "start_complete", "time until all lists are complete", Unit::Seconds, |report| {
-        report.start?.complete
-    }),
+    lower(
+        START,
+        "start_complete",
+        "time until all lists are complete",
+        Unit::Seconds,
+        |report| report.start?.complete,
+    ),
     lower(
         START,
         "start_complete_since_last",
@@ -177,37 +204,93 @@ pub const MEASURES: &[Measure] = &[
             Some(start.complete? - start.last?)
         },
     ),
-    lower(CRASHES, "crash_suspected", "first suspicion after", Unit::Seconds, |report| {
-        median_or_never(&report.crashes, |crash| crash.suspected)
-    }),
-    lower(CRASHES, "crash_avoided", "out of discovery everywhere after", Unit::Seconds, |report| {
-        report.alarms.avoided_after_ms_median.map(|millis| millis as f64 / 1e3)
-    }),
-    lower(CRASHES, "crash_first", "first member knows after", Unit::Seconds, |report| {
-        median_or_never(&report.crashes, |crash| crash.first)
-    }),
-    lower(CRASHES, "crash_half", "half of the members know after", Unit::Seconds, |report| {
-        median_or_never(&report.crashes, |crash| crash.half)
-    }),
-    lower(CRASHES, "crash_last", "the last member knows after", Unit::Seconds, |report| {
-        median_or_never(&report.crashes, |crash| crash.last)
-    }),
-    lower(CRASHES, "crash_known_p90", "90 % of all members know within", Unit::Seconds, |report| {
-        of_all_who_should_know(report, 0.9)
-    }),
-    lower(CRASHES, "crash_known_p99", "99 % of all members know within", Unit::Seconds, |report| {
-        of_all_who_should_know(report, 0.99)
-    }),
-    lower(CRASHES, "crash_slowest", "slowest detection", Unit::Seconds, |report| {
-        let last = |crash: &Crash| crash.delays.last().map(|delay| f64::from(*delay));
-        at_quantile(report.crashes.iter().map(last), 1.0)
-    }),
-    lower(CRASHES, "crash_unaware", "members that never detected a crash", Unit::Count, |report| {
-        if_any(!report.crashes.is_empty(), report.crashes.iter().map(|crash| crash.unaware as u64).sum())
-    }),
-    lower(ALARMS, "wrong_alarms", "false failure declarations", Unit::Count, |report| {
-        Some(report.alarms.wrong as f64)
-    }),
+    lower(
+        CRASHES,
+        "crash_suspected",
+        "first suspicion after",
+        Unit::Seconds,
+        |report| median_or_never(&report.crashes, |crash| crash.suspected),
+    ),
+    lower(
+        CRASHES,
+        "crash_avoided",
+        "out of discovery everywhere after",
+        Unit::Seconds,
+        |report| {
+            report
+                .alarms
+                .avoided_after_ms_median
+                .map(|millis| millis as f64 / 1e3)
+        },
+    ),
+    lower(
+        CRASHES,
+        "crash_first",
+        "first member knows after",
+        Unit::Seconds,
+        |report| median_or_never(&report.crashes, |crash| crash.first),
+    ),
+    lower(
+        CRASHES,
+        "crash_half",
+        "half of the members know after",
+        Unit::Seconds,
+        |report| median_or_never(&report.crashes, |crash| crash.half),
+    ),
+    lower(
+        CRASHES,
+        "crash_last",
+        "the last member knows after",
+        Unit::Seconds,
+        |report| median_or_never(&report.crashes, |crash| crash.last),
+    ),
+    lower(
+        CRASHES,
+        "crash_known_p90",
+        "90 % of all members know within",
+        Unit::Seconds,
+        |report| of_all_who_should_know(report, 0.9),
+    ),
+    lower(
+        CRASHES,
+        "crash_known_p99",
+        "99 % of all members know within",
+        Unit::Seconds,
+        |report| of_all_who_should_know(report, 0.99),
+    ),
+    lower(
+        CRASHES,
+        "crash_slowest",
+        "slowest detection",
+        Unit::Seconds,
+        |report| {
+            let last = |crash: &Crash| crash.delays.last().map(|delay| f64::from(*delay));
+            at_quantile(report.crashes.iter().map(last), 1.0)
+        },
+    ),
+    lower(
+        CRASHES,
+        "crash_unaware",
+        "members that never detected a crash",
+        Unit::Count,
+        |report| {
+            if_any(
+                !report.crashes.is_empty(),
+                report
+                    .crashes
+                    .iter()
+                    .map(|crash| crash.unaware as u64)
+                    .sum(),
+            )
+        },
+    ),
+    lower(
+        ALARMS,
+        "wrong_alarms",
+        "false failure declarations",
+        Unit::Count,
+        |report| Some(report.alarms.wrong as f64),
+    ),
     lower(
         ALARMS,
         "wrong_alarms_at_healthy",
@@ -215,149 +298,364 @@ pub const MEASURES: &[Measure] = &[
         Unit::Count,
         |report| if_any(report.alarms.wrong > 0, report.alarms.wrong_at_healthy),
     ),
-    lower(ALARMS, "wronged_members", "members wrongly declared failed", Unit::Count, |report| {
-        if_any(report.alarms.wrong > 0, report.alarms.wronged_members)
-    }),
-    lower(ALARMS, "back_after", "time to correct a false alarm", Unit::Seconds, |report| {
-        report.alarms.back_after_ms_median.map(|millis| millis as f64 / 1e3)
-    }),
-    lower(ALARMS, "back_after_slowest", "slowest correction", Unit::Seconds, |report| {
-        report.alarms.back_after_ms_max.map(|millis| millis as f64 / 1e3)
-    }),
-    lower(ALARMS, "not_back", "false alarms uncorrected at the end", Unit::Count, |report| {
-        if_any(report.alarms.wrong > 0, report.alarms.not_back)
-    }),
-    lower(ALARMS, "failed_while_paused", "failure declarations: paused members", Unit::Count, |report| {
-        if_any(report.alarms.paused > 0, report.alarms.paused)
-    }),
-    lower(ALARMS, "failed_while_impaired", "failure declarations: impaired members", Unit::Count, |report| {
-        if_any(report.alarms.impaired > 0, report.alarms.impaired)
-    }),
-    lower(ALARMS, "failed_while_cut_off", "failure declarations across a partition", Unit::Count, |report| {
-        if_any(report.alarms.cut_off > 0, report.alarms.cut_off)
-    }),
-    lower(ALARMS, "failed_late", "failure declarations after recovery", Unit::Count, |report| {
-        if_any(report.alarms.outdated > 0, report.alarms.outdated)
-    }),
-    lower(ALARMS, "suspicions_of_the_living", "suspicions of running members", Unit::Count, |report| {
-        Some(report.alarms.suspicions_of_the_living as f64)
-    }),
-    lower(ALARMS, "marks_of_the_living", "unreachable marks of running members", Unit::Count, |report| {
-        if_any(report.alarms.marks_of_the_living > 0, report.alarms.marks_of_the_living)
-    }),
-    lower(SPREAD, "event_half", "time to reach half of the members", Unit::Seconds, |report| {
-        median_or_never(&report.events, |event| event.half)
-    }),
-    lower(SPREAD, "event_nearly_all", "time to reach 99 % of the members", Unit::Seconds, |report| {
-        median_or_never(&report.events, |event| event.nearly_all)
-    }),
-    lower(SPREAD, "event_all", "time to reach every member", Unit::Seconds, |report| {
-        median_or_never(&report.events, |event| event.all)
-    }),
-    lower(SPREAD, "event_slowest", "slowest delivery", Unit::Seconds, |report| {
-        let last = |event: &Spread| event.delays.last().map(|delay| f64::from(*delay));
-        at_quantile(report.events.iter().map(last), 1.0)
-    }),
-    lower(SPREAD, "event_missed", "missed deliveries", Unit::Count, |report| {
-        missing(&report.events, report.seconds)
-    }),
+    lower(
+        ALARMS,
+        "wronged_members",
+        "members wrongly declared failed",
+        Unit::Count,
+        |report| if_any(report.alarms.wrong > 0, report.alarms.wronged_members),
+    ),
+    lower(
+        ALARMS,
+        "back_after",
+        "time to correct a false alarm",
+        Unit::Seconds,
+        |report| {
+            report
+                .alarms
+                .back_after_ms_median
+                .map(|millis| millis as f64 / 1e3)
+        },
+    ),
+    lower(
+        ALARMS,
+        "back_after_slowest",
+        "slowest correction",
+        Unit::Seconds,
+        |report| {
+            report
+                .alarms
+                .back_after_ms_max
+                .map(|millis| millis as f64 / 1e3)
+        },
+    ),
+    lower(
+        ALARMS,
+        "not_back",
+        "false alarms uncorrected at the end",
+        Unit::Count,
+        |report| if_any(report.alarms.wrong > 0, report.alarms.not_back),
+    ),
+    lower(
+        ALARMS,
+        "failed_while_paused",
+        "failure declarations: paused members",
+        Unit::Count,
+        |report| if_any(report.alarms.paused > 0, report.alarms.paused),
+    ),
+    lower(
+        ALARMS,
+        "failed_while_impaired",
+        "failure declarations: impaired members",
+        Unit::Count,
+        |report| if_any(report.alarms.impaired > 0, report.alarms.impaired),
+    ),
+    lower(
+        ALARMS,
+        "failed_while_cut_off",
+        "failure declarations across a partition",
+        Unit::Count,
+        |report| if_any(report.alarms.cut_off > 0, report.alarms.cut_off),
+    ),
+    lower(
+        ALARMS,
+        "failed_late",
+        "failure declarations after recovery",
+        Unit::Count,
+        |report| if_any(report.alarms.outdated > 0, report.alarms.outdated),
+    ),
+    lower(
+        ALARMS,
+        "suspicions_of_the_living",
+        "suspicions of running members",
+        Unit::Count,
+        |report| Some(report.alarms.suspicions_of_the_living as f64),
+    ),
+    lower(
+        ALARMS,
+        "marks_of_the_living",
+        "unreachable marks of running members",
+        Unit::Count,
+        |report| {
+            if_any(
+                report.alarms.marks_of_the_living > 0,
+                report.alarms.marks_of_the_living,
+            )
+        },
+    ),
+    lower(
+        SPREAD,
+        "event_half",
+        "time to reach half of the members",
+        Unit::Seconds,
+        |report| median_or_never(&report.events, |event| event.half),
+    ),
+    lower(
+        SPREAD,
+        "event_nearly_all",
+        "time to reach 99 % of the members",
+        Unit::Seconds,
+        |report| median_or_never(&report.events, |event| event.nearly_all),
+    ),
+    lower(
+        SPREAD,
+        "event_all",
+        "time to reach every member",
+        Unit::Seconds,
+        |report| median_or_never(&report.events, |event| event.all),
+    ),
+    lower(
+        SPREAD,
+        "event_slowest",
+        "slowest delivery",
+        Unit::Seconds,
+        |report| {
+            let last = |event: &Spread| event.delays.last().map(|delay| f64::from(*delay));
+            at_quantile(report.events.iter().map(last), 1.0)
+        },
+    ),
+    lower(
+        SPREAD,
+        "event_missed",
+        "missed deliveries",
+        Unit::Count,
+        |report| missing(&report.events, report.seconds),
+    ),
     Measure {
         better: Better::Higher,
-        ..lower(SPREAD, "query_acks", "queries: acknowledgement rate", Unit::Share, |report| {
-            (report.queries.acks_expected > 0)
-                .then(|| report.queries.acks as f64 / report.queries.acks_expected as f64)
-        })
+        ..lower(
+            SPREAD,
+            "query_acks",
+            "queries: acknowledgement rate",
+            Unit::Share,
+            |report| {
+                (report.queries.acks_expected > 0)
+                    .then(|| report.queries.acks as f64 / report.queries.acks_expected as f64)
+            },
+        )
     },
-    lower(SPREAD, "query_last_ack", "queries: last acknowledgement after", Unit::Seconds, |report| {
-        report.queries.last_ack_median
-    }),
-    lower(TOPICS, "message_half", "time to reach half of the members", Unit::Seconds, |report| {
-        median_or_never(&report.messages, |message| message.half)
-    }),
-    lower(TOPICS, "message_nearly_all", "time to reach 99 % of the members", Unit::Seconds, |report| {
-        median_or_never(&report.messages, |message| message.nearly_all)
-    }),
-    lower(TOPICS, "message_all", "time to reach every member", Unit::Seconds, |report| {
-        median_or_never(&report.messages, |message| message.all)
-    }),
-    lower(TOPICS, "message_missed", "missed deliveries", Unit::Count, |report| {
-        missing(&report.messages, report.seconds)
-    }),
-    lower(TOPICS, "message_caught_up", "deliveries that gossip missed", Unit::Count, |report| {
-        Some(report.gossip?.caught_up as f64)
-    }),
-    lower(TOPICS, "message_copies", "each member sends each message", Unit::Times, |report| {
-        Some(report.gossip?.copies)
-    }),
-    lower(VIEWS, "agreement", "time to converge after a change", Unit::Seconds, |report| {
-        median(report.agreements.iter().map(|agreement| agreement.after))
-    }),
-    lower(VIEWS, "agreement_slowest", "slowest convergence", Unit::Seconds, |report| {
-        at_quantile(report.agreements.iter().map(|agreement| agreement.after), 1.0)
+    lower(
+        SPREAD,
+        "query_last_ack",
+        "queries: last acknowledgement after",
+        Unit::Seconds,
+        |report| report.queries.last_ack_median,
+    ),
+    lower(
+        TOPICS,
+        "message_half",
+        "time to reach half of the members",
+        Unit::Seconds,
+        |report| median_or_never(&report.messages, |message| message.half),
+    ),
+    lower(
+        TOPICS,
+        "message_nearly_all",
+        "time to reach 99 % of the members",
+        Unit::Seconds,
+        |report| median_or_never(&report.messages, |message| message.nearly_all),
+    ),
+    lower(
+        TOPICS,
+        "message_all",
+        "time to reach every member",
+        Unit::Seconds,
+        |report| median_or_never(&report.messages, |message| message.all),
+    ),
+    lower(
+        TOPICS,
+        "message_missed",
+        "missed deliveries",
+        Unit::Count,
+        |report| missing(&report.messages, report.seconds),
+    ),
+    lower(
+        TOPICS,
+        "message_caught_up",
+        "deliveries that gossip missed",
+        Unit::Count,
+        |report| Some(report.gossip?.caught_up as f64),
+    ),
+    lower(
+        TOPICS,
+        "message_copies",
+        "each member sends each message",
+        Unit::Times,
+        |report| Some(report.gossip?.copies),
+    ),
+    lower(
+        VIEWS,
+        "agreement",
+        "time to converge after a change",
+        Unit::Seconds,
+        |report| median(report.agreements.iter().map(|agreement| agreement.after)),
+    ),
+    lower(
+        VIEWS,
+        "agreement_slowest",
+        "slowest convergence",
+        Unit::Seconds,
+        |report| {
+            at_quantile(
+                report.agreements.iter().map(|agreement| agreement.after),
+                1.0,
+            )
             .filter(|_| report.agreements.len() > 1)
-    }),
-    lower(VIEWS, "agreement_missing", "changes that never converged", Unit::Count, |report| {
-        let open = report.agreements.iter().filter(|agreement| agreement.after.is_none()).count();
-        if_any(!report.agreements.is_empty(), open as u64)
-    }),
-    lower(VIEWS, "views_differing_most", "peak number of incorrect member lists", Unit::Count, |report| {
-        report.samples.iter().map(|sample| sample.differing).max().map(|most| most as f64)
-    }),
-    lower(VIEWS, "views_wrong_at_end", "incorrect member lists at the end", Unit::Count, |report| {
-        Some(report.views_wrong_at_end as f64)
-    }),
-    lower(VIEWS, "view_sizes", "distinct cluster sizes observed", Unit::Count, |report| {
-        Some(report.view_sizes as f64)
-    }),
+        },
+    ),
+    lower(
+        VIEWS,
+        "agreement_missing",
+        "changes that never converged",
+        Unit::Count,
+        |report| {
+            let open = report
+                .agreements
+                .iter()
+                .filter(|agreement| agreement.after.is_none())
+                .count();
+            if_any(!report.agreements.is_empty(), open as u64)
+        },
+    ),
+    lower(
+        VIEWS,
+        "views_differing_most",
+        "peak number of incorrect member lists",
+        Unit::Count,
+        |report| {
+            report
+                .samples
+                .iter()
+                .map(|sample| sample.differing)
+                .max()
+                .map(|most| most as f64)
+        },
+    ),
+    lower(
+        VIEWS,
+        "views_wrong_at_end",
+        "incorrect member lists at the end",
+        Unit::Count,
+        |report| Some(report.views_wrong_at_end as f64),
+    ),
+    lower(
+        VIEWS,
+        "view_sizes",
+        "distinct cluster sizes observed",
+        Unit::Count,
+        |report| Some(report.view_sizes as f64),
+    ),
     Measure {
         better: Better::Neither,
-        ..lower(LIES, "lies", "messages sent by byzantine peers", Unit::Count, |report| {
-            Some(report.lies?.sent as f64)
-        })
+        ..lower(
+            LIES,
+            "lies",
+            "messages sent by byzantine peers",
+            Unit::Count,
+            |report| Some(report.lies?.sent as f64),
+        )
     },
     Measure {
         better: Better::Higher,
-        ..lower(LIES, "lies_refused", "packets and messages rejected", Unit::Count, |report| {
-            Some(report.lies?.refused as f64)
-        })
+        ..lower(
+            LIES,
+            "lies_refused",
+            "packets and messages rejected",
+            Unit::Count,
+            |report| Some(report.lies?.refused as f64),
+        )
     },
-    lower(LIES, "false_names", "nonexistent members listed", Unit::Count, |report| {
-        Some(report.lies?.false_names as f64)
-    }),
-    lower(LIES, "false_events", "deliveries of forged user events", Unit::Count, |report| {
-        Some(report.lies?.false_events as f64)
-    }),
-    lower(LIES, "stopped", "members that lost their name and stopped", Unit::Count, |report| {
-        Some(report.lies?.stopped as f64)
-    }),
-    lower(TRAFFIC, "packets", "UDP packets sent", Unit::PerSecond, |report| Some(report.traffic.packets)),
-    lower(TRAFFIC, "packet_bytes", "bytes in UDP packets", Unit::BytesPerSecond, |report| {
-        Some(report.traffic.packet_bytes)
-    }),
-    lower(TRAFFIC, "wire_bytes", "the same with all headers", Unit::BytesPerSecond, |report| {
-        Some(report.traffic.packet_bytes + report.traffic.packets * FRAME_HEADER_BYTES)
-    }),
-    lower(TRAFFIC, "stream_bytes", "bytes sent over TCP", Unit::BytesPerSecond, |report| {
-        Some(report.traffic.stream_bytes)
-    }),
-    lower(TRAFFIC, "between_packets", "UDP packets to other regions", Unit::PerSecond, |report| {
-        Some(report.traffic.between_regions?.packets)
-    }),
-    lower(TRAFFIC, "between_bytes", "bytes to other regions", Unit::BytesPerSecond, |report| {
-        let between = report.traffic.between_regions?;
-        Some(between.packet_bytes + between.stream_bytes)
-    }),
-    lower(TRAFFIC, "within_bytes", "bytes within the region", Unit::BytesPerSecond, |report| {
-        let all = report.traffic;
-        let between = report.traffic.between_regions?;
-        Some(all.packet_bytes + all.stream_bytes - between.packet_bytes - between.stream_bytes)
-    }),
-    lower(TRAFFIC, "busiest_bytes", "bytes sent by the busiest member", Unit::BytesPerSecond, |report| {
-        Some(report.traffic.busiest_bytes)
-    }),
-    lower(TRAFFIC, "peak_bytes", "bytes sent in the busiest second", Unit::BytesPerSecond, |report| {
-        Some(report.traffic.peak_bytes)
-    }),
+    lower(
+        LIES,
+        "false_names",
+        "nonexistent members listed",
+        Unit::Count,
+        |report| Some(report.lies?.false_names as f64),
+    ),
+    lower(
+        LIES,
+        "false_events",
+        "deliveries of forged user events",
+        Unit::Count,
+        |report| Some(report.lies?.false_events as f64),
+    ),
+    lower(
+        LIES,
+        "stopped",
+        "members that lost their name and stopped",
+        Unit::Count,
+        |report| Some(report.lies?.stopped as f64),
+    ),
+    lower(
+        TRAFFIC,
+        "packets",
+        "UDP packets sent",
+        Unit::PerSecond,
+        |report| Some(report.traffic.packets),
+    ),
+    lower(
+        TRAFFIC,
+        "packet_bytes",
+        "bytes in UDP packets",
+        Unit::BytesPerSecond,
+        |report| Some(report.traffic.packet_bytes),
+    ),
+    lower(
+        TRAFFIC,
+        "wire_bytes",
+        "the same with all headers",
+        Unit::BytesPerSecond,
+        |report| Some(report.traffic.packet_bytes + report.traffic.packets * FRAME_HEADER_BYTES),
+    ),
+    lower(
+        TRAFFIC,
+        "stream_bytes",
+        "bytes sent over TCP",
+        Unit::BytesPerSecond,
+        |report| Some(report.traffic.stream_bytes),
+    ),
+    lower(
+        TRAFFIC,
+        "between_packets",
+        "UDP packets to other regions",
+        Unit::PerSecond,
+        |report| Some(report.traffic.between_regions?.packets),
+    ),
+    lower(
+        TRAFFIC,
+        "between_bytes",
+        "bytes to other regions",
+        Unit::BytesPerSecond,
+        |report| {
+            let between = report.traffic.between_regions?;
+            Some(between.packet_bytes + between.stream_bytes)
+        },
+    ),
+    lower(
+        TRAFFIC,
+        "within_bytes",
+        "bytes within the region",
+        Unit::BytesPerSecond,
+        |report| {
+            let all = report.traffic;
+            let between = report.traffic.between_regions?;
+            Some(all.packet_bytes + all.stream_bytes - between.packet_bytes - between.stream_bytes)
+        },
+    ),
+    lower(
+        TRAFFIC,
+        "busiest_bytes",
+        "bytes sent by the busiest member",
+        Unit::BytesPerSecond,
+        |report| Some(report.traffic.busiest_bytes),
+    ),
+    lower(
+        TRAFFIC,
+        "peak_bytes",
+        "bytes sent in the busiest second",
+        Unit::BytesPerSecond,
+        |report| Some(report.traffic.peak_bytes),
+    ),
 ];
 
 #[cfg(test)]

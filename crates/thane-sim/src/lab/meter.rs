@@ -215,13 +215,24 @@ impl Meter {
     pub(super) fn new(setup: &Setup) -> Self {
         let members = setup.nodes + setup.joining();
         let watch = setup.watch.map(|number| number as u32 - 1);
-        let false_names = if setup.liars() > 0 { FALSE_NAMES_MAX } else { 0 };
+        let false_names = if setup.liars() > 0 {
+            FALSE_NAMES_MAX
+        } else {
+            0
+        };
         let words = (members + false_names).div_ceil(64);
-        let region_of = |index| setup.topology.region_of(HostId(index as u32)).map(|region| region as u32);
+        let region_of = |index| {
+            setup
+                .topology
+                .region_of(HostId(index as u32))
+                .map(|region| region as u32)
+        };
         Self {
             words,
             members,
-            seats: std::iter::repeat_with(Seat::default).take(members).collect(),
+            seats: std::iter::repeat_with(Seat::default)
+                .take(members)
+                .collect(),
             lists: vec![vec![0; words].into(); members],
             logs: Logs::new(watch),
             rules: setup.rules.then(Watch::default),
@@ -267,7 +278,9 @@ impl Meter {
                 unaware,
             });
         }
-        self.logs.add(at, member, member, EntryKind::Down, || "its process stopped".to_owned());
+        self.logs.add(at, member, member, EntryKind::Down, || {
+            "its process stopped".to_owned()
+        });
     }
 
     /// Records that a member has begun to leave. From now on, other members should not list it.
@@ -277,8 +290,12 @@ impl Meter {
 
     /// Starts measuring the formation of a cluster from the first `members` members.
     pub(super) fn begins(&mut self, members: usize) {
-        self.beginning =
-            Some(Beginning { founders: members, left: members, last_start: None, complete: None });
+        self.beginning = Some(Beginning {
+            founders: members,
+            left: members,
+            last_start: None,
+            complete: None,
+        });
     }
 
     /// Starts measuring how long all views take to converge after a change.
@@ -293,7 +310,11 @@ impl Meter {
         {
             return;
         }
-        self.agreements.push(AgreementRecord { what, at, agreed: None });
+        self.agreements.push(AgreementRecord {
+            what,
+            at,
+            agreed: None,
+        });
         self.open_agreements += 1;
     }
 
@@ -320,14 +341,24 @@ impl Meter {
     fn record(&self, at: Time) -> MessageRecord {
         let members = self.up as usize;
         let reached = vec![0; self.words].into();
-        MessageRecord { at, members, delays: Vec::new(), reached }
+        MessageRecord {
+            at,
+            members,
+            delays: Vec::new(),
+            reached,
+        }
     }
 
     /// Records that a query was sent.
     pub(super) fn asked(&mut self, by: u32, query: QueryId, at: Time) {
         if self.queries.len() < MESSAGES_MAX {
             self.running_queries.insert((by, query), self.queries.len());
-            self.queries.push(QueryRecord { at, members: self.up as usize, acks: 0, last: None });
+            self.queries.push(QueryRecord {
+                at,
+                members: self.up as usize,
+                acks: 0,
+                last: None,
+            });
         }
     }
 
@@ -339,12 +370,18 @@ impl Meter {
         if self.lists_it(doubtful.by, doubtful.about) {
             self.back_after.push(0.0);
         } else {
-            self.wronged.insert((doubtful.by, doubtful.about), doubtful.at);
+            self.wronged
+                .insert((doubtful.by, doubtful.about), doubtful.at);
         }
     }
 
     /// Passes the checkers an observation that cannot be derived from outputs.
-    pub(super) fn show(&mut self, at: Time, process: Option<ProcessId>, seen: impl FnOnce() -> Observation) {
+    pub(super) fn show(
+        &mut self,
+        at: Time,
+        process: Option<ProcessId>,
+        seen: impl FnOnce() -> Observation,
+    ) {
         if let (Some(rules), Some(process)) = (&mut self.rules, process) {
             rules.see(at, process, seen());
         }
@@ -391,7 +428,10 @@ impl Meter {
 
     /// The sizes of the running members' lists.
     pub(super) fn sizes(&self) -> impl Iterator<Item = u32> {
-        self.seats.iter().filter(|seat| seat.is_up).map(|seat| seat.right + seat.wrong)
+        self.seats
+            .iter()
+            .filter(|seat| seat.is_up)
+            .map(|seat| seat.right + seat.wrong)
     }
 
     /// The number of running members that list `member`.
@@ -424,7 +464,12 @@ impl Meter {
             beginning.complete.get_or_insert(now);
         }
         if self.open_agreements > 0 && self.agrees() {
-            for record in self.agreements.iter_mut().rev().filter(|record| record.agreed.is_none()) {
+            for record in self
+                .agreements
+                .iter_mut()
+                .rev()
+                .filter(|record| record.agreed.is_none())
+            {
                 record.agreed = Some(now);
             }
             self.open_agreements = 0;
@@ -454,9 +499,17 @@ impl Meter {
         let long_step = |count: &mut u64| *count = if listed { *count + 1 } else { *count - 1 };
         step(&mut self.seats[about as usize].listed);
         let seat = &mut self.seats[by as usize];
-        step(if is_right { &mut seat.right } else { &mut seat.wrong });
+        step(if is_right {
+            &mut seat.right
+        } else {
+            &mut seat.wrong
+        });
         if counts {
-            long_step(if is_right { &mut self.right } else { &mut self.wrong });
+            long_step(if is_right {
+                &mut self.right
+            } else {
+                &mut self.wrong
+            });
         }
         match (was, self.counts_as_exact(by)) {
             (false, true) => self.exact += 1,
@@ -523,9 +576,16 @@ impl Meter {
         let word = member as usize / 64;
         let bit = member % 64;
         for records in [&mut self.events, &mut self.messages] {
-            let recent = records.iter_mut().rev().take_while(|record| now.since(record.at) < EXCUSED);
+            let recent = records
+                .iter_mut()
+                .rev()
+                .take_while(|record| now.since(record.at) < EXCUSED);
             for record in recent.filter(|record| record.at >= up_since) {
-                if record.reached.get(word).is_some_and(|word| word >> bit & 1 == 0) {
+                if record
+                    .reached
+                    .get(word)
+                    .is_some_and(|word| word >> bit & 1 == 0)
+                {
                     record.members = record.members.saturating_sub(1);
                 }
             }
@@ -551,7 +611,9 @@ impl Meter {
 
     /// Looks up a member's index by name.
     fn member(&self, name: &str) -> Option<u32> {
-        index_of(name).filter(|index| *index < self.members).map(|index| index as u32)
+        index_of(name)
+            .filter(|index| *index < self.members)
+            .map(|index| index as u32)
     }
 
     /// Records whether a member lists a fictitious name.
@@ -590,7 +652,9 @@ impl Meter {
             }
             Event::Refuted(change) => {
                 if let Some(about) = self.member(&change.member.name) {
-                    self.logs.add(at, by, about, EntryKind::Refuted, || in_words(&change.cause));
+                    self.logs.add(at, by, about, EntryKind::Refuted, || {
+                        in_words(&change.cause)
+                    });
                 }
             }
             Event::Unreachable(change) => {
@@ -600,7 +664,10 @@ impl Meter {
                 }
             }
             Event::User(event) => {
-                let number = event.name.strip_prefix("lab-").and_then(|number| number.parse::<usize>().ok());
+                let number = event
+                    .name
+                    .strip_prefix("lab-")
+                    .and_then(|number| number.parse::<usize>().ok());
                 self.false_events += u64::from(number.is_none_or(|number| number >= self.sent));
                 let record = number.and_then(|number| self.events.get_mut(number));
                 if let Some(record) = record.filter(|_| self.seats[by as usize].is_up) {
@@ -619,7 +686,8 @@ impl Meter {
             self.back_after.push(at.since(since).as_secs_f32());
         }
         if self.logs.knows(by, about) {
-            self.logs.add(at, by, about, EntryKind::Back, || in_words(&change.cause));
+            self.logs
+                .add(at, by, about, EntryKind::Back, || in_words(&change.cause));
         }
     }
 
@@ -647,7 +715,8 @@ impl Meter {
             record.suspected.get_or_insert(at);
             record.delays.push(at.since(record.at).as_secs_f32());
         }
-        self.logs.add(at, by, about, EntryKind::Failed, || in_words(&change.cause));
+        self.logs
+            .add(at, by, about, EntryKind::Failed, || in_words(&change.cause));
     }
 
     fn suspected(&mut self, at: Time, by: u32, about: u32, change: &Change) {
@@ -661,7 +730,9 @@ impl Meter {
         if let Some(crash) = seat.crash {
             self.crashes[crash].suspected.get_or_insert(at);
         }
-        self.logs.add(at, by, about, EntryKind::Suspected, || in_words(&change.cause));
+        self.logs.add(at, by, about, EntryKind::Suspected, || {
+            in_words(&change.cause)
+        });
     }
 }
 
@@ -683,7 +754,9 @@ impl Observer for Meter {
             beginning.last_start = (beginning.left == 0).then_some(at);
         }
         if process.life > 1 {
-            self.logs.add(at, member, member, EntryKind::Up, || "its process restarted".to_owned());
+            self.logs.add(at, member, member, EntryKind::Up, || {
+                "its process restarted".to_owned()
+            });
         }
         if let Some(rules) = &mut self.rules {
             rules.started(at, process, node);
@@ -694,12 +767,15 @@ impl Observer for Meter {
         let member = process.host.index() as u32;
         if ending == Ending::Stopped {
             self.stopped += 1;
-            let why = || "it stopped, because a majority of members assigned its name to another node";
-            self.logs.add(at, member, member, EntryKind::Down, || why().to_owned());
+            let why =
+                || "it stopped, because a majority of members assigned its name to another node";
+            self.logs
+                .add(at, member, member, EntryKind::Down, || why().to_owned());
         }
         self.set_up(member, false, at);
         self.clear_list(member);
-        self.wronged.retain(|(by, about), _| *by != member && *about != member);
+        self.wronged
+            .retain(|(by, about), _| *by != member && *about != member);
         self.running_queries.retain(|(by, _), _| *by != member);
         if let Some(rules) = &mut self.rules {
             rules.stopped(at, process, ending);
@@ -708,8 +784,14 @@ impl Observer for Meter {
 
     fn output(&mut self, at: Time, process: ProcessId, output: &Output) {
         let index = process.host.index();
-        if let Some(watched) = self.watched.as_mut().filter(|watched| watched.host == process.host) {
-            watched.happened.extend(Happening::of(output).map(|happening| (at, happening)));
+        if let Some(watched) = self
+            .watched
+            .as_mut()
+            .filter(|watched| watched.host == process.host)
+        {
+            watched
+                .happened
+                .extend(Happening::of(output).map(|happening| (at, happening)));
         }
         match output {
             Output::Send { packet, .. } => {
@@ -726,7 +808,10 @@ impl Observer for Meter {
                 self.since.stream_bytes += bytes.len() as u64;
             }
             Output::Event(event) => self.on_event(at, index as u32, event),
-            Output::Reply { query, reply: QueryReply::Ack { .. } } => {
+            Output::Reply {
+                query,
+                reply: QueryReply::Ack { .. },
+            } => {
                 let record = self.running_queries.get(&(index as u32, *query));
                 if let Some(record) = record.and_then(|number| self.queries.get_mut(*number)) {
                     record.acks += 1;
@@ -759,12 +844,18 @@ impl Observer for Meter {
         let by: usize = process.host.index();
         let seat: &Seat = &self.seats[by];
         for item in items {
-            let Delivery::Message { payload, .. } = item else { continue };
-            let number: Option<usize> =
-                payload.first_chunk().map(|first: &[u8; 8]| u64::from_be_bytes(*first) as usize);
-            let record: Option<&mut MessageRecord> = number.and_then(|number| self.messages.get_mut(number));
+            let Delivery::Message { payload, .. } = item else {
+                continue;
+            };
+            let number: Option<usize> = payload
+                .first_chunk()
+                .map(|first: &[u8; 8]| u64::from_be_bytes(*first) as usize);
+            let record: Option<&mut MessageRecord> =
+                number.and_then(|number| self.messages.get_mut(number));
             // Members that join later get the topic's history.
-            let Some(record) = record.filter(|sent| seat.is_up && seat.up_since <= sent.at) else { continue };
+            let Some(record) = record.filter(|sent| seat.is_up && seat.up_since <= sent.at) else {
+                continue;
+            };
             record.deliver(at, by);
         }
     }

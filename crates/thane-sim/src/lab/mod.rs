@@ -37,8 +37,8 @@ pub use keys::{KEYS, Key};
 pub use measures::{Better, MEASURES, Measure, Unit};
 pub use play::{Progress, Scene, run, watch};
 pub use report::{
-    Agreement, Alarms, Between, BrokenRule, Crash, FaultMark, Gossip, Lied, Queries, Report, Sample, Spread,
-    SpreadEnd, Started, Traffic,
+    Agreement, Alarms, Between, BrokenRule, Crash, FaultMark, Gossip, Lied, Queries, Report,
+    Sample, Spread, SpreadEnd, Started, Traffic,
 };
 pub use setup::{End, Load, NODES_MAX, Other, ReadFile, Setup, SetupError, Start};
 pub use statistics::{Summary, quantile};

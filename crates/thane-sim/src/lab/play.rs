@@ -155,15 +155,25 @@ impl Play<'_> {
     fn go_on(&mut self, progress: &mut dyn FnMut(&Progress) -> bool) {
         let end = self.zero + self.setup.duration;
         while self.world.now() < end && !self.interrupted && !self.world.observer().halted() {
-            let step_at = self.agenda.first_key_value().map_or(Time::NEVER, |((at, _), _)| *at);
-            let until =
-                step_at.min(self.next_sample).min(self.next_second).min(self.world.now() + SLICE).min(end);
+            let step_at = self
+                .agenda
+                .first_key_value()
+                .map_or(Time::NEVER, |((at, _), _)| *at);
+            let until = step_at
+                .min(self.next_sample)
+                .min(self.next_second)
+                .min(self.world.now() + SLICE)
+                .min(end);
             let before = self.world.now();
             self.world.run_to(until);
             self.member_seconds += until.since(before).as_secs_f64() * self.meter().up() as f64;
             self.judge();
             self.take_samples();
-            while self.agenda.first_key_value().is_some_and(|((at, _), _)| *at <= until) {
+            while self
+                .agenda
+                .first_key_value()
+                .is_some_and(|((at, _), _)| *at <= until)
+            {
                 if let Some((_, step)) = self.agenda.pop_first() {
                     self.act(step);
                 }
@@ -180,13 +190,22 @@ impl Play<'_> {
         let now = self.world.now().since(self.zero);
         let up = meter.up();
         let differing = meter.differing();
-        Progress { is_forming, now, of: self.setup.duration, up, differing }
+        Progress {
+            is_forming,
+            now,
+            of: self.setup.duration,
+            up,
+            differing,
+        }
     }
 
     /// Whether no more faults are scheduled and all views are correct.
     fn is_settled(&self) -> bool {
         let is_load = |step: &Step| {
-            matches!(step, Step::Event | Step::Message | Step::Tags | Step::Query | Step::Retry(_))
+            matches!(
+                step,
+                Step::Event | Step::Message | Step::Tags | Step::Query | Step::Retry(_)
+            )
         };
         // Check the agenda last, because it may be long.
         !self.for_good
@@ -205,7 +224,9 @@ impl Play<'_> {
             let total = self.meter().bytes;
             let up = self.meter().up().max(1);
             let span = 1.0 + now.since(self.next_second).as_secs_f64();
-            self.peak_bytes = self.peak_bytes.max((total - self.bytes_before) as f64 / up as f64 / span);
+            self.peak_bytes = self
+                .peak_bytes
+                .max((total - self.bytes_before) as f64 / up as f64 / span);
             self.bytes_before = total;
             self.next_second = now + Duration::from_secs(1);
         }
@@ -227,7 +248,8 @@ impl Play<'_> {
         for doubtful in std::mem::take(&mut self.meter().doubtful) {
             let Doubtful { at, by, about } = doubtful;
             let connected = self.world.network_mut().connects(HostId(by), HostId(about));
-            let recently = |time: Option<Time>, span| time.is_some_and(|time| at.since(time) < span);
+            let recently =
+                |time: Option<Time>, span| time.is_some_and(|time| at.since(time) < span);
             let meter = self.world.observer();
             let seat = &meter.seats[about as usize];
             let judge = &meter.seats[by as usize];
@@ -269,7 +291,11 @@ impl Play<'_> {
             }
             Step::Start { host, is_return } => self.start(host, is_return),
             Step::Retry(host) => {
-                if self.world.node(host).is_some_and(|node| node.stats().live == 1) {
+                if self
+                    .world
+                    .node(host)
+                    .is_some_and(|node| node.stats().live == 1)
+                {
                     self.join(host);
                 }
             }
@@ -297,7 +323,12 @@ impl Play<'_> {
                     self.take_away(host, graceful, Crash::Process, Some(self.setup.load.away));
                     self.meter().changed("churn".to_owned(), now);
                 }
-                self.again(self.setup.load.churn, Step::Churn { graceful: !graceful });
+                self.again(
+                    self.setup.load.churn,
+                    Step::Churn {
+                        graceful: !graceful,
+                    },
+                );
             }
         }
     }
@@ -312,13 +343,18 @@ impl Play<'_> {
             let seat = &mut self.meter().seats[host.index()];
             seat.impairments = seat.impairments.saturating_sub(1);
             match kind {
-                FaultKind::Flapping | FaultKind::Deaf | FaultKind::Mute => seat.cut_until = Some(now),
+                FaultKind::Flapping | FaultKind::Deaf | FaultKind::Mute => {
+                    seat.cut_until = Some(now)
+                }
                 _ => seat.impaired_until = Some(now),
             }
         }
         if kind == FaultKind::Partition {
             // Each side has declared the other failed.
-            self.meter().seats.iter_mut().for_each(|seat| seat.cut_until = Some(now));
+            self.meter()
+                .seats
+                .iter_mut()
+                .for_each(|seat| seat.cut_until = Some(now));
         }
     }
 
@@ -335,7 +371,11 @@ impl Play<'_> {
     fn pick(&mut self, target: &Target) -> Vec<HostId> {
         if let Target::Node(number) = target {
             let host = HostId(*number as u32 - 1);
-            let is_up = self.meter().seats.get(host.index()).is_some_and(|seat| seat.is_up);
+            let is_up = self
+                .meter()
+                .seats
+                .get(host.index())
+                .is_some_and(|seat| seat.is_up);
             return if is_up { vec![host] } else { Vec::new() };
         }
         let world = &self.world;
@@ -358,7 +398,10 @@ impl Play<'_> {
         let now = self.world.now();
         if self.world.node(host).is_some() {
             // The member is still leaving.
-            self.plan(now + Duration::from_secs(1), Step::Start { host, is_return });
+            self.plan(
+                now + Duration::from_secs(1),
+                Step::Start { host, is_return },
+            );
             return;
         }
         if is_return {
@@ -379,7 +422,10 @@ impl Play<'_> {
         let now = self.world.now();
         let is_founder = self.setup.start != Start::Formed
             && host.index() < self.setup.nodes
-            && self.world.process(host).is_some_and(|process| process.life == 1);
+            && self
+                .world
+                .process(host)
+                .is_some_and(|process| process.life == 1);
         if is_founder && host == HostId(0) {
             return;
         }
@@ -392,9 +438,14 @@ impl Play<'_> {
             some
         };
         if !through.is_empty() {
-            let addrs: Vec<_> = through.iter().map(|other| self.world.addr(*other)).collect();
+            let addrs: Vec<_> = through
+                .iter()
+                .map(|other| self.world.addr(*other))
+                .collect();
             // A node that is leaving or has stopped correctly refuses to join.
-            let _refused = self.world.command(host, |node, now| node.join(now, &addrs, Replay::Ignore));
+            let _refused = self
+                .world
+                .command(host, |node, now| node.join(now, &addrs, Replay::Ignore));
         }
         self.plan(now + RETRY_JOIN, Step::Retry(host));
     }
@@ -405,7 +456,8 @@ impl Play<'_> {
         if graceful {
             let process = self.world.process(host);
             let name = self.world.name(host).to_owned();
-            self.meter().show(now, process, || Observation::Dismissing { name });
+            self.meter()
+                .show(now, process, || Observation::Dismissing { name });
             self.meter().leaving(host.0, now);
             // If the node is already leaving, that leave continues.
             let _refused = self.world.leave(host);
@@ -414,7 +466,13 @@ impl Play<'_> {
             self.world.crash(host, crash);
         }
         if let Some(back) = back {
-            self.plan(now + back, Step::Start { host, is_return: true });
+            self.plan(
+                now + back,
+                Step::Start {
+                    host,
+                    is_return: true,
+                },
+            );
         }
     }
 
@@ -426,9 +484,14 @@ impl Play<'_> {
             let payload = self.payload.clone();
             let process = self.world.process(host);
             let sent = (name.clone(), payload.clone());
-            self.meter().show(now, process, || Observation::Sending { name: sent.0, payload: sent.1.into() });
+            self.meter().show(now, process, || Observation::Sending {
+                name: sent.0,
+                payload: sent.1.into(),
+            });
             // An event over the size limit is not sent, and the report shows that it reached no member.
-            let _refused = self.world.command(host, |node, now| node.user_event(now, &name, &payload, false));
+            let _refused = self.world.command(host, |node, now| {
+                node.user_event(now, &name, &payload, false)
+            });
         }
     }
 
@@ -441,36 +504,60 @@ impl Play<'_> {
             payload.resize(self.setup.load.message_bytes, b'.');
             let topic = TOPIC.to_owned();
             let time = now.since_start().as_millis() as u64;
-            self.ask_topics(host, TopicCommand::Publish { topic, time, payloads: vec![payload.into()] });
+            self.ask_topics(
+                host,
+                TopicCommand::Publish {
+                    topic,
+                    time,
+                    payloads: vec![payload.into()],
+                },
+            );
         }
     }
 
     /// Creates the topic on a member that does not have it yet. Every member uses the same definition.
     fn define_topic(&mut self, host: HostId) {
         let settings = [("order", "none"), ("stop", self.setup.load.stop)];
-        let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        self.ask_topics(host, TopicCommand::Create { name: TOPIC.to_owned(), settings });
+        let settings = settings
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into();
+        self.ask_topics(
+            host,
+            TopicCommand::Create {
+                name: TOPIC.to_owned(),
+                settings,
+            },
+        );
     }
 
     fn ask_topics(&mut self, host: HostId, command: TopicCommand) {
         // A member with too many undelivered messages sends nothing, and the report shows that the message reached no
         // member.
-        let _answer = self.world.command(host, |node, now| node.command_topics(now, command));
+        let _answer = self
+            .world
+            .command(host, |node, now| node.command_topics(now, command));
     }
 
     fn update_tags(&mut self) {
         if let Some(&host) = self.pick(&Target::Count(1)).first() {
             self.tags_set += 1;
             let tags = Tags::from([("version".to_owned(), self.tags_set.to_string())]);
-            let _refused = self.world.command(host, |node, now| node.set_tags(now, tags));
+            let _refused = self
+                .world
+                .command(host, |node, now| node.set_tags(now, tags));
         }
     }
 
     fn ask(&mut self) {
         let now = self.world.now();
         if let Some(&host) = self.pick(&Target::Count(1)).first() {
-            let params = QueryParams { request_ack: true, ..QueryParams::default() };
-            let asked = self.world.command(host, |node, now| node.query(now, "lab", b"", &params));
+            let params = QueryParams {
+                request_ack: true,
+                ..QueryParams::default()
+            };
+            let asked = self
+                .world
+                .command(host, |node, now| node.query(now, "lab", b"", &params));
             if let Some(Ok(query)) = asked {
                 self.meter().asked(host.0, query, now);
             }
@@ -480,7 +567,8 @@ impl Play<'_> {
 
 /// Whether a member's own impairment could explain why it is declared failed, or declares others failed.
 fn is_impaired(seat: &Seat, at: Time) -> bool {
-    let recently = |until: Option<Time>| until.is_some_and(|until| at.since(until) < TROUBLE_HANGS_OVER);
+    let recently =
+        |until: Option<Time>| until.is_some_and(|until| at.since(until) < TROUBLE_HANGS_OVER);
     seat.impairments > 0 || recently(seat.paused_until) || recently(seat.impaired_until)
 }
 
@@ -499,7 +587,11 @@ mod tests {
     impl Saboteur for Repeats {
         fn puts_out(&mut self, _: Time, _: ProcessId, output: Output) -> Vec<Output> {
             let is_event = matches!(output, Output::Event(Event::User(_)));
-            if is_event { vec![output.clone(), output] } else { vec![output] }
+            if is_event {
+                vec![output.clone(), output]
+            } else {
+                vec![output]
+            }
         }
     }
 
@@ -514,7 +606,9 @@ mod tests {
             play.go_on(&mut |_| true);
             let report = play.finish();
             assert_eq!(report.seconds < 20.0, broken, "{} s", report.seconds);
-            let told = report.broken_rule.map(|broken| (broken.member, broken.rule));
+            let told = report
+                .broken_rule
+                .map(|broken| (broken.member, broken.rule));
             let rule = "each process delivers each user event at most once".to_owned();
             assert_eq!(told, broken.then(|| ("node-3".to_owned(), rule)));
         }

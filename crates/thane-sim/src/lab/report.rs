@@ -296,7 +296,8 @@ impl Sample {
             ..*next
         };
         let bins = samples.chunks(samples.len().div_ceil(most).max(1));
-        bins.map(|bin| bin[1..].iter().fold(bin[0], merge)).collect()
+        bins.map(|bin| bin[1..].iter().fold(bin[0], merge))
+            .collect()
     }
 }
 

@@ -130,7 +130,10 @@ pub struct SetupError(pub(super) String);
 impl Default for Setup {
     fn default() -> Self {
         // Each member gets its own name and address.
-        let config = Config::lan("node", SocketAddr::new(Ipv4Addr::new(10, 0, 0, 1).into(), 7946));
+        let config = Config::lan(
+            "node",
+            SocketAddr::new(Ipv4Addr::new(10, 0, 0, 1).into(), 7946),
+        );
         Self {
             read: |_| Err("reading files is not supported here".to_owned()),
             matrices: BTreeMap::new(),
@@ -170,7 +173,10 @@ impl Default for Setup {
 impl Setup {
     /// Creates the default setup, using `read` for any files that settings refer to.
     pub fn reading(read: ReadFile) -> Self {
-        Self { read, ..Self::default() }
+        Self {
+            read,
+            ..Self::default()
+        }
     }
 
     /// Loads a scenario from the gallery.
@@ -180,9 +186,16 @@ impl Setup {
     pub fn named(name: &str) -> Result<Self, SetupError> {
         let found = gallery::find(name).ok_or_else(|| {
             let names: Vec<&str> = gallery::GALLERY.iter().map(|named| named.name).collect();
-            SetupError(format!("unknown scenario '{name}'; the choices are {}", names.join(", ")))
+            SetupError(format!(
+                "unknown scenario '{name}'; the choices are {}",
+                names.join(", ")
+            ))
         })?;
-        Self { scenario: Some(found.name), ..Self::default() }.resolved()
+        Self {
+            scenario: Some(found.name),
+            ..Self::default()
+        }
+        .resolved()
     }
 
     /// Parses a list of keys and values, optionally preceded by a scenario name:
@@ -220,7 +233,14 @@ impl Setup {
             let named = Self::named(value)?;
             let read = self.read;
             let matrices = self.matrices;
-            return Self { read, matrices, given, given_faults, ..named }.resolved();
+            return Self {
+                read,
+                matrices,
+                given,
+                given_faults,
+                ..named
+            }
+            .resolved();
         }
         if FAULTS.contains(&key) {
             if value == "none" {
@@ -233,7 +253,11 @@ impl Setup {
             return self.resolved();
         }
         let known = keys::find(key)?;
-        let name = if key.starts_with(OTHER) { key.to_owned() } else { known.name.to_owned() };
+        let name = if key.starts_with(OTHER) {
+            key.to_owned()
+        } else {
+            known.name.to_owned()
+        };
         self.given.insert(name, value.to_owned());
         self.resolved()
     }
@@ -254,7 +278,9 @@ impl Setup {
             return wrong("start_every requires start=one-by-one");
         }
         if self.is_set("jitter") && !self.value("latency").is_none_or(keys::is_single_latency) {
-            return wrong("jitter requires a fixed latency, but the latency is already a distribution");
+            return wrong(
+                "jitter requires a fixed latency, but the latency is already a distribution",
+            );
         }
         if self.is_set("reordering_delay") && !self.is_set("reordering") {
             return wrong(
@@ -263,7 +289,9 @@ impl Setup {
             );
         }
         if self.is_set("zones") && self.is_set("matrix") {
-            return wrong("zones and matrix both set the distances between members; use only one of them");
+            return wrong(
+                "zones and matrix both set the distances between members; use only one of them",
+            );
         }
         if self.is_set("zone_latency") && !self.is_set("zones") {
             return wrong("zone_latency: there are no zones; set zones as well");
@@ -276,16 +304,26 @@ impl Setup {
         }
         self.check_settings()?;
         self.check_sizes()?;
-        self.faults.iter().try_for_each(|fault| self.check_fault(fault))
+        self.faults
+            .iter()
+            .try_for_each(|fault| self.check_fault(fault))
     }
 
     /// The value of a key: the explicit value if there is one, and otherwise the scenario's value.
     fn value(&self, name: &str) -> Option<&str> {
         // A matrix replaces the scenario's zones.
-        let is_replaced = matches!(name, "zones" | "zone_latency") && self.given.contains_key("matrix");
+        let is_replaced =
+            matches!(name, "zones" | "zone_latency") && self.given.contains_key("matrix");
         let of_base = || {
-            let sets = self.scenario.and_then(gallery::find).filter(|_| !is_replaced)?.sets;
-            sets.iter().rev().find(|(key, _)| *key == name).map(|(_, value)| *value)
+            let sets = self
+                .scenario
+                .and_then(gallery::find)
+                .filter(|_| !is_replaced)?
+                .sets;
+            sets.iter()
+                .rev()
+                .find(|(key, _)| *key == name)
+                .map(|(_, value)| *value)
         };
         self.given.get(name).map(String::as_str).or_else(of_base)
     }
@@ -298,13 +336,23 @@ impl Setup {
     fn resolved(mut self) -> Result<Self, SetupError> {
         let base = self.scenario.and_then(gallery::find);
         let sets = base.into_iter().flat_map(|named| named.sets);
-        let mut faults: Vec<&str> =
-            sets.filter(|(key, _)| *key == "fault").map(|(_, fault)| *fault).collect();
+        let mut faults: Vec<&str> = sets
+            .filter(|(key, _)| *key == "fault")
+            .map(|(_, fault)| *fault)
+            .collect();
         if !self.given_faults.is_empty() {
-            faults = self.given_faults.iter().map(String::as_str).filter(|fault| *fault != "none").collect();
+            faults = self
+                .given_faults
+                .iter()
+                .map(String::as_str)
+                .filter(|fault| *fault != "none")
+                .collect();
         }
         let matrices = std::mem::take(&mut self.matrices);
-        let mut setup = Self { matrices, ..Self::reading(self.read) };
+        let mut setup = Self {
+            matrices,
+            ..Self::reading(self.read)
+        };
         for key in KEYS {
             if let Some(value) = self.value(key.name) {
                 key.apply(&mut setup, value)?;
@@ -322,7 +370,11 @@ impl Setup {
             given_faults: self.given_faults.clone(),
             ..setup
         };
-        Ok(if setup.is_set("duration") { setup } else { setup.with_duration() })
+        Ok(if setup.is_set("duration") {
+            setup
+        } else {
+            setup.with_duration()
+        })
     }
 
     /// Builds the second group's configuration by applying its overrides to the common configuration.
@@ -332,29 +384,40 @@ impl Setup {
                 key.apply(&mut theirs, value)?;
             }
         }
-        let share =
-            super::values::share(share).map_err(|wrong| SetupError(format!("other_share: {wrong}")))?;
-        Ok(Other { share, config: theirs.config })
+        let share = super::values::share(share)
+            .map_err(|wrong| SetupError(format!("other_share: {wrong}")))?;
+        Ok(Other {
+            share,
+            config: theirs.config,
+        })
     }
 
     /// Sets a default duration that shows the effect of the last fault. After that fault, the run continues for a
     /// little longer than the longest suspicion timeout.
     fn with_duration(mut self) -> Self {
-        let over =
-            self.faults.iter().map(|fault| fault.at + fault.over_after(self.nodes).unwrap_or_default());
+        let over = self
+            .faults
+            .iter()
+            .map(|fault| fault.at + fault.over_after(self.nodes).unwrap_or_default());
         let over = over.max();
-        let rest = if self.config.probe_interval > Duration::from_secs(2) { 240 } else { 60 };
+        let rest = if self.config.probe_interval > Duration::from_secs(2) {
+            240
+        } else {
+            60
+        };
         self.duration = over.unwrap_or_default() + Duration::from_secs(rest);
         self
     }
 
     fn check_settings(&self) -> Result<(), SetupError> {
-        for (whose, config) in
-            std::iter::once(("", &self.config)).chain(self.other.iter().map(|other| (OTHER, &other.config)))
+        for (whose, config) in std::iter::once(("", &self.config))
+            .chain(self.other.iter().map(|other| (OTHER, &other.config)))
         {
             if let Err(problems) = config.validate() {
-                let messages: Vec<String> =
-                    problems.iter().map(|problem| format!("{whose}{problem}")).collect();
+                let messages: Vec<String> = problems
+                    .iter()
+                    .map(|problem| format!("{whose}{problem}"))
+                    .collect();
                 return Err(SetupError(messages.join("; ")));
             }
         }
@@ -365,12 +428,18 @@ impl Setup {
         let wrong = |what: String| Err(SetupError(what));
         for (name, time) in [("duration", self.duration), ("age", self.age)] {
             if time > DURATION_MAX {
-                return wrong(format!("{name} is {}; the maximum is 31 days", span::text(time)));
+                return wrong(format!(
+                    "{name} is {}; the maximum is 31 days",
+                    span::text(time)
+                ));
             }
         }
         let joining = self.joining();
         if self.nodes + joining > NODES_MAX {
-            return wrong(format!("{} nodes are too many; the maximum is {NODES_MAX}", self.nodes + joining));
+            return wrong(format!(
+                "{} nodes are too many; the maximum is {NODES_MAX}",
+                self.nodes + joining
+            ));
         }
         if self.watch.is_some_and(|node| node > self.nodes + joining) {
             return wrong(format!(
@@ -413,14 +482,20 @@ impl Setup {
             ));
         }
         if fault.at >= self.duration {
-            return wrong(format!("'{fault}' begins after the run ends at {}", span::text(self.duration)));
+            return wrong(format!(
+                "'{fault}' begins after the run ends at {}",
+                span::text(self.duration)
+            ));
         }
         Ok(())
     }
 
     /// The number of byzantine peers.
     pub(super) fn liars(&self) -> usize {
-        let liars = self.faults.iter().filter(|fault| matches!(fault.kind, FaultKind::Byzantine { .. }));
+        let liars = self
+            .faults
+            .iter()
+            .filter(|fault| matches!(fault.kind, FaultKind::Byzantine { .. }));
         liars.map(|fault| fault.target.count(self.nodes)).sum()
     }
 
@@ -435,7 +510,10 @@ impl Setup {
 
     /// The number of members that join after the initial members.
     pub(super) fn joining(&self) -> usize {
-        let joins = self.faults.iter().filter(|fault| fault.kind == FaultKind::Join);
+        let joins = self
+            .faults
+            .iter()
+            .filter(|fault| fault.kind == FaultKind::Join);
         joins
             .map(|fault| {
                 let turns = match fault.every {
@@ -458,7 +536,12 @@ impl Setup {
             index > 0 && up_to(index + 1) > up_to(index)
         });
         let config = is_other.map_or(&self.config, |other| &other.config);
-        Config { name: name_of(index), advertise: addr, bind_port: addr.port(), ..config.clone() }
+        Config {
+            name: name_of(index),
+            advertise: addr,
+            bind_port: addr.port(),
+            ..config.clone()
+        }
     }
 
     /// The name of the gallery scenario that the setup is based on.
@@ -468,15 +551,31 @@ impl Setup {
 
     /// The settings that differ from the gallery scenario.
     pub fn given(&self) -> impl Iterator<Item = (&str, &str)> {
-        let keys = self.given.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        keys.chain(self.given_faults.iter().map(|fault| ("fault", fault.as_str())))
+        let keys = self
+            .given
+            .iter()
+            .map(|(key, value)| (key.as_str(), value.as_str()));
+        keys.chain(
+            self.given_faults
+                .iter()
+                .map(|fault| ("fault", fault.as_str())),
+        )
     }
 
     /// A one-line summary of the explicit settings, for headings.
     pub fn title(&self) -> String {
         let given = self.given().map(|(key, value)| format!("{key}={value}"));
-        let parts: Vec<String> = self.scenario.map(str::to_owned).into_iter().chain(given).collect();
-        if parts.is_empty() { "the defaults".to_owned() } else { parts.join(", ") }
+        let parts: Vec<String> = self
+            .scenario
+            .map(str::to_owned)
+            .into_iter()
+            .chain(given)
+            .collect();
+        if parts.is_empty() {
+            "the defaults".to_owned()
+        } else {
+            parts.join(", ")
+        }
     }
 
     /// The shell-quoted `thane sim` arguments that reproduce this setup.
@@ -492,10 +591,16 @@ impl Setup {
         let scenario = self.scenario.map(|name| format!("-scenario {name}"));
         let given = self.given().map(|(key, value)| match keys::find(key) {
             _ if key == "fault" => format!("-fault {}", quoted(value)),
-            Ok(known) if known.has_flag && !key.starts_with(OTHER) => format!("-{key} {}", quoted(value)),
+            Ok(known) if known.has_flag && !key.starts_with(OTHER) => {
+                format!("-{key} {}", quoted(value))
+            }
             _ => format!("-set {}", quoted(&format!("{key}={value}"))),
         });
-        scenario.into_iter().chain(given).collect::<Vec<_>>().join(" ")
+        scenario
+            .into_iter()
+            .chain(given)
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 }
 
@@ -506,5 +611,8 @@ pub(super) fn name_of(index: usize) -> String {
 
 /// The index of the member with this name.
 pub(super) fn index_of(name: &str) -> Option<usize> {
-    name.strip_prefix("node-")?.parse::<usize>().ok()?.checked_sub(1)
+    name.strip_prefix("node-")?
+        .parse::<usize>()
+        .ok()?
+        .checked_sub(1)
 }

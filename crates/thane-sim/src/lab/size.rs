@@ -32,7 +32,11 @@ impl Setup {
         let mut too_many = self.nodes + self.joining() + 1;
         while too_many - fits > 1 {
             let middle = fits.midpoint(too_many);
-            if self.memory_of(middle) <= bytes as f64 { fits = middle } else { too_many = middle }
+            if self.memory_of(middle) <= bytes as f64 {
+                fits = middle
+            } else {
+                too_many = middle
+            }
         }
         fits
     }
@@ -41,9 +45,19 @@ impl Setup {
         let nodes = nodes as f64;
         let pairs = nodes * nodes;
         let interval = self.config.probe_interval.as_secs_f64();
-        let probes = if interval > 0.0 { (self.age + self.duration).as_secs_f64() / interval } else { 0.0 };
-        let pair_bytes = if self.start == Start::Formed { PAIR_BYTES } else { PAIR_BYTES_STARTED };
-        PEAK * (pairs * pair_bytes + nodes * MEMBER_BYTES + (nodes * probes).min(pairs) * PROBED_PAIR_BYTES)
+        let probes = if interval > 0.0 {
+            (self.age + self.duration).as_secs_f64() / interval
+        } else {
+            0.0
+        };
+        let pair_bytes = if self.start == Start::Formed {
+            PAIR_BYTES
+        } else {
+            PAIR_BYTES_STARTED
+        };
+        PEAK * (pairs * pair_bytes
+            + nodes * MEMBER_BYTES
+            + (nodes * probes).min(pairs) * PROBED_PAIR_BYTES)
     }
 
     /// A rough lower bound on the CPU time of one run.
@@ -51,12 +65,21 @@ impl Setup {
         let nodes = self.nodes as f64;
         let seconds = (self.age + self.duration).as_secs_f64();
         // An interval of zero disables the activity.
-        let rate = |every: Duration| if every.is_zero() { 0.0 } else { 1.0 / every.as_secs_f64() };
+        let rate = |every: Duration| {
+            if every.is_zero() {
+                0.0
+            } else {
+                1.0 / every.as_secs_f64()
+            }
+        };
         let probes = rate(self.config.probe_interval) * PROBE_SECONDS;
         // Each member retransmits a message `copies` times. Queued messages share packets, so the gossip rate caps the
         // cost.
-        let load =
-            self.load.events + self.load.messages + self.load.tags + self.load.queries + self.load.churn;
+        let load = self.load.events
+            + self.load.messages
+            + self.load.tags
+            + self.load.queries
+            + self.load.churn;
         let copies = f64::from(self.config.retransmit_mult) * (nodes + 1.0).log10().ceil();
         let packets = rate(self.config.gossip_interval) * self.config.gossip_nodes as f64;
         let gossip = (load * copies).min(packets) * GOSSIP_SECONDS;

@@ -25,7 +25,13 @@ impl Summary {
         let min = *sorted.first()?;
         let max = *sorted.last()?;
         let mean = sorted.iter().sum::<f64>() / sorted.len() as f64;
-        Some(Self { count: sorted.len(), min, median: quantile(&sorted, 0.5)?, mean, max })
+        Some(Self {
+            count: sorted.len(),
+            min,
+            median: quantile(&sorted, 0.5)?,
+            mean,
+            max,
+        })
     }
 }
 
@@ -42,7 +48,14 @@ mod tests {
     #[test]
     fn quantiles_are_elements_of_the_sample() {
         let sorted = [1, 2, 3, 4];
-        for (share, expected) in [(0.0, 1), (0.25, 1), (0.5, 2), (0.51, 3), (0.99, 4), (1.0, 4)] {
+        for (share, expected) in [
+            (0.0, 1),
+            (0.25, 1),
+            (0.5, 2),
+            (0.51, 3),
+            (0.99, 4),
+            (1.0, 4),
+        ] {
             assert_eq!(quantile(&sorted, share), Some(expected), "{share}");
         }
         assert_eq!(quantile::<u8>(&[], 0.5), None);
@@ -51,7 +64,10 @@ mod tests {
     #[test]
     fn a_summary_matches_its_sample() {
         let summary = Summary::of(&[3.0, 1.0, 2.0, 10.0]).expect("the sample is not empty");
-        assert_eq!((summary.count, summary.min, summary.median, summary.max), (4, 1.0, 2.0, 10.0));
+        assert_eq!(
+            (summary.count, summary.min, summary.median, summary.max),
+            (4, 1.0, 2.0, 10.0)
+        );
         assert!((summary.mean - 4.0).abs() < 1e-9);
         assert_eq!(Summary::of(&[]), None);
     }

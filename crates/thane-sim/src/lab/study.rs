@@ -56,11 +56,22 @@ pub fn study(
         Some(result)
     };
     let runs: Vec<_> = seeds.iter().copied().enumerate().collect();
-    let results = for_each(&runs, threads.get().min(seeds.len()), run_unless_stopped, |_| {});
-    let mut reports = results.into_iter().flatten().collect::<Result<Vec<_>, _>>()?;
+    let results = for_each(
+        &runs,
+        threads.get().min(seeds.len()),
+        run_unless_stopped,
+        |_| {},
+    );
+    let mut reports = results
+        .into_iter()
+        .flatten()
+        .collect::<Result<Vec<_>, _>>()?;
     // A run that was stopped while its cluster formed has no measurements.
     reports.retain(|report| !report.interrupted || report.seconds > 0.0);
-    Ok(Study { setup: setup.clone(), reports })
+    Ok(Study {
+        setup: setup.clone(),
+        reports,
+    })
 }
 
 impl Study {
@@ -95,7 +106,10 @@ impl Comparison {
     pub fn document(&self, command: &str) -> impl Serialize {
         let [a, b] = [&self.a, &self.b].map(|study| {
             let arguments = study.setup.arguments();
-            StudyDocument::of(study, format!("thane sim {arguments}").trim_end().to_owned())
+            StudyDocument::of(
+                study,
+                format!("thane sim {arguments}").trim_end().to_owned(),
+            )
         });
         let rows = MEASURES.iter().filter_map(|measure| {
             let a = self.a.summary(measure);
@@ -114,7 +128,12 @@ impl Comparison {
                 ratio: a.zip(b).and_then(|(a, b)| (a > 0.0).then(|| b / a)),
             })
         });
-        ComparisonDocument { command: command.to_owned(), rows: rows.collect(), a, b }
+        ComparisonDocument {
+            command: command.to_owned(),
+            rows: rows.collect(),
+            a,
+            b,
+        }
     }
 }
 
@@ -145,11 +164,21 @@ struct MeasureDocument {
 impl<'a> StudyDocument<'a> {
     fn of(study: &'a Study, command: String) -> Self {
         let measures = MEASURES.iter().filter_map(|measure| {
-            let Summary { median, min, max, .. } = study.summary(measure)?;
+            let Summary {
+                median, min, max, ..
+            } = study.summary(measure)?;
             let key = measure.key;
             let title = measure.title;
             let unit = measure.unit.word();
-            Some(MeasureDocument { key, title, unit, median, min, max, values: study.values(measure) })
+            Some(MeasureDocument {
+                key,
+                title,
+                unit,
+                median,
+                min,
+                max,
+                values: study.values(measure),
+            })
         });
         Self {
             setup: study.setup.title(),

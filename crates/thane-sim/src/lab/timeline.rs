@@ -93,7 +93,10 @@ struct Log {
 
 impl Logs {
     pub(super) fn new(only: Option<u32>) -> Self {
-        Self { only, ..Self::default() }
+        Self {
+            only,
+            ..Self::default()
+        }
     }
 
     /// Records `by`'s observation of `about`. `why` is called only if the entry is kept.
@@ -107,7 +110,9 @@ impl Logs {
     ) {
         let is_own = matches!(kind, EntryKind::Down | EntryKind::Up);
         let is_new = !self.by_member.contains_key(&about);
-        if self.only.is_some_and(|only| only != about) || (is_new && self.by_member.len() >= MEMBERS_MAX) {
+        if self.only.is_some_and(|only| only != about)
+            || (is_new && self.by_member.len() >= MEMBERS_MAX)
+        {
             return;
         }
         let log = self.by_member.entry(about).or_default();
@@ -125,7 +130,9 @@ impl Logs {
         log.entries.push((at, by, kind, why()));
         match kind {
             EntryKind::Suspected => self.suspecting.entry(by).or_default().push((about, 1)),
-            EntryKind::Refuted | EntryKind::Failed | EntryKind::Back => self.forget(by, Some(about)),
+            EntryKind::Refuted | EntryKind::Failed | EntryKind::Back => {
+                self.forget(by, Some(about))
+            }
             EntryKind::Down | EntryKind::Up => self.forget(by, None),
             EntryKind::Confirmed => {}
         }
@@ -133,7 +140,9 @@ impl Logs {
 
     /// Whether `by` is a recorded observer of `about`.
     pub(super) fn knows(&self, by: u32, about: u32) -> bool {
-        self.by_member.get(&about).is_some_and(|log| log.observers.contains(&by))
+        self.by_member
+            .get(&about)
+            .is_some_and(|log| log.observers.contains(&by))
     }
 
     fn forget(&mut self, by: u32, about: Option<u32>) {
@@ -148,12 +157,21 @@ impl Logs {
     /// Records any new accusers in the suspicions that the member `by` holds. Costs nothing if that member suspects no
     /// one.
     pub(super) fn look(&mut self, at: Time, by: u32, node: &Node) {
-        let Some(suspects) = self.suspecting.get_mut(&by) else { return };
+        let Some(suspects) = self.suspecting.get_mut(&by) else {
+            return;
+        };
         for (about, known) in suspects {
             let accusers = node.accusers(&name_of(*about as usize));
-            let Some(log) = self.by_member.get_mut(about) else { continue };
+            let Some(log) = self.by_member.get_mut(about) else {
+                continue;
+            };
             for accuser in accusers.iter().skip(*known) {
-                log.entries.push((at, by, EntryKind::Confirmed, format!("{accuser} confirms the suspicion")));
+                log.entries.push((
+                    at,
+                    by,
+                    EntryKind::Confirmed,
+                    format!("{accuser} confirms the suspicion"),
+                ));
             }
             *known = accusers.len().max(*known);
         }
@@ -165,9 +183,21 @@ impl Logs {
     }
 
     /// Returns the timeline of the first member that matches `prefer`, or else of the member with the most entries.
-    pub(super) fn into_timeline(mut self, prefer: impl Fn(u32) -> bool, since: Time) -> Option<Timeline> {
-        let liked = self.by_member.keys().copied().find(|member| prefer(*member));
-        let most = self.by_member.iter().max_by_key(|(_, log)| log.entries.len()).map(|(member, _)| *member);
+    pub(super) fn into_timeline(
+        mut self,
+        prefer: impl Fn(u32) -> bool,
+        since: Time,
+    ) -> Option<Timeline> {
+        let liked = self
+            .by_member
+            .keys()
+            .copied()
+            .find(|member| prefer(*member));
+        let most = self
+            .by_member
+            .iter()
+            .max_by_key(|(_, log)| log.entries.len())
+            .map(|(member, _)| *member);
         let member = liked.or(most)?;
         let log = self.by_member.remove(&member)?;
         let entries = log.entries.into_iter().map(|(at, by, kind, why)| Entry {
@@ -176,7 +206,11 @@ impl Logs {
             kind,
             why,
         });
-        Some(Timeline { member: name_of(member as usize), entries: entries.collect(), is_cut: log.is_cut })
+        Some(Timeline {
+            member: name_of(member as usize),
+            entries: entries.collect(),
+            is_cut: log.is_cut,
+        })
     }
 }
 
@@ -196,13 +230,22 @@ pub(super) fn in_words(cause: &Cause) -> String {
             )
         }
         Cause::Accused { by, .. } => format!("{by} accuses it"),
-        Cause::SuspicionExpired { accusers, timeout, .. } => {
+        Cause::SuspicionExpired {
+            accusers, timeout, ..
+        } => {
             let others = accusers.len().saturating_sub(1);
-            format!("not refuted within {:.1} s; confirmations: {others}", timeout.as_secs_f64())
+            format!(
+                "not refuted within {:.1} s; confirmations: {others}",
+                timeout.as_secs_f64()
+            )
         }
         Cause::Silent { .. } => cause.to_string(),
-        Cause::DeclaredDead { by, .. } | Cause::Crashed { by, .. } => format!("{by} declares it dead"),
-        Cause::Announced { incarnation, .. } => format!("it refutes with incarnation {incarnation}"),
+        Cause::DeclaredDead { by, .. } | Cause::Crashed { by, .. } => {
+            format!("{by} declares it dead")
+        }
+        Cause::Announced { incarnation, .. } => {
+            format!("it refutes with incarnation {incarnation}")
+        }
         other => format!("{other:?}"),
     }
 }

@@ -15,7 +15,11 @@ pub(super) fn time(text: &str) -> Result<Duration, SetupError> {
 /// Parses a nonzero duration.
 pub(super) fn time_over_zero(text: &str) -> Result<Duration, SetupError> {
     let span = time(text)?;
-    if span.is_zero() { Err(SetupError(format!("{text:?} must be longer than zero"))) } else { Ok(span) }
+    if span.is_zero() {
+        Err(SetupError(format!("{text:?} must be longer than zero")))
+    } else {
+        Ok(span)
+    }
 }
 
 /// Parses a fraction: `0.05` or `5%`.
@@ -29,8 +33,16 @@ pub(super) fn share(text: &str) -> Result<f64, SetupError> {
             "invalid share {text:?}; use a number from 0 to 1 or a percentage, such as 0.05 or 5%"
         ))
     };
-    let share = number.trim().parse::<f64>().map_err(|_not_a_number| wrong())? * scale;
-    if (0.0..=1.0).contains(&share) { Ok(share) } else { Err(wrong()) }
+    let share = number
+        .trim()
+        .parse::<f64>()
+        .map_err(|_not_a_number| wrong())?
+        * scale;
+    if (0.0..=1.0).contains(&share) {
+        Ok(share)
+    } else {
+        Err(wrong())
+    }
 }
 
 /// Maximum rate per second.
@@ -53,7 +65,9 @@ where
 {
     match text.trim().parse::<N>() {
         Ok(number) if low <= number && number <= high => Ok(number),
-        _ => Err(SetupError(format!("{text:?} is not an integer from {low} to {high}"))),
+        _ => Err(SetupError(format!(
+            "{text:?} is not an integer from {low} to {high}"
+        ))),
     }
 }
 
@@ -79,15 +93,28 @@ pub(super) fn bytes_per_second(text: &str) -> Result<u64, SetupError> {
         ("bit", 0.125),
     ];
     let wrong = || {
-        SetupError(format!("invalid bandwidth {text:?}; use a value such as 10MB/s, 500kB/s or 100Mbit/s"))
+        SetupError(format!(
+            "invalid bandwidth {text:?}; use a value such as 10MB/s, 500kB/s or 100Mbit/s"
+        ))
     };
     let amount = text.trim().strip_suffix("/s").ok_or_else(wrong)?;
-    let digits = amount.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(wrong)?;
-    let number = amount[..digits].parse::<f64>().map_err(|_not_a_number| wrong())?;
+    let digits = amount
+        .find(|c: char| !c.is_ascii_digit() && c != '.')
+        .ok_or_else(wrong)?;
+    let number = amount[..digits]
+        .parse::<f64>()
+        .map_err(|_not_a_number| wrong())?;
     let unit = amount[digits..].trim();
-    let (_, scale) = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(wrong)?;
+    let (_, scale) = UNITS
+        .iter()
+        .find(|(name, _)| *name == unit)
+        .ok_or_else(wrong)?;
     let rate = number * scale;
-    if (1.0..=1e12).contains(&rate) { Ok(rate.round() as u64) } else { Err(wrong()) }
+    if (1.0..=1e12).contains(&rate) {
+        Ok(rate.round() as u64)
+    } else {
+        Err(wrong())
+    }
 }
 
 #[cfg(test)]
@@ -109,7 +136,10 @@ mod tests {
     #[test]
     fn invalid_values_are_rejected_with_an_example() {
         for wrong in ["-1%", "101%", "2", "x", "", "NaN"] {
-            assert!(share(wrong).is_err_and(|why| why.0.contains("as 0.05 or 5%")), "{wrong}");
+            assert!(
+                share(wrong).is_err_and(|why| why.0.contains("as 0.05 or 5%")),
+                "{wrong}"
+            );
         }
         assert!(rate("-1").is_err() && rate("inf").is_err() && rate("1001").is_err());
         assert!(whole("11", 1, 10_usize).is_err_and(|why| why.0.contains("from 1 to 10")));

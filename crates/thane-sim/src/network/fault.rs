@@ -118,10 +118,16 @@ impl Hosts {
 
     /// Renumbers the hosts with `map`, removing the hosts that `map` drops. Returns `None` if the set becomes empty.
     fn with_hosts(&self, map: impl Fn(HostId) -> Option<HostId>) -> Option<Self> {
-        let moved = |some: &[HostId]| some.iter().filter_map(|host| map(*host)).collect::<Vec<_>>();
+        let moved = |some: &[HostId]| {
+            some.iter()
+                .filter_map(|host| map(*host))
+                .collect::<Vec<_>>()
+        };
         match self {
             Self::All => Some(Self::All),
-            Self::Only(some) => Some(moved(some)).filter(|some| !some.is_empty()).map(Self::Only),
+            Self::Only(some) => Some(moved(some))
+                .filter(|some| !some.is_empty())
+                .map(Self::Only),
             Self::AllBut(some) => Some(Self::AllBut(moved(some))),
         }
     }
@@ -130,30 +136,50 @@ impl Hosts {
 impl LinkFault {
     /// The hosts that are listed explicitly.
     pub(crate) fn hosts_mut(&mut self) -> Vec<&mut HostId> {
-        self.from.named().iter_mut().chain(self.to.named()).collect()
+        self.from
+            .named()
+            .iter_mut()
+            .chain(self.to.named())
+            .collect()
     }
 
     /// Renumbers the fault's hosts with `map`. Returns `None` if either side becomes empty.
     pub(crate) fn with_hosts(&self, map: impl Fn(HostId) -> Option<HostId>) -> Option<Self> {
         let from = self.from.with_hosts(&map)?;
         let to = self.to.with_hosts(&map)?;
-        Some(Self { from, to, ..self.clone() })
+        Some(Self {
+            from,
+            to,
+            ..self.clone()
+        })
     }
 
     /// Creates a one-way fault for packets from `from` to `to`.
     pub fn between(from: Hosts, to: Hosts, effect: Effect) -> Self {
-        Self { from, to, both_ways: false, effect, flapping: None }
+        Self {
+            from,
+            to,
+            both_ways: false,
+            effect,
+            flapping: None,
+        }
     }
 
     /// Creates a two-way cut between two sides. Hosts on neither side can reach both.
     pub fn partition(side: Vec<HostId>, other: Vec<HostId>) -> Self {
-        Self { both_ways: true, ..Self::between(Hosts::Only(side), Hosts::Only(other), Effect::Cut) }
+        Self {
+            both_ways: true,
+            ..Self::between(Hosts::Only(side), Hosts::Only(other), Effect::Cut)
+        }
     }
 
     /// Makes the fault turn on and off repeatedly.
     #[must_use]
     pub fn flapping(self, on: Duration, off: Duration) -> Self {
-        Self { flapping: Some(Flapping { on, off }), ..self }
+        Self {
+            flapping: Some(Flapping { on, off }),
+            ..self
+        }
     }
 
     /// Returns the link that carries affected traffic from `from` to `to`. The link belongs to the host that the fault
@@ -161,7 +187,11 @@ impl LinkFault {
     pub(super) fn line(&self, from: HostId, to: HostId) -> Line {
         let is_forward = self.from.has(from) && self.to.has(to);
         let names_receivers = self.from == Hosts::All && self.to != Hosts::All;
-        if is_forward == names_receivers { Line::In(to) } else { Line::Out(from) }
+        if is_forward == names_receivers {
+            Line::In(to)
+        } else {
+            Line::Out(from)
+        }
     }
 
     /// Whether the fault applies to traffic from `from` to `to`.

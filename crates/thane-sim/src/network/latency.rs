@@ -89,7 +89,9 @@ mod tests {
     /// A large sorted sample, in milliseconds.
     fn draws(latency: Latency) -> Vec<f64> {
         let mut rng = SimRng::new(5, "test", 0);
-        let mut all: Vec<f64> = (0..20_000).map(|_| latency.draw(&mut rng).as_secs_f64() * 1e3).collect();
+        let mut all: Vec<f64> = (0..20_000)
+            .map(|_| latency.draw(&mut rng).as_secs_f64() * 1e3)
+            .collect();
         all.sort_by(f64::total_cmp);
         all
     }
@@ -102,29 +104,75 @@ mod tests {
     #[test]
     fn each_distribution_has_its_quantiles() {
         let cases = [
-            (Latency::Uniform { from: 10 * MS, to: 30 * MS }, [12.0, 20.0, 28.0]),
-            (Latency::Normal { mean: 50 * MS, deviation: 10 * MS }, [37.18, 50.0, 62.82]),
-            (Latency::Lognormal { median: 20 * MS, sigma: 0.5 }, [10.54, 20.0, 37.96]),
-            (Latency::Pareto { least: 10 * MS, shape: 2.0 }, [10.54, 14.14, 31.62]),
+            (
+                Latency::Uniform {
+                    from: 10 * MS,
+                    to: 30 * MS,
+                },
+                [12.0, 20.0, 28.0],
+            ),
+            (
+                Latency::Normal {
+                    mean: 50 * MS,
+                    deviation: 10 * MS,
+                },
+                [37.18, 50.0, 62.82],
+            ),
+            (
+                Latency::Lognormal {
+                    median: 20 * MS,
+                    sigma: 0.5,
+                },
+                [10.54, 20.0, 37.96],
+            ),
+            (
+                Latency::Pareto {
+                    least: 10 * MS,
+                    shape: 2.0,
+                },
+                [10.54, 14.14, 31.62],
+            ),
         ];
         for (latency, [tenth, half, ninety]) in cases {
             let all = draws(latency);
             let quantile = |share: f64| all[(share * all.len() as f64) as usize];
-            assert!(close(quantile(0.1), tenth), "{latency:?}: 10 % at {}", quantile(0.1));
-            assert!(close(quantile(0.5), half), "{latency:?}: half at {}", quantile(0.5));
-            assert!(close(quantile(0.9), ninety), "{latency:?}: 90 % at {}", quantile(0.9));
+            assert!(
+                close(quantile(0.1), tenth),
+                "{latency:?}: 10 % at {}",
+                quantile(0.1)
+            );
+            assert!(
+                close(quantile(0.5), half),
+                "{latency:?}: half at {}",
+                quantile(0.5)
+            );
+            assert!(
+                close(quantile(0.9), ninety),
+                "{latency:?}: 90 % at {}",
+                quantile(0.9)
+            );
         }
-        assert!(draws(Latency::Constant(7 * MS)).iter().all(|ms| close(*ms, 7.0)));
+        assert!(
+            draws(Latency::Constant(7 * MS))
+                .iter()
+                .all(|ms| close(*ms, 7.0))
+        );
     }
 
     #[test]
     fn tails_are_as_heavy_as_asked_but_bounded_and_nothing_is_negative() {
-        let tail = draws(Latency::Pareto { least: 10 * MS, shape: 0.5 });
+        let tail = draws(Latency::Pareto {
+            least: 10 * MS,
+            shape: 0.5,
+        });
         // The fraction above one second is (0.01)^0.5 = 10%.
         let slow = tail.iter().filter(|ms| **ms > 1000.0).count() as f64 / tail.len() as f64;
         assert!(close(slow, 0.1), "{slow} packets took over a second");
         assert!(tail.last().is_some_and(|ms| *ms <= 60_000.0));
-        let wide = draws(Latency::Normal { mean: MS, deviation: 10 * MS });
+        let wide = draws(Latency::Normal {
+            mean: MS,
+            deviation: 10 * MS,
+        });
         assert!(wide[0] == 0.0 && wide.iter().filter(|ms| **ms == 0.0).count() > 8000);
     }
 }

@@ -77,7 +77,11 @@ impl Bursts {
     fn bad_share(&self) -> f64 {
         let good = self.every.as_secs_f64();
         let bad = self.lasting.as_secs_f64();
-        if good + bad > 0.0 { bad / (good + bad) } else { 0.0 }
+        if good + bad > 0.0 {
+            bad / (good + bad)
+        } else {
+            0.0
+        }
     }
 }
 
@@ -97,8 +101,8 @@ impl Weather {
             None => share,
             Some(Self { at, bad }) if at >= now => f64::from(u8::from(bad)),
             Some(Self { at, bad }) => {
-                let rate =
-                    1.0 / bursts.every.as_secs_f64().max(1e-9) + 1.0 / bursts.lasting.as_secs_f64().max(1e-9);
+                let rate = 1.0 / bursts.every.as_secs_f64().max(1e-9)
+                    + 1.0 / bursts.lasting.as_secs_f64().max(1e-9);
                 let remembered = exp(-rate * now.since(at).as_secs_f64());
                 share + (f64::from(u8::from(bad)) - share) * remembered
             }
@@ -106,11 +110,18 @@ impl Weather {
         // Stream retransmissions are sampled ahead of time, so `now` may be before the last sample. Never move
         // backward.
         let at = before.map_or(now, |sample| sample.at.max(now));
-        Self { at, bad: rng.chance(chance) }
+        Self {
+            at,
+            bad: rng.chance(chance),
+        }
     }
 
     pub(super) fn share(self, bursts: &Bursts) -> f64 {
-        if self.bad { bursts.within } else { bursts.between }
+        if self.bad {
+            bursts.within
+        } else {
+            bursts.between
+        }
     }
 
     pub(super) fn is_bad(self) -> bool {
@@ -144,7 +155,10 @@ mod tests {
             weather = Some(next);
         }
         let share = f64::from(bad) / f64::from(looks);
-        assert!((share - 0.2).abs() < 0.01, "the link was in the bad state for {share} of the time");
+        assert!(
+            (share - 0.2).abs() < 0.01,
+            "the link was in the bad state for {share} of the time"
+        );
         let length = f64::from(bad) * 0.01 / f64::from(begun);
         assert!((length - 1.0).abs() < 0.05, "bursts of {length} s");
         assert!((Loss::Bursts(bursts).mean() - 0.2).abs() < 1e-9);
@@ -154,8 +168,11 @@ mod tests {
     fn both_forms_are_read() {
         let uniform: Loss = serde_json::from_str("0.05").expect("a share");
         assert_eq!(uniform, Loss::Uniform(0.05));
-        let bursts: Loss = serde_json::from_str(r#"{"every": "10s", "lasting": "500ms"}"#).expect("bursts");
-        let Loss::Bursts(bursts) = bursts else { panic!("{bursts:?}") };
+        let bursts: Loss =
+            serde_json::from_str(r#"{"every": "10s", "lasting": "500ms"}"#).expect("bursts");
+        let Loss::Bursts(bursts) = bursts else {
+            panic!("{bursts:?}")
+        };
         assert_eq!((bursts.within, bursts.between), (1.0, 0.0));
     }
 }

@@ -42,7 +42,12 @@ impl PartialEq for Matrix {
 
 impl fmt::Debug for Matrix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Matrix of {} places, median {:?}", self.places, self.median())
+        write!(
+            f,
+            "Matrix of {} places, median {:?}",
+            self.places,
+            self.median()
+        )
     }
 }
 
@@ -51,7 +56,10 @@ impl Matrix {
     /// published table for Azure; see the crate's `data/README.md`.
     pub fn azure() -> Self {
         match Self::from_csv(include_str!("../../data/azure-rtt.csv")) {
-            Ok(matrix) => Self { name: Some("azure"), ..matrix },
+            Ok(matrix) => Self {
+                name: Some("azure"),
+                ..matrix
+            },
             Err(wrong) => unreachable!("invariant: the built-in matrix is valid: {wrong}"),
         }
     }
@@ -100,9 +108,13 @@ impl Matrix {
             let from = &table.rows[shape.first_row + row];
             for (to, column) in shape.columns.iter().enumerate() {
                 let Some(column) = *column else { continue };
-                cells[row * places + to] = rtt(from.cell(column), row == to, decimal).map_err(|wrong| {
-                    Error::invalid(format!("{}: {wrong}", table.place(shape.first_row + row, column)))
-                })?;
+                cells[row * places + to] =
+                    rtt(from.cell(column), row == to, decimal).map_err(|wrong| {
+                        Error::invalid(format!(
+                            "{}: {wrong}",
+                            table.place(shape.first_row + row, column)
+                        ))
+                    })?;
             }
         }
         if !shape.is_named {
@@ -111,7 +123,12 @@ impl Matrix {
         fill(&mut cells, places)?;
         let rows = shape.first_row..shape.first_row + if shape.is_named { places } else { 0 };
         let names = rows.map(|row| table.rows[row].cell(0).to_owned()).collect();
-        Ok(Self { name: None, places, names, rtts: cells.into() })
+        Ok(Self {
+            name: None,
+            places,
+            names,
+            rtts: cells.into(),
+        })
     }
 
     /// Parses the exact output of [`Matrix::to_csv`], without heuristics. Returns `None` for any other format.
@@ -123,8 +140,10 @@ impl Matrix {
         let mut rtts = Vec::new();
         for (row, line) in text.lines().enumerate() {
             for (column, cell) in line.split(',').enumerate() {
-                let ms =
-                    cell.parse::<f32>().ok().filter(|ms| (0.0..=RTT_MS_MAX).contains(&f64::from(*ms)))?;
+                let ms = cell
+                    .parse::<f32>()
+                    .ok()
+                    .filter(|ms| (0.0..=RTT_MS_MAX).contains(&f64::from(*ms)))?;
                 if ms == 0.0 && row != column {
                     return None;
                 }
@@ -134,7 +153,12 @@ impl Matrix {
                 return None;
             }
         }
-        Some(Self { name: None, places, names: Arc::default(), rtts: rtts.into() })
+        Some(Self {
+            name: None,
+            places,
+            names: Arc::default(),
+            rtts: rtts.into(),
+        })
     }
 
     /// The number of places.
@@ -148,9 +172,9 @@ impl Matrix {
     /// Returns a sentence that describes the problem.
     pub fn only(&self, which: &str) -> Result<Self, String> {
         let chosen: Vec<usize> = match which.parse::<usize>() {
-            Ok(count) if (2..=self.places).contains(&count) => {
-                (0..count).map(|number| number * self.places / count).collect()
-            }
+            Ok(count) if (2..=self.places).contains(&count) => (0..count)
+                .map(|number| number * self.places / count)
+                .collect(),
             Ok(count) => {
                 return Err(format!(
                     "{count} regions; the minimum is 2, and the matrix has {} locations",
@@ -158,12 +182,17 @@ impl Matrix {
                 ));
             }
             Err(_) => {
-                let found =
-                    which.split('+').map(|name| self.find(name.trim()).map_err(|error| error.to_string()));
+                let found = which
+                    .split('+')
+                    .map(|name| self.find(name.trim()).map_err(|error| error.to_string()));
                 found.collect::<Result<_, _>>()?
             }
         };
-        if let Some(twice) = chosen.iter().enumerate().find(|(at, place)| chosen[..*at].contains(place)) {
+        if let Some(twice) = chosen
+            .iter()
+            .enumerate()
+            .find(|(at, place)| chosen[..*at].contains(place))
+        {
             return Err(format!("{:?} appears twice", self.names[*twice.1]));
         }
         if chosen.len() < 2 {
@@ -171,10 +200,20 @@ impl Matrix {
                 "{which:?} is a single location; list several separated by +, or give a count"
             ));
         }
-        let rows =
-            chosen.iter().flat_map(|from| chosen.iter().map(move |to| self.rtts[from * self.places + to]));
-        let names = chosen.iter().filter_map(|place| self.names.get(*place).cloned());
-        Ok(Self { name: None, places: chosen.len(), names: names.collect(), rtts: rows.collect() })
+        let rows = chosen.iter().flat_map(|from| {
+            chosen
+                .iter()
+                .map(move |to| self.rtts[from * self.places + to])
+        });
+        let names = chosen
+            .iter()
+            .filter_map(|place| self.names.get(*place).cloned());
+        Ok(Self {
+            name: None,
+            places: chosen.len(),
+            names: names.collect(),
+            rtts: rows.collect(),
+        })
     }
 
     fn find(&self, name: &str) -> Result<usize, Error> {
@@ -184,14 +223,17 @@ impl Matrix {
             )));
         }
         let same = |known: &&String| known.to_lowercase() == name.to_lowercase();
-        self.names.iter().position(|known| same(&known)).ok_or_else(|| {
-            let near = nearest_lenient(name, self.names.iter().map(String::as_str));
-            let hint = near.map_or_else(
-                || format!("its first location is {:?}", self.names[0]),
-                |near| format!("did you mean {near:?}?"),
-            );
-            Error::invalid(format!("the matrix has no location {name:?}; {hint}"))
-        })
+        self.names
+            .iter()
+            .position(|known| same(&known))
+            .ok_or_else(|| {
+                let near = nearest_lenient(name, self.names.iter().map(String::as_str));
+                let hint = near.map_or_else(
+                    || format!("its first location is {:?}", self.names[0]),
+                    |near| format!("did you mean {near:?}?"),
+                );
+                Error::invalid(format!("the matrix has no location {name:?}; {hint}"))
+            })
     }
 
     /// The round-trip time between two places. Indexes wrap around, so any number of hosts can be placed.
@@ -211,8 +253,17 @@ impl Matrix {
     }
 
     fn to_csv(&self) -> String {
-        let row = |row: &[f32]| row.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        self.rtts.chunks(self.places).map(row).collect::<Vec<_>>().join("\n")
+        let row = |row: &[f32]| {
+            row.iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(",")
+        };
+        self.rtts
+            .chunks(self.places)
+            .map(row)
+            .collect::<Vec<_>>()
+            .join("\n")
     }
 }
 
@@ -220,7 +271,12 @@ impl Matrix {
 fn check_lengths(table: &Table<'_>, shape: &Shape) -> Result<(), Error> {
     let first = shape.first_row;
     let places = shape.columns.len();
-    let last = shape.columns.iter().flatten().max().map_or(0, |last| last + 1);
+    let last = shape
+        .columns
+        .iter()
+        .flatten()
+        .max()
+        .map_or(0, |last| last + 1);
     let Some(short) = (first..first + places).find(|row| table.rows[*row].len() < last) else {
         return Ok(());
     };
@@ -246,10 +302,13 @@ fn decimal(table: &Table<'_>, shape: &Shape) -> Result<Decimal, Error> {
     let rows = shape.first_row..shape.first_row + shape.columns.len();
     let times = || {
         let columns = || shape.columns.iter().flatten().copied();
-        rows.clone().flat_map(move |row| columns().map(move |column| (row, column)))
+        rows.clone()
+            .flat_map(move |row| columns().map(move |column| (row, column)))
     };
     let cell = |(row, column): (usize, usize)| table.rows[row].cell(column);
-    let Some(with_comma) = times().find(|at| cell(*at).contains(',')) else { return Ok(Decimal::Point) };
+    let Some(with_comma) = times().find(|at| cell(*at).contains(',')) else {
+        return Ok(Decimal::Point);
+    };
     times().find_map(|at| decimal_of(cell(at))).ok_or_else(|| {
         let place = table.place(with_comma.0, with_comma.1);
         let text = cell(with_comma);
@@ -264,8 +323,14 @@ fn decimal(table: &Table<'_>, shape: &Shape) -> Result<Decimal, Error> {
 fn check_diagonal(cells: &[f32], places: usize) -> Result<(), Error> {
     let is_far = |place: &usize| {
         let row = &cells[place * places..(place + 1) * places];
-        let others = row.iter().enumerate().filter(|(to, ms)| to != place && ms.is_finite());
-        others.map(|(_, ms)| *ms).min_by(f32::total_cmp).is_some_and(|least| row[*place] > least)
+        let others = row
+            .iter()
+            .enumerate()
+            .filter(|(to, ms)| to != place && ms.is_finite());
+        others
+            .map(|(_, ms)| *ms)
+            .min_by(f32::total_cmp)
+            .is_some_and(|least| row[*place] > least)
     };
     if (0..places).filter(is_far).count() * 2 < places {
         return Ok(());
@@ -300,7 +365,9 @@ fn fill(cells: &mut [f32], places: usize) -> Result<(), Error> {
         .map(|index| cells[index])
         .collect();
     if known.is_empty() {
-        return Err(Error::invalid("the matrix contains no round-trip time between two different locations"));
+        return Err(Error::invalid(
+            "the matrix contains no round-trip time between two different locations",
+        ));
     }
     known.sort_by(f32::total_cmp);
     let median = known[known.len() / 2];

@@ -73,7 +73,11 @@ enum Source {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
     /// It arrives after the delay `after`. A duplicate, if any, arrives after the delay `again`.
-    Arrives { after: Duration, again: Option<Duration>, held_back: bool },
+    Arrives {
+        after: Duration,
+        again: Option<Duration>,
+        held_back: bool,
+    },
     /// It is lost at random. `burst` is set if the link was in a loss burst.
     Lost { burst: bool },
     /// The receiver is currently unreachable.
@@ -131,13 +135,20 @@ impl Network {
 
     /// The link faults that are currently in effect.
     pub fn faults(&self) -> impl Iterator<Item = &LinkFault> {
-        self.faults.iter().filter(|active| active.on).map(|active| &active.fault)
+        self.faults
+            .iter()
+            .filter(|active| active.on)
+            .map(|active| &active.fault)
     }
 
     pub(crate) fn add(&mut self, fault: LinkFault) -> FaultId {
         let id = FaultId(self.next_fault);
         self.next_fault += 1;
-        self.faults.push(ActiveFault { id, fault, on: true });
+        self.faults.push(ActiveFault {
+            id,
+            fault,
+            on: true,
+        });
         id
     }
 
@@ -153,14 +164,18 @@ impl Network {
         let active = self.faults.iter_mut().find(|active| active.id == id)?;
         let flapping = active.fault.flapping?;
         active.on = !active.on;
-        Some((active.on, if active.on { flapping.on } else { flapping.off }))
+        Some((
+            active.on,
+            if active.on { flapping.on } else { flapping.off },
+        ))
     }
 
     // ---- routing ----
 
     /// Whether `to` is currently reachable from `from`. A host always reaches itself.
     pub fn reaches(&self, from: HostId, to: HostId) -> bool {
-        let is_cut = |fault: &LinkFault| matches!(fault.effect, Effect::Cut) && fault.concerns(from, to);
+        let is_cut =
+            |fault: &LinkFault| matches!(fault.effect, Effect::Cut) && fault.concerns(from, to);
         from == to
             || (self.side(from) == self.side(to)
                 && !self.cuts.contains(&(from, to))
@@ -178,7 +193,9 @@ impl Network {
         match (self.sites.get(from.index()), self.sites.get(to.index())) {
             (Some(a), Some(b)) if a != b => {
                 let pair = u64::from(*a.min(b)) << 16 | u64::from(*a.max(b));
-                Duration::from_micros(10_000 + (pair.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) % 50_000)
+                Duration::from_micros(
+                    10_000 + (pair.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) % 50_000,
+                )
             }
             _ => Duration::ZERO,
         }
@@ -219,7 +236,13 @@ impl Network {
     }
 
     /// Samples random loss. Returns `Some` if the packet is lost. The value is true if it was lost in a burst.
-    pub(crate) fn loses(&mut self, rng: &mut SimRng, now: Time, from: HostId, to: HostId) -> Option<bool> {
+    pub(crate) fn loses(
+        &mut self,
+        rng: &mut SimRng,
+        now: Time,
+        from: HostId,
+        to: HostId,
+    ) -> Option<bool> {
         if from == to {
             return None;
         }
@@ -233,7 +256,8 @@ impl Network {
         }
         for index in 0..self.faults.len() {
             let ActiveFault { id, on, fault } = &self.faults[index];
-            if let (true, Effect::Loss(loss), true) = (*on, fault.effect, fault.concerns(from, to)) {
+            if let (true, Effect::Loss(loss), true) = (*on, fault.effect, fault.concerns(from, to))
+            {
                 let source = Source::Fault(*id);
                 if let Some(burst) = self.lost_to(loss, source, rng, now, from, to) {
                     return Some(burst);
@@ -258,7 +282,8 @@ impl Network {
                 let key = (source, from, to);
                 let weather = Weather::at(&bursts, self.weather.get(&key).copied(), now, rng);
                 self.weather.insert(key, weather);
-                rng.chance(weather.share(&bursts)).then_some(weather.is_bad())
+                rng.chance(weather.share(&bursts))
+                    .then_some(weather.is_bad())
             }
         }
     }
@@ -276,7 +301,11 @@ impl Network {
             return Some(Duration::ZERO);
         }
         let mut lines: Vec<((Source, Line), Bandwidth)> = Vec::new();
-        lines.extend(self.quality.bandwidth.map(|bandwidth| ((Source::Quality, Line::Out(from)), bandwidth)));
+        lines.extend(
+            self.quality
+                .bandwidth
+                .map(|bandwidth| ((Source::Quality, Line::Out(from)), bandwidth)),
+        );
         for (id, fault) in self.effects(from, to) {
             if let Effect::Bandwidth(bandwidth) = fault.effect {
                 lines.push(((Source::Fault(id), fault.line(from, to)), bandwidth));
@@ -306,7 +335,9 @@ impl Network {
     ) -> Fate {
         let bytes = bytes + HEADER_BYTES;
         // A packet passes through the sender's link first, and then through the network.
-        let Some(sent) = self.through_lines(now, from, to, bytes, true) else { return Fate::Overflow };
+        let Some(sent) = self.through_lines(now, from, to, bytes, true) else {
+            return Fate::Overflow;
+        };
         if !self.reaches(from, to) {
             return Fate::Cut;
         }
@@ -341,9 +372,14 @@ impl Network {
                 hold_back(share, delay, rng);
             }
         }
-        let again =
-            rng.chance(doubled).then(|| sent + self.delay(rng, from, to) + rng.span(Duration::ZERO, most));
-        Fate::Arrives { after, again, held_back }
+        let again = rng
+            .chance(doubled)
+            .then(|| sent + self.delay(rng, from, to) + rng.span(Duration::ZERO, most));
+        Fate::Arrives {
+            after,
+            again,
+            held_back,
+        }
     }
 
     /// Samples the latency of a stream segment. A lost segment is retransmitted after 0.2 s, 0.4 s, 0.8 s and so on. A
@@ -356,7 +392,9 @@ impl Network {
         to: HostId,
         bytes: usize,
     ) -> Duration {
-        let mut delay = self.through_lines(now, from, to, bytes, false).unwrap_or_default();
+        let mut delay = self
+            .through_lines(now, from, to, bytes, false)
+            .unwrap_or_default();
         delay += self.delay(rng, from, to);
         let mut again = Duration::from_millis(200);
         // Ten losses in a row would be an outage, not loss.

@@ -51,7 +51,10 @@ impl Quality {
     /// practice.
     pub fn good() -> Self {
         Self {
-            latency: Latency::Uniform { from: Duration::from_micros(200), to: Duration::from_micros(500) },
+            latency: Latency::Uniform {
+                from: Duration::from_micros(200),
+                to: Duration::from_micros(500),
+            },
             loss: Loss::NONE,
             duplication: 0.0,
             reordering: 0.0,

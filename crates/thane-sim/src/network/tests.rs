@@ -22,7 +22,11 @@ fn fates(network: &mut Network, from: HostId, to: HostId, count: usize) -> Vec<F
 }
 
 fn lost(fates: &[Fate]) -> f64 {
-    fates.iter().filter(|fate| matches!(fate, Fate::Lost { .. })).count() as f64 / fates.len() as f64
+    fates
+        .iter()
+        .filter(|fate| matches!(fate, Fate::Lost { .. }))
+        .count() as f64
+        / fates.len() as f64
 }
 
 #[test]
@@ -31,7 +35,10 @@ fn partitions_cut_both_ways_and_one_way_cuts_only_one() {
     network.isolate(&[B]);
     assert!(!network.reaches(A, B) && !network.reaches(B, A) && network.connects(A, C));
     network.isolate(&[C]);
-    assert!(!network.reaches(B, C), "two isolated groups do not reach each other");
+    assert!(
+        !network.reaches(B, C),
+        "two isolated groups do not reach each other"
+    );
     network.heal();
     network.cut_one_way(A, C);
     assert!(!network.reaches(A, C) && network.reaches(C, A) && !network.connects(C, A));
@@ -50,14 +57,23 @@ fn faults_come_about_as_often_as_asked() {
     let mut doubled = 0;
     let mut held = 0;
     for fate in &all {
-        if let Fate::Arrives { again, held_back, .. } = fate {
+        if let Fate::Arrives {
+            again, held_back, ..
+        } = fate
+        {
             doubled += i32::from(again.is_some());
             held += i32::from(*held_back);
         }
     }
     assert!((0.27..0.33).contains(&lost(&all)), "{} lost", lost(&all));
-    assert!((3200..3800).contains(&doubled), "{doubled} of 7000 packets were duplicated");
-    assert!((1200..1600).contains(&held), "{held} of 7000 packets were held back");
+    assert!(
+        (3200..3800).contains(&doubled),
+        "{doubled} of 7000 packets were duplicated"
+    );
+    assert!(
+        (1200..1600).contains(&held),
+        "{held} of 7000 packets were held back"
+    );
 }
 
 #[test]
@@ -66,11 +82,21 @@ fn a_fault_affects_only_the_listed_hosts_until_it_ends() {
     let loss = Effect::Loss(Loss::Uniform(0.8));
     let out = network.add(LinkFault::between(Hosts::Only(vec![A]), Hosts::All, loss));
     assert!((0.75..0.85).contains(&lost(&fates(&mut network, A, B, 2000))));
-    assert!(lost(&fates(&mut network, B, A, 2000)) == 0.0, "only outgoing packets are lost");
+    assert!(
+        lost(&fates(&mut network, B, A, 2000)) == 0.0,
+        "only outgoing packets are lost"
+    );
     assert!(network.remove(out) && !network.remove(out));
-    network.add(LinkFault::between(Hosts::AllBut(vec![B]), Hosts::Only(vec![A]), loss));
+    network.add(LinkFault::between(
+        Hosts::AllBut(vec![B]),
+        Hosts::Only(vec![A]),
+        loss,
+    ));
     assert!(lost(&fates(&mut network, C, A, 2000)) > 0.7);
-    assert!(lost(&fates(&mut network, B, A, 2000)) == 0.0 && lost(&fates(&mut network, A, C, 2000)) == 0.0);
+    assert!(
+        lost(&fates(&mut network, B, A, 2000)) == 0.0
+            && lost(&fates(&mut network, A, C, 2000)) == 0.0
+    );
     network.heal();
     assert!(network.faults().count() == 0 && lost(&fates(&mut network, C, A, 2000)) == 0.0);
 }
@@ -80,7 +106,11 @@ fn losses_add_up_as_independent_chances_do() {
     let mut quality = Quality::good();
     quality.loss = Loss::Uniform(0.5);
     let mut network = Network::new(quality);
-    network.add(LinkFault::between(Hosts::All, Hosts::All, Effect::Loss(Loss::Uniform(0.5))));
+    network.add(LinkFault::between(
+        Hosts::All,
+        Hosts::All,
+        Effect::Loss(Loss::Uniform(0.5)),
+    ));
     assert!((0.72..0.78).contains(&lost(&fates(&mut network, A, B, 10_000))));
 }
 
@@ -109,16 +139,30 @@ fn a_flapping_fault_comes_and_goes() {
 #[test]
 fn burst_loss_is_independent_for_each_direction() {
     let mut quality = Quality::good();
-    let bursts = Bursts { every: 1900 * MS, lasting: 100 * MS, within: 1.0, between: 0.0 };
+    let bursts = Bursts {
+        every: 1900 * MS,
+        lasting: 100 * MS,
+        within: 1.0,
+        between: 0.0,
+    };
     quality.loss = Loss::Bursts(bursts);
     let mut network = Network::new(quality);
     let all = fates(&mut network, A, B, 200_000);
     assert!((0.045..0.055).contains(&lost(&all)), "{} lost", lost(&all));
-    assert!(all.iter().all(|fate| !matches!(fate, Fate::Lost { burst: false })));
+    assert!(
+        all.iter()
+            .all(|fate| !matches!(fate, Fate::Lost { burst: false }))
+    );
     let is_lost = |fate: &Fate| matches!(fate, Fate::Lost { .. });
-    let runs = all.windows(2).filter(|pair| !is_lost(&pair[0]) && is_lost(&pair[1])).count();
+    let runs = all
+        .windows(2)
+        .filter(|pair| !is_lost(&pair[0]) && is_lost(&pair[1]))
+        .count();
     let length = lost(&all) * 200_000.0 / runs as f64;
-    assert!((9.0..12.0).contains(&length), "a 100 ms burst should lose ten packets, not {length}");
+    assert!(
+        (9.0..12.0).contains(&length),
+        "a 100 ms burst should lose ten packets, not {length}"
+    );
     // If both directions shared one state, their losses would coincide.
     let mut rng = rng();
     let mut here = 0;
@@ -140,13 +184,24 @@ fn a_packet_larger_than_the_mtu_is_lost_and_its_size_counts_the_headers() {
     quality.mtu = Some(1428);
     let mut network = Network::new(quality);
     let mut rng = rng();
-    let fate =
-        |network: &mut Network, rng: &mut SimRng, bytes| network.packet_fate(rng, Time::ZERO, A, B, bytes);
-    assert!(matches!(fate(&mut network, &mut rng, 1400), Fate::Arrives { .. }));
+    let fate = |network: &mut Network, rng: &mut SimRng, bytes| {
+        network.packet_fate(rng, Time::ZERO, A, B, bytes)
+    };
+    assert!(matches!(
+        fate(&mut network, &mut rng, 1400),
+        Fate::Arrives { .. }
+    ));
     assert_eq!(fate(&mut network, &mut rng, 1401), Fate::Oversized);
-    network.add(LinkFault::between(Hosts::Only(vec![A]), Hosts::Only(vec![B]), Effect::Mtu(600)));
+    network.add(LinkFault::between(
+        Hosts::Only(vec![A]),
+        Hosts::Only(vec![B]),
+        Effect::Mtu(600),
+    ));
     assert_eq!(fate(&mut network, &mut rng, 1400), Fate::Oversized);
-    assert!(matches!(network.packet_fate(&mut rng, Time::ZERO, B, A, 1400), Fate::Arrives { .. }));
+    assert!(matches!(
+        network.packet_fate(&mut rng, Time::ZERO, B, A, 1400),
+        Fate::Arrives { .. }
+    ));
 }
 
 #[test]
@@ -154,24 +209,46 @@ fn a_limited_link_serializes_packets_and_drops_on_overflow() {
     let mut quality = Quality::good();
     quality.latency = Latency::Constant(5 * MS);
     // A 972-byte packet with 28 bytes of headers takes 10 ms, and the queue holds five of them.
-    quality.bandwidth = Some(Bandwidth { bytes_per_second: 100_000, queue_bytes: 5000 });
+    quality.bandwidth = Some(Bandwidth {
+        bytes_per_second: 100_000,
+        queue_bytes: 5000,
+    });
     let mut network = Network::new(quality);
     let mut rng = rng();
     let mut now = Time::ZERO;
-    let mut send = |network: &mut Network, now, from, to| network.packet_fate(&mut rng, now, from, to, 972);
+    let mut send =
+        |network: &mut Network, now, from, to| network.packet_fate(&mut rng, now, from, to, 972);
     for number in 1..=5 {
         let after = 10 * MS * number + 5 * MS;
         assert_eq!(
             send(&mut network, now, A, B),
-            Fate::Arrives { after, again: None, held_back: false },
+            Fate::Arrives {
+                after,
+                again: None,
+                held_back: false
+            },
             "packet {number}"
         );
     }
-    assert_eq!(send(&mut network, now, A, C), Fate::Overflow, "all destinations share the sender's uplink");
-    assert!(matches!(send(&mut network, now, B, A), Fate::Arrives { .. }), "each host has a separate uplink");
+    assert_eq!(
+        send(&mut network, now, A, C),
+        Fate::Overflow,
+        "all destinations share the sender's uplink"
+    );
+    assert!(
+        matches!(send(&mut network, now, B, A), Fate::Arrives { .. }),
+        "each host has a separate uplink"
+    );
     now += 10 * MS;
     let after = 50 * MS + 5 * MS;
-    assert_eq!(send(&mut network, now, A, B), Fate::Arrives { after, again: None, held_back: false });
+    assert_eq!(
+        send(&mut network, now, A, B),
+        Fate::Arrives {
+            after,
+            again: None,
+            held_back: false
+        }
+    );
     // A stream waits instead.
     let delay = network.stream_delay(&mut SimRng::new(1, "test", 1), now, A, B, 10_000);
     assert_eq!(delay, 150 * MS + 5 * MS);
@@ -179,9 +256,16 @@ fn a_limited_link_serializes_packets_and_drops_on_overflow() {
 
 #[test]
 fn a_limited_downlink_is_shared_by_all_senders() {
-    let bandwidth = Bandwidth { bytes_per_second: 100_000, queue_bytes: 1000 };
+    let bandwidth = Bandwidth {
+        bytes_per_second: 100_000,
+        queue_bytes: 1000,
+    };
     let mut network = Network::new(Quality::good());
-    network.add(LinkFault::between(Hosts::All, Hosts::Only(vec![C]), Effect::Bandwidth(bandwidth)));
+    network.add(LinkFault::between(
+        Hosts::All,
+        Hosts::Only(vec![C]),
+        Effect::Bandwidth(bandwidth),
+    ));
     let mut rng = rng();
     let mut send = |from, to| network.packet_fate(&mut rng, Time::ZERO, from, to, 972);
     assert!(matches!(send(A, C), Fate::Arrives { .. }));
@@ -191,16 +275,29 @@ fn a_limited_downlink_is_shared_by_all_senders() {
 
 #[test]
 fn a_two_way_bandwidth_limit_has_a_queue_per_direction() {
-    let narrow = Effect::Bandwidth(Bandwidth { bytes_per_second: 100_000, queue_bytes: 1000 });
+    let narrow = Effect::Bandwidth(Bandwidth {
+        bytes_per_second: 100_000,
+        queue_bytes: 1000,
+    });
     let of_c = Hosts::Only(vec![C]);
     for (from, to) in [(Hosts::All, of_c.clone()), (of_c, Hosts::All)] {
         let mut network = Network::new(Quality::good());
-        network.add(LinkFault { both_ways: true, ..LinkFault::between(from, to, narrow) });
+        network.add(LinkFault {
+            both_ways: true,
+            ..LinkFault::between(from, to, narrow)
+        });
         let mut rng = rng();
         let mut send = |from, to| network.packet_fate(&mut rng, Time::ZERO, from, to, 972);
         assert!(matches!(send(A, C), Fate::Arrives { .. }));
-        assert_eq!(send(B, C), Fate::Overflow, "all senders share the receiver's downlink");
-        assert!(matches!(send(C, A), Fate::Arrives { .. }), "the other direction is free");
+        assert_eq!(
+            send(B, C),
+            Fate::Overflow,
+            "all senders share the receiver's downlink"
+        );
+        assert!(
+            matches!(send(C, A), Fate::Arrives { .. }),
+            "the other direction is free"
+        );
         assert_eq!(send(C, B), Fate::Overflow);
         assert!(matches!(send(A, B), Fate::Arrives { .. }));
     }
@@ -229,9 +326,16 @@ fn zones_and_matrices_say_how_far_apart_hosts_are() {
     assert!(lost(&fates(&mut network, A, B, 5000)) == 0.0);
     let azure = Matrix::azure();
     let half = azure.rtt(0, 2) / 2;
-    network.topology = Topology::Matrix { rtt: azure, spread: 0.0 };
+    network.topology = Topology::Matrix {
+        rtt: azure,
+        spread: 0.0,
+    };
     assert_eq!(network.delay(&mut rng, A, C), MS + half);
-    assert_eq!(network.delay(&mut rng, A, A), MS, "a host has no latency to itself");
+    assert_eq!(
+        network.delay(&mut rng, A, A),
+        MS,
+        "a host has no latency to itself"
+    );
 }
 
 #[test]
@@ -239,9 +343,15 @@ fn delays_of_faults_are_added() {
     let mut quality = Quality::good();
     quality.latency = Latency::Constant(MS);
     let mut network = Network::new(quality);
-    let fault =
-        LinkFault::between(Hosts::Only(vec![A]), Hosts::All, Effect::Delay(Latency::Constant(30 * MS)));
-    network.add(LinkFault { both_ways: true, ..fault });
+    let fault = LinkFault::between(
+        Hosts::Only(vec![A]),
+        Hosts::All,
+        Effect::Delay(Latency::Constant(30 * MS)),
+    );
+    network.add(LinkFault {
+        both_ways: true,
+        ..fault
+    });
     let mut rng = rng();
     assert_eq!(network.delay(&mut rng, A, B), 31 * MS);
     assert_eq!(network.delay(&mut rng, B, A), 31 * MS);
@@ -250,7 +360,11 @@ fn delays_of_faults_are_added() {
 
 fn again<T: serde::Serialize + serde::de::DeserializeOwned + PartialEq + std::fmt::Debug>(it: &T) {
     let text = serde_json::to_string(it).expect("text");
-    assert_eq!(serde_json::from_str::<T>(&text).expect("read again"), *it, "{text}");
+    assert_eq!(
+        serde_json::from_str::<T>(&text).expect("read again"),
+        *it,
+        "{text}"
+    );
 }
 
 /// The network must behave as a scenario file specifies.
@@ -262,8 +376,18 @@ fn every_type_is_parsed_from_text_and_round_trips() {
             "bandwidth": {"bytes_per_second": 125000, "queue_bytes": 65536}}"#,
     )
     .expect("a quality");
-    assert_eq!(quality.latency, Latency::Lognormal { median: 20 * MS, sigma: 0.5 });
-    assert_eq!(quality.reordering_delay, Duration::ZERO, "omitted fields default to a healthy network");
+    assert_eq!(
+        quality.latency,
+        Latency::Lognormal {
+            median: 20 * MS,
+            sigma: 0.5
+        }
+    );
+    assert_eq!(
+        quality.reordering_delay,
+        Duration::ZERO,
+        "omitted fields default to a healthy network"
+    );
     assert!(quality.stream_splits > 0.0);
     let fault: LinkFault = serde_json::from_str(
         r#"{"from": {"only": [0, 1]}, "effect": "cut", "flapping": {"on": "20s", "off": "20s"}}"#,
@@ -281,5 +405,8 @@ fn every_type_is_parsed_from_text_and_round_trips() {
     again(&fault);
     again(&topology);
     again(&matrix);
-    assert!(serde_json::from_str::<Quality>(r#"{"losss": 0.1}"#).is_err(), "a typo is reported");
+    assert!(
+        serde_json::from_str::<Quality>(r#"{"losss": 0.1}"#).is_err(),
+        "a typo is reported"
+    );
 }

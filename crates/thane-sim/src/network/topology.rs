@@ -89,8 +89,18 @@ fn none() -> Loss {
 impl Zones {
     /// Creates evenly filled zones with these names, and this latency between them.
     pub fn even(names: &[&str], latency: Latency) -> Self {
-        let zones = names.iter().map(|name| Zone { name: (*name).to_owned(), hosts: 1 }).collect();
-        Self { zones, links: Vec::new(), latency }
+        let zones = names
+            .iter()
+            .map(|name| Zone {
+                name: (*name).to_owned(),
+                hosts: 1,
+            })
+            .collect();
+        Self {
+            zones,
+            links: Vec::new(),
+            latency,
+        }
     }
 
     /// The zone of a host.
@@ -115,9 +125,14 @@ impl Zones {
         let from = &self.zone_of(from).name;
         let to = &self.zone_of(to).name;
         let fits = |link: &ZoneLink| {
-            (link.from == *from && link.to == *to) || (!link.one_way && link.from == *to && link.to == *from)
+            (link.from == *from && link.to == *to)
+                || (!link.one_way && link.from == *to && link.to == *from)
         };
-        self.links.iter().enumerate().rev().find(|(_, link)| fits(link))
+        self.links
+            .iter()
+            .enumerate()
+            .rev()
+            .find(|(_, link)| fits(link))
     }
 }
 
@@ -145,14 +160,20 @@ impl Topology {
             },
             Self::Matrix { rtt, spread } => {
                 let half = rtt.rtt(from.index(), to.index()) / 2;
-                if *spread > 0.0 { half.mul_f64(1.0 + spread * rng.unit()) } else { half }
+                if *spread > 0.0 {
+                    half.mul_f64(1.0 + spread * rng.unit())
+                } else {
+                    half
+                }
             }
         }
     }
 
     /// The packet loss that the path adds, and the index of its link.
     pub(super) fn loss(&self, from: HostId, to: HostId) -> Option<(usize, Loss)> {
-        let Self::Zones(zones) = self else { return None };
+        let Self::Zones(zones) = self else {
+            return None;
+        };
         let (number, link) = zones.link(from, to)?;
         (!link.loss.is_none()).then_some((number, link.loss))
     }

@@ -54,8 +54,16 @@ struct Table {
     rows: &'static [Published],
 }
 
-const fn row(k: u32, residue: &'static str, traffic: &'static str, last: &'static str) -> Published {
-    Published { k, figures: [residue, traffic, last] }
+const fn row(
+    k: u32,
+    residue: &'static str,
+    traffic: &'static str,
+    last: &'static str,
+) -> Published {
+    Published {
+        k,
+        figures: [residue, traffic, last],
+    }
 }
 
 const TABLES: [Table; 3] = [
@@ -119,7 +127,10 @@ fn run(variant: Variant, k: u32, seed: u64) -> Run {
     let mut reached: u64 = 1;
     let mut last: u32 = 0;
     for cycle in 1.. {
-        if !sites.iter().any(|site: &Site| matches!(site, Site::Spreading(_))) {
+        if !sites
+            .iter()
+            .any(|site: &Site| matches!(site, Site::Spreading(_)))
+        {
             break;
         }
         // The state at the start of the cycle.
@@ -132,7 +143,11 @@ fn run(variant: Variant, k: u32, seed: u64) -> Run {
                 continue;
             }
             let called: usize = chance.other_than(caller, SITES);
-            let (from, to): (usize, usize) = if is_pull { (called, caller) } else { (caller, called) };
+            let (from, to): (usize, usize) = if is_pull {
+                (called, caller)
+            } else {
+                (caller, called)
+            };
             if !matches!(before[from], Site::Spreading(_)) {
                 continue;
             }
@@ -159,7 +174,11 @@ fn run(variant: Variant, k: u32, seed: u64) -> Run {
         }
     }
     let all: f64 = SITES as f64;
-    Run { residue: 1.0 - reached as f64 / all, traffic: sent as f64 / all, last: f64::from(last) }
+    Run {
+        residue: 1.0 - reached as f64 / all,
+        traffic: sent as f64 / all,
+        last: f64::from(last),
+    }
 }
 
 /// The means of a row: residue, traffic and last cycle.
@@ -175,13 +194,21 @@ fn measure(
     let mut residue: Estimate = estimate(|run: &Run| run.residue);
     // Even if no run missed a site, the estimate is uncertain by one site.
     residue.error = residue.error.max(1.0 / (SITES * seeds.len()) as f64);
-    [residue, estimate(|run: &Run| run.traffic), estimate(|run: &Run| run.last)]
+    [
+        residue,
+        estimate(|run: &Run| run.traffic),
+        estimate(|run: &Run| run.last),
+    ]
 }
 
 /// Parses a printed figure into its value and its maximum rounding error.
 fn read(printed: &str) -> (f64, f64) {
-    let decimals: usize = printed.split_once('.').map_or(0, |(_, decimals): (&str, &str)| decimals.len());
-    let value: f64 = printed.parse().expect("invariant: the published figures parse as numbers");
+    let decimals: usize = printed
+        .split_once('.')
+        .map_or(0, |(_, decimals): (&str, &str)| decimals.len());
+    let value: f64 = printed
+        .parse()
+        .expect("invariant: the published figures parse as numbers");
     (value, 0.5 / 10.0_f64.powi(decimals as i32))
 }
 
@@ -195,18 +222,30 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
         let mut lines: Vec<Row> = Vec::new();
         for published in table.rows {
             let done = |done: usize| progress(before + done, rows * seeds.len());
-            let ours: [Estimate; 3] = measure(table.variant, published.k, &seeds, options.threads, done);
+            let ours: [Estimate; 3] =
+                measure(table.variant, published.k, &seeds, options.threads, done);
             before += seeds.len();
-            let cells = ours.iter().zip(published.figures).flat_map(|(ours, paper): (&Estimate, &str)| {
-                [Cell::both(ours.mean, read(paper).0), Cell::ours(Some(ours.error))]
+            let cells =
+                ours.iter()
+                    .zip(published.figures)
+                    .flat_map(|(ours, paper): (&Estimate, &str)| {
+                        [
+                            Cell::both(ours.mean, read(paper).0),
+                            Cell::ours(Some(ours.error)),
+                        ]
+                    });
+            lines.push(Row {
+                name: published.k.to_string(),
+                cells: cells.collect(),
             });
-            lines.push(Row { name: published.k.to_string(), cells: cells.collect() });
         }
         tables.push(PaperTable {
             title: table.title.to_owned(),
             source: format!("Table {number}; 1000 sites, {} runs per row.", seeds.len()),
             key: "k",
-            columns: ["missed", "+-", "traffic", "+-", "last cycle", "+-"].map(str::to_owned).to_vec(),
+            columns: ["missed", "+-", "traffic", "+-", "last cycle", "+-"]
+                .map(str::to_owned)
+                .to_vec(),
             rows: lines,
             notes: vec![NOTE.to_owned()],
         });
@@ -222,7 +261,12 @@ mod tests {
     #[cfg_attr(debug_assertions, ignore = "long")]
     fn all_rows_come_out_as_published() {
         let seeds: Vec<u64> = crate::sweep::seeds(1, RUNS);
-        for Table { title, variant, rows } in &TABLES {
+        for Table {
+            title,
+            variant,
+            rows,
+        } in &TABLES
+        {
             for Published { k, figures } in *rows {
                 let ours: [Estimate; 3] = measure(*variant, *k, &seeds, 2, |_done| {});
                 for (ours, printed) in ours.into_iter().zip(figures) {

@@ -127,7 +127,10 @@ pub struct Cell {
 impl Cell {
     /// Creates a cell with both results.
     pub fn both(ours: f64, paper: f64) -> Self {
-        Self { ours: Some(ours), paper: Some(paper) }
+        Self {
+            ours: Some(ours),
+            paper: Some(paper),
+        }
     }
 
     /// Creates a cell that has no published result.
@@ -140,7 +143,13 @@ impl PaperTable {
     /// Formats the table as text. Each column shows our result, next to the paper's if it has one.
     pub fn text(&self) -> String {
         let mut out = format!("{}\n{}\n\n", self.title, self.source);
-        let first = self.rows.iter().map(|row| row.name.len()).chain([self.key.len()]).max().unwrap_or(0);
+        let first = self
+            .rows
+            .iter()
+            .map(|row| row.name.len())
+            .chain([self.key.len()])
+            .max()
+            .unwrap_or(0);
         let mut lines = vec![format!("{:<first$}", self.key), " ".repeat(first)];
         lines.extend(self.rows.iter().map(|row| format!("{:<first$}", row.name)));
         for (at, column) in self.columns.iter().enumerate() {
@@ -149,7 +158,12 @@ impl PaperTable {
             let ours: Vec<String> = figures(cells.iter().map(|cell| cell.ours));
             let paper: Vec<String> = figures(cells.iter().map(|cell| cell.paper));
             let width = |head: &str, cells: &[String]| {
-                cells.iter().map(String::len).chain([head.len()]).max().unwrap_or(0)
+                cells
+                    .iter()
+                    .map(String::len)
+                    .chain([head.len()])
+                    .max()
+                    .unwrap_or(0)
             };
             let mut left = width("ours", &ours);
             let right = if has_paper { width("paper", &paper) } else { 0 };
@@ -261,7 +275,12 @@ struct Runner<'a> {
 
 impl<'a> Runner<'a> {
     fn new(options: &Options, progress: &'a Progress<'a>, total: usize) -> Self {
-        Self { threads: options.threads, progress, done: 0, total }
+        Self {
+            threads: options.threads,
+            progress,
+            done: 0,
+            total,
+        }
     }
 
     /// Runs every case with every seed, and returns the results of each case in the order of the seeds.
@@ -271,12 +290,23 @@ impl<'a> Runner<'a> {
         seeds: &[u64],
         each: impl Fn(&T, u64) -> R + Sync,
     ) -> Vec<Vec<R>> {
-        let runs: Vec<_> =
-            cases.iter().flat_map(|case| seeds.iter().map(move |seed| (case, *seed))).collect();
+        let runs: Vec<_> = cases
+            .iter()
+            .flat_map(|case| seeds.iter().map(move |seed| (case, *seed)))
+            .collect();
         let report = |done| (self.progress)(self.done + done, self.total);
-        let mut results = for_each(&runs, self.threads, |(case, seed)| each(case, *seed), report).into_iter();
+        let mut results = for_each(
+            &runs,
+            self.threads,
+            |(case, seed)| each(case, *seed),
+            report,
+        )
+        .into_iter();
         self.done += runs.len();
-        cases.iter().map(|_| results.by_ref().take(seeds.len()).collect()).collect()
+        cases
+            .iter()
+            .map(|_| results.by_ref().take(seeds.len()).collect())
+            .collect()
     }
 }
 
@@ -309,7 +339,10 @@ mod tests {
             key: "members",
             columns: vec!["messages sent".to_owned(), "back s".to_owned()],
             rows: vec![
-                Row { name: "6".to_owned(), cells: vec![Cell::both(2.0, 2.01), Cell::ours(None)] },
+                Row {
+                    name: "6".to_owned(),
+                    cells: vec![Cell::both(2.0, 2.01), Cell::ours(None)],
+                },
                 Row {
                     name: "10000".to_owned(),
                     cells: vec![Cell::both(1234.4, 0.0005), Cell::ours(Some(0.0))],
@@ -346,7 +379,10 @@ mod tests {
                     seen.fetch_max(done, Ordering::Relaxed);
                 },
             );
-            assert_eq!(squares, items.iter().map(|item| item * item).collect::<Vec<_>>());
+            assert_eq!(
+                squares,
+                items.iter().map(|item| item * item).collect::<Vec<_>>()
+            );
             assert_eq!(seen.into_inner(), 100);
         }
     }
@@ -355,7 +391,11 @@ mod tests {
     fn quantiles_and_means() {
         let values = [5.0, 1.0, 3.0, 2.0, 4.0];
         assert_eq!(
-            (quantile(&values, 0.5), quantile(&values, 1.0), quantile(&[], 0.5)),
+            (
+                quantile(&values, 0.5),
+                quantile(&values, 1.0),
+                quantile(&[], 0.5)
+            ),
             (Some(3.0), Some(5.0), None)
         );
         assert_eq!((mean(&values), mean(&[])), (Some(3.0), None));

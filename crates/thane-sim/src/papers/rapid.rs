@@ -65,8 +65,14 @@ pub enum Scenario {
 
 impl Scenario {
     /// All faults.
-    pub const ALL: [Self; 6] =
-        [Self::Crash, Self::Vanish, Self::FlipFlop, Self::LossIn, Self::LossOut, Self::LossBoth];
+    pub const ALL: [Self; 6] = [
+        Self::Crash,
+        Self::Vanish,
+        Self::FlipFlop,
+        Self::LossIn,
+        Self::LossOut,
+        Self::LossBoth,
+    ];
 
     fn title(self) -> &'static str {
         match self {
@@ -80,7 +86,11 @@ impl Scenario {
     }
 
     fn lasts(self) -> Duration {
-        if matches!(self, Self::Crash | Self::Vanish) { CRASH } else { FAULT }
+        if matches!(self, Self::Crash | Self::Vanish) {
+            CRASH
+        } else {
+            FAULT
+        }
     }
 
     fn begin(self, world: &mut World<Watch>, faulty: &[HostId]) {
@@ -90,7 +100,11 @@ impl Scenario {
         let spell = Duration::from_secs(20);
         let fault = match self {
             Self::Crash | Self::Vanish => {
-                let crash = if self == Self::Crash { Crash::Process } else { Crash::Machine };
+                let crash = if self == Self::Crash {
+                    Crash::Process
+                } else {
+                    Crash::Machine
+                };
                 for host in faulty {
                     world.crash(*host, crash);
                 }
@@ -99,7 +113,10 @@ impl Scenario {
             Self::FlipFlop => LinkFault::between(others, them, Effect::Cut).flapping(spell, spell),
             Self::LossIn => LinkFault::between(others, them, lossy),
             Self::LossOut => LinkFault::between(them, others, lossy),
-            Self::LossBoth => LinkFault { both_ways: true, ..LinkFault::between(them, others, lossy) },
+            Self::LossBoth => LinkFault {
+                both_ways: true,
+                ..LinkFault::between(them, others, lossy)
+            },
         };
         world.begin_fault(fault);
     }
@@ -190,7 +207,10 @@ impl Watch {
     }
 
     fn report(&mut self) {
-        let healthy = self.size.iter().filter(|(host, _)| !self.faulty_hosts.contains(host));
+        let healthy = self
+            .size
+            .iter()
+            .filter(|(host, _)| !self.faulty_hosts.contains(host));
         self.sizes.extend(healthy.map(|(_, size)| *size));
     }
 }
@@ -237,14 +257,23 @@ pub enum Until {
 }
 
 /// Runs one scenario on an already formed cluster. The last ten members are faulty.
-pub fn removal(scenario: Scenario, detector: Detector, members: usize, seed: u64, until: Until) -> Removal {
+pub fn removal(
+    scenario: Scenario,
+    detector: Detector,
+    members: usize,
+    seed: u64,
+    until: Until,
+) -> Removal {
     let mut world = World::observed(seed, Quality::good(), Watch::default());
     let hosts = add_hosts(&mut world, detector, members);
     world.start_as_cluster(&hosts);
     world.run_for(QUIET);
     let faulty = hosts[members - FAULTY..].to_vec();
     *world.observer_mut() = Watch {
-        faulty: faulty.iter().map(|host| world.name(*host).to_owned()).collect(),
+        faulty: faulty
+            .iter()
+            .map(|host| world.name(*host).to_owned())
+            .collect(),
         faulty_hosts: faulty.iter().copied().collect(),
         size: hosts.iter().map(|host| (*host, members)).collect(),
         healthy: members - FAULTY,
@@ -266,7 +295,9 @@ pub fn removal(scenario: Scenario, detector: Detector, members: usize, seed: u64
     Removal {
         each_removed: watch.each_removed.map(seconds),
         all_removed: watch.all_removed.map(seconds),
-        stays: watch.all_removed.map_or(0.0, |at| stayed.as_secs_f64() / now.since(at).as_secs_f64()),
+        stays: watch
+            .all_removed
+            .map_or(0.0, |at| stayed.as_secs_f64() / now.since(at).as_secs_f64()),
         healthy_removed: watch.healthy_removed,
         returns: watch.returns,
         sizes: watch.sizes.len(),
@@ -284,20 +315,30 @@ pub fn bootstrap(detector: Detector, members: usize, seed: u64) -> (Option<f64>,
     let seed_addr = world.addr(hosts[0]);
     for host in &hosts[1..] {
         world.start(*host);
-        world.command(*host, |node, now| node.join(now, &[seed_addr], Replay::Ignore));
+        world.command(*host, |node, now| {
+            node.join(now, &[seed_addr], Replay::Ignore)
+        });
     }
-    let all_know_all = |world: &World<Watch>| world.observer().size.values().all(|size| *size == members);
+    let all_know_all =
+        |world: &World<Watch>| world.observer().size.values().all(|size| *size == members);
     while world.now() < since + START {
         if world.run_until(REPORT, all_know_all) {
             world.observer_mut().report();
-            return (Some(world.now().since(since).as_secs_f64()), world.observer().sizes.len());
+            return (
+                Some(world.now().since(since).as_secs_f64()),
+                world.observer().sizes.len(),
+            );
         }
         world.observer_mut().report();
         // A seed limits its concurrent connections, so members that were refused must retry.
         let size = &world.observer().size;
-        let alone = hosts[1..].iter().filter(|host| size.get(host).is_none_or(|size| *size < 2));
+        let alone = hosts[1..]
+            .iter()
+            .filter(|host| size.get(host).is_none_or(|size| *size < 2));
         for host in alone.copied().collect::<Vec<_>>() {
-            world.command(host, |node, now| node.join(now, &[seed_addr], Replay::Ignore));
+            world.command(host, |node, now| {
+                node.join(now, &[seed_addr], Replay::Ignore)
+            });
         }
     }
     (None, world.observer().sizes.len())
@@ -316,21 +357,34 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let repeats = options.repeats * if options.full { 3 } else { 1 };
     let seeds = crate::sweep::seeds(options.base, repeats);
     let sizes = &STARTS[..if options.full { STARTS.len() } else { 1 }];
-    let faults = Scenario::ALL.map(|scenario| RULES.map(|rules| (scenario, rules))).concat();
+    let faults = Scenario::ALL
+        .map(|scenario| RULES.map(|rules| (scenario, rules)))
+        .concat();
     let mut runner = Runner::new(options, progress, (faults.len() + sizes.len()) * repeats);
     let removals = runner.run(&faults, &seeds, |(scenario, (.., detector)), seed| {
         removal(*scenario, *detector, MEMBERS, seed, Until::TheEnd)
     });
-    let started =
-        runner.run(sizes, &seeds, |(members, ..), seed| bootstrap(Detector::thane(), *members, seed));
+    let started = runner.run(sizes, &seeds, |(members, ..), seed| {
+        bootstrap(Detector::thane(), *members, seed)
+    });
 
     let fault_rows = faults.iter().zip(&removals);
-    let fault_rows = fault_rows.map(|((scenario, (rules, ..)), of_row)| fault_row(*scenario, rules, of_row));
-    let start_rows = started.iter().zip(sizes).flat_map(|(of_size, (members, memberlist, rapid))| {
-        let beside = [("memberlist", memberlist), ("Rapid", rapid)];
-        beside.map(|(system, paper)| start_row(&format!("{members}, beside {system}"), of_size, *paper))
-    });
-    vec![fault_table(repeats, fault_rows.collect()), start_table(start_rows.collect())]
+    let fault_rows =
+        fault_rows.map(|((scenario, (rules, ..)), of_row)| fault_row(*scenario, rules, of_row));
+    let start_rows =
+        started
+            .iter()
+            .zip(sizes)
+            .flat_map(|(of_size, (members, memberlist, rapid))| {
+                let beside = [("memberlist", memberlist), ("Rapid", rapid)];
+                beside.map(|(system, paper)| {
+                    start_row(&format!("{members}, beside {system}"), of_size, *paper)
+                })
+            });
+    vec![
+        fault_table(repeats, fault_rows.collect()),
+        start_table(start_rows.collect()),
+    ]
 }
 
 /// Runs the failure scenarios with only [`Detector::steady`] over many seeds, and counts the exact runs.
@@ -338,10 +392,17 @@ pub fn exact(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let seeds = crate::sweep::seeds(options.base, options.repeats);
     let mut runner = Runner::new(options, progress, Scenario::ALL.len() * seeds.len());
     let removals = runner.run(&Scenario::ALL, &seeds, |scenario, seed| {
-        (*scenario, seed, removal(*scenario, Detector::steady(), MEMBERS, seed, Until::Settled))
+        (
+            *scenario,
+            seed,
+            removal(*scenario, Detector::steady(), MEMBERS, seed, Until::Settled),
+        )
     });
     let rows = Scenario::ALL.iter().zip(&removals).map(|(scenario, runs)| {
-        exact_row(*scenario, &runs.iter().map(|(.., removal)| removal).collect::<Vec<_>>())
+        exact_row(
+            *scenario,
+            &runs.iter().map(|(.., removal)| removal).collect::<Vec<_>>(),
+        )
     });
     let mut notes = vec![
         "`exact`: runs that meet two conditions. At some point within 30 s, all healthy members have \
@@ -349,7 +410,11 @@ pub fn exact(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
          `healthy gone`: runs that fail the first or the second condition."
             .to_owned(),
     ];
-    for (scenario, seed, removal) in removals.iter().flatten().filter(|(.., removal)| !removal.is_exact()) {
+    for (scenario, seed, removal) in removals
+        .iter()
+        .flatten()
+        .filter(|(.., removal)| !removal.is_exact())
+    {
         notes.push(format!(
             "Not exact: {}, seed {seed}: all faulty members removed after {}, {} removals of healthy \
              members.",
@@ -358,7 +423,15 @@ pub fn exact(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
             removal.healthy_removed
         ));
     }
-    let columns = ["runs", "exact", "not in time", "healthy gone", "median s", "99 % s", "slowest s"];
+    let columns = [
+        "runs",
+        "exact",
+        "not in time",
+        "healthy gone",
+        "median s",
+        "99 % s",
+        "slowest s",
+    ];
     vec![PaperTable {
         title: format!("Removing exactly {FAULTY} faulty members of {MEMBERS}, with Detector::steady"),
         source:
@@ -373,9 +446,14 @@ pub fn exact(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
 
 fn exact_row(scenario: Scenario, removals: &[&Removal]) -> Row {
     let count = |is: &dyn Fn(&Removal) -> bool| {
-        Cell::ours(Some(removals.iter().filter(|removal| is(removal)).count() as f64))
+        Cell::ours(Some(
+            removals.iter().filter(|removal| is(removal)).count() as f64
+        ))
     };
-    let took: Vec<f64> = removals.iter().filter_map(|removal| removal.all_removed).collect();
+    let took: Vec<f64> = removals
+        .iter()
+        .filter_map(|removal| removal.all_removed)
+        .collect();
     let within = |share: f64| Cell::ours(quantile(&took, share));
     Row {
         name: scenario.title().to_owned(),
@@ -392,8 +470,16 @@ fn exact_row(scenario: Scenario, removals: &[&Removal]) -> Row {
 }
 
 fn fault_table(repeats: usize, rows: Vec<Row>) -> PaperTable {
-    let columns =
-        ["exact", "each gone s", "all gone s", "slowest s", "stays so", "healthy gone", "came back", "sizes"];
+    let columns = [
+        "exact",
+        "each gone s",
+        "all gone s",
+        "slowest s",
+        "stays so",
+        "healthy gone",
+        "came back",
+        "sizes",
+    ];
     PaperTable {
         title: format!("Removing {FAULTY} faulty members of {MEMBERS}"),
         source: if repeats == 1 {
@@ -432,15 +518,23 @@ fn in_paper(scenario: Scenario, system: &str) -> Option<f64> {
 
 fn fault_row(scenario: Scenario, rules: &str, removals: &[Removal]) -> Row {
     let exact = removals.iter().filter(|it| it.is_exact()).count() as f64 / removals.len() as f64;
-    let seconds =
-        |figure: fn(&Removal) -> Option<f64>| removals.iter().filter_map(figure).collect::<Vec<_>>();
-    let mean_of = |figure: fn(&Removal) -> f64| mean(&removals.iter().map(figure).collect::<Vec<_>>());
-    let system = RULES.iter().find(|(name, ..)| *name == rules).map_or("", |(_, system, _)| system);
+    let seconds = |figure: fn(&Removal) -> Option<f64>| {
+        removals.iter().filter_map(figure).collect::<Vec<_>>()
+    };
+    let mean_of =
+        |figure: fn(&Removal) -> f64| mean(&removals.iter().map(figure).collect::<Vec<_>>());
+    let system = RULES
+        .iter()
+        .find(|(name, ..)| *name == rules)
+        .map_or("", |(_, system, _)| system);
     let all = seconds(|it| it.all_removed);
     Row {
         name: format!("{}: {rules}", scenario.title()),
         cells: vec![
-            Cell { ours: Some(exact), paper: in_paper(scenario, system) },
+            Cell {
+                ours: Some(exact),
+                paper: in_paper(scenario, system),
+            },
             Cell::ours(mean(&seconds(|it| it.each_removed))),
             Cell::ours(mean(&all)),
             Cell::ours(quantile(&all, 1.0)),
@@ -458,8 +552,14 @@ fn start_row(name: &str, starts: &[(Option<f64>, usize)], paper: [f64; 2]) -> Ro
     Row {
         name: name.to_owned(),
         cells: vec![
-            Cell { ours: mean(&took), paper: Some(paper[0]) },
-            Cell { ours: mean(&sizes), paper: Some(paper[1]) },
+            Cell {
+                ours: mean(&took),
+                paper: Some(paper[0]),
+            },
+            Cell {
+                ours: mean(&sizes),
+                paper: Some(paper[1]),
+            },
         ],
     }
 }

@@ -49,10 +49,29 @@ const REFERENCE: [Reference; 9] = [
     reference(10_000, 0.50, [6.7, 8.2, 9.8, 13.5], 20.0, 26.0 / 40.0),
 ];
 
-const fn reference(members: usize, loss: f64, times: [f64; 4], copies: f64, all_reached: f64) -> Reference {
+const fn reference(
+    members: usize,
+    loss: f64,
+    times: [f64; 4],
+    copies: f64,
+    all_reached: f64,
+) -> Reference {
     let [half, nine_tenths, ninety_nine, last] = times;
-    let ninety_nine = if ninety_nine.is_nan() { None } else { Some(ninety_nine) };
-    Reference { members, loss, half, nine_tenths, ninety_nine, last, copies, all_reached }
+    let ninety_nine = if ninety_nine.is_nan() {
+        None
+    } else {
+        Some(ninety_nine)
+    };
+    Reference {
+        members,
+        loss,
+        half,
+        nine_tenths,
+        ninety_nine,
+        last,
+        copies,
+        all_reached,
+    }
 }
 
 /// How one event spread.
@@ -94,7 +113,10 @@ impl Observer for Watch {
 /// Sends one event in an otherwise idle cluster.
 pub fn spread(members: usize, loss: f64, seed: u64) -> Spread {
     let quality = Quality {
-        latency: Latency::Uniform { from: Duration::from_micros(50), to: Duration::from_micros(200) },
+        latency: Latency::Uniform {
+            from: Duration::from_micros(50),
+            to: Duration::from_micros(200),
+        },
         loss: Loss::Uniform(loss),
         ..Quality::good()
     };
@@ -108,19 +130,30 @@ pub fn spread(members: usize, loss: f64, seed: u64) -> Spread {
         config.detector.spread_at_once = false;
         config
     });
-    let interval = Config::lan("m", world.next_addr()).gossip_interval.as_secs_f64();
+    let interval = Config::lan("m", world.next_addr())
+        .gossip_interval
+        .as_secs_f64();
     world.start_as_cluster(&hosts);
     // Wait for the initial membership gossip to die down.
     world.run_for(OVER);
     *world.observer_mut() = Watch::default();
     let since = world.now();
-    world.command(hosts[0], |node, now| node.user_event(now, EVENT, &[b'x'; 64], false));
+    world.command(hosts[0], |node, now| {
+        node.user_event(now, EVENT, &[b'x'; 64], false)
+    });
     world.run_for(OVER);
     let watch = world.observer();
-    let mut times: Vec<f64> =
-        watch.deliveries.iter().map(|at| at.since(since).as_secs_f64() / interval).collect();
+    let mut times: Vec<f64> = watch
+        .deliveries
+        .iter()
+        .map(|at| at.since(since).as_secs_f64() / interval)
+        .collect();
     times.sort_unstable_by(f64::total_cmp);
-    Spread { times, copies: watch.packets as f64 / members as f64, members }
+    Spread {
+        times,
+        copies: watch.packets as f64 / members as f64,
+        members,
+    }
 }
 
 /// The intervals to reach this fraction of the members, according to Serf's convergence page.
@@ -131,8 +164,10 @@ fn page(members: usize, loss: f64, share: f64) -> f64 {
 
 /// Runs all experiments. Clusters of 10,000 members are included only in a full run.
 pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
-    let lines: Vec<&Reference> =
-        REFERENCE.iter().filter(|line| options.full || line.members <= 1000).collect();
+    let lines: Vec<&Reference> = REFERENCE
+        .iter()
+        .filter(|line| options.full || line.members <= 1000)
+        .collect();
     let repeats = options.repeats * 10;
     let seeds = crate::sweep::seeds(options.base, repeats);
     // Run the large clusters last and one at a time, because each needs gigabytes of memory.
@@ -144,41 +179,81 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let mut spreads = runner.run(small, &seeds, run);
     runner.threads = 1;
     spreads.extend(runner.run(large, &seeds[..options.repeats], run));
-    let rows = lines.iter().zip(&spreads).map(|(line, spreads)| row(line, spreads)).collect();
-    let columns = ["half", "90 %", "99 %", "last", "copies", "all reached", "half, Serf's page"];
+    let rows = lines
+        .iter()
+        .zip(&spreads)
+        .map(|(line, spreads)| row(line, spreads))
+        .collect();
+    let columns = [
+        "half",
+        "90 %",
+        "99 %",
+        "last",
+        "copies",
+        "all reached",
+        "half, Serf's page",
+    ];
     vec![PaperTable {
-        title: "Gossip intervals (200 ms) until a user event reaches a given share of the members".to_owned(),
-        source: format!("Serf's rules, gossip only; {runs} runs here, and up to 300 in the reference."),
+        title: "Gossip intervals (200 ms) until a user event reaches a given share of the members"
+            .to_owned(),
+        source: format!(
+            "Serf's rules, gossip only; {runs} runs here, and up to 300 in the reference."
+        ),
         key: "members, loss",
         columns: columns.map(str::to_owned).to_vec(),
         rows,
         notes: vec![format!(
             "`all reached` is the share of runs in which gossip reached every member; state exchanges deliver \
              the event to any that it missed.{}",
-            if options.full { "" } else { " Use --full to include clusters of 10,000." }
+            if options.full {
+                ""
+            } else {
+                " Use --full to include clusters of 10,000."
+            }
         )],
     }]
 }
 
 fn row(line: &Reference, spreads: &[Spread]) -> Row {
     let mean_of = |share: f64| {
-        let times: Vec<f64> = spreads.iter().filter_map(|spread| spread.reached(share)).collect();
+        let times: Vec<f64> = spreads
+            .iter()
+            .filter_map(|spread| spread.reached(share))
+            .collect();
         mean(&times)
     };
-    let last: Vec<f64> = spreads.iter().filter_map(|spread| quantile(&spread.times, 1.0)).collect();
+    let last: Vec<f64> = spreads
+        .iter()
+        .filter_map(|spread| quantile(&spread.times, 1.0))
+        .collect();
     let copies: Vec<f64> = spreads.iter().map(|spread| spread.copies).collect();
-    let reached = spreads.iter().filter(|spread| spread.times.len() == spread.members).count();
-    let cell = |ours: Option<f64>, paper: f64| Cell { ours, paper: Some(paper) };
+    let reached = spreads
+        .iter()
+        .filter(|spread| spread.times.len() == spread.members)
+        .count();
+    let cell = |ours: Option<f64>, paper: f64| Cell {
+        ours,
+        paper: Some(paper),
+    };
     Row {
         name: format!("{}, {:.0} %", line.members, line.loss * 100.0),
         cells: vec![
             cell(mean_of(0.5), line.half),
             cell(mean_of(0.9), line.nine_tenths),
-            Cell { ours: mean_of(0.99).filter(|_| line.ninety_nine.is_some()), paper: line.ninety_nine },
+            Cell {
+                ours: mean_of(0.99).filter(|_| line.ninety_nine.is_some()),
+                paper: line.ninety_nine,
+            },
             cell(mean(&last), line.last),
             cell(mean(&copies), line.copies),
-            cell(Some(reached as f64 / spreads.len() as f64), line.all_reached),
-            Cell { ours: None, paper: Some(page(line.members, line.loss, 0.5)) },
+            cell(
+                Some(reached as f64 / spreads.len() as f64),
+                line.all_reached,
+            ),
+            Cell {
+                ours: None,
+                paper: Some(page(line.members, line.loss, 0.5)),
+            },
         ],
     }
 }
@@ -192,14 +267,22 @@ mod tests {
     #[cfg_attr(debug_assertions, ignore = "long")]
     fn an_event_spreads_as_fast_as_serfs_rules_say() {
         let reference = &REFERENCE[1];
-        let spreads: Vec<Spread> =
-            crate::sweep::seeds(4, 20).iter().map(|seed| spread(100, 0.0, *seed)).collect();
+        let spreads: Vec<Spread> = crate::sweep::seeds(4, 20)
+            .iter()
+            .map(|seed| spread(100, 0.0, *seed))
+            .collect();
         let row = row(reference, &spreads);
-        for (cell, column) in row.cells.iter().zip(["half", "90 %", "99 %", "last", "copies", "all reached"])
+        for (cell, column) in
+            row.cells
+                .iter()
+                .zip(["half", "90 %", "99 %", "last", "copies", "all reached"])
         {
             let ours = cell.ours.expect("the cell has our result");
             let paper = cell.paper.expect("the cell has a reference result");
-            assert!((ours / paper - 1.0).abs() <= 0.2, "{column}: {ours:.2}, reference {paper}");
+            assert!(
+                (ours / paper - 1.0).abs() <= 0.2,
+                "{column}: {ours:.2}, reference {paper}"
+            );
         }
     }
 

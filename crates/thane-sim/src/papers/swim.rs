@@ -54,7 +54,10 @@ struct Watch {
 
 impl Watch {
     fn new(members: usize) -> Self {
-        let codec = CodecConfig { skip_inbound_label_check: true, ..CodecConfig::default() };
+        let codec = CodecConfig {
+            skip_inbound_label_check: true,
+            ..CodecConfig::default()
+        };
         Self {
             codec: Codec::new(codec).expect("invariant: the label is short enough"),
             sent: 0,
@@ -69,8 +72,12 @@ impl Watch {
     fn ping_sent(&mut self, by: usize, packet: &[u8]) {
         let opened = self.codec.open_packet(packet.to_vec().into()).ok();
         for message in opened.iter().flat_map(|opened| &opened.messages) {
-            let Ok(Message::Ping(ping)) = Message::decode(message) else { continue };
-            let Some(target) = number(ping.node) else { continue };
+            let Ok(Message::Ping(ping)) = Message::decode(message) else {
+                continue;
+            };
+            let Some(target) = number(ping.node) else {
+                continue;
+            };
             self.pings[by] += 1;
             let now = self.pings[by];
             if let Some(last) = self.last_ping[by][target].replace(now) {
@@ -104,7 +111,10 @@ impl Observer for Watch {
 
 /// Adds members with the paper's settings to a network with this loss rate. Does not start them.
 fn group(seed: u64, members: usize, relays: usize, loss: f64) -> (World<Watch>, Vec<HostId>) {
-    let quality = Quality { loss: Loss::Uniform(loss), ..Quality::good() };
+    let quality = Quality {
+        loss: Loss::Uniform(loss),
+        ..Quality::good()
+    };
     let mut world = World::observed(seed, quality, Watch::new(members));
     let hosts = world.add_hosts(members, |number, addr| Config {
         detector: Detector::swim(),
@@ -147,16 +157,27 @@ pub fn first_detection(members: usize, seed: u64) -> f64 {
     world.crash(hosts[chance.below(members)], Crash::Machine);
     let crashed = world.now();
     world.observer_mut().found = None;
-    world.run_until(PERIOD * (3 * members as u32), |world| world.observer().found.is_some());
-    let waited = world.observer().found.map_or(Duration::MAX, |sent| sent.since(crashed));
-    (waited.as_secs_f64() / PERIOD.as_secs_f64()).ceil().max(1.0)
+    world.run_until(PERIOD * (3 * members as u32), |world| {
+        world.observer().found.is_some()
+    });
+    let waited = world
+        .observer()
+        .found
+        .map_or(Duration::MAX, |sent| sent.since(crashed));
+    (waited.as_secs_f64() / PERIOD.as_secs_f64())
+        .ceil()
+        .max(1.0)
 }
 
 /// The expected number of periods until a crash is first detected with shuffled rings. See the module documentation.
 pub fn periods_expected(members: usize) -> f64 {
     let others = (members - 1) as f64;
     let unpinged = |t: f64| {
-        let one = if t < others { 1.0 - t / others + t.powi(3) / (6.0 * others.powi(3)) } else { 0.0 };
+        let one = if t < others {
+            1.0 - t / others + t.powi(3) / (6.0 * others.powi(3))
+        } else {
+            0.0
+        };
         one.powf(others)
     };
     (0..members).map(|periods| unpinged(periods as f64)).sum()
@@ -172,7 +193,10 @@ fn quiet(members: usize, seed: u64) -> (f64, u64) {
     let periods = 4 * members as u32;
     world.run_for(PERIOD * periods);
     let watch = world.observer();
-    (watch.sent as f64 / f64::from(periods) / members as f64, watch.gap_max)
+    (
+        watch.sent as f64 / f64::from(periods) / members as f64,
+        watch.gap_max,
+    )
 }
 
 /// Counts total and failed probes in a group of 30 whose packets arrive with probability `delivery`.
@@ -211,8 +235,17 @@ pub fn lossy_group(loss: f64, relays: usize, seed: u64) -> (f64, f64) {
         world.run_for(Duration::from_secs(5));
     }
     world.run_for(watched.saturating_sub(Duration::from_secs(5) * members as u32));
-    let stable = world.observer().failed.iter().filter(|failed| !**failed).count();
-    let smallest = hosts.iter().filter_map(|host| world.node(*host)).map(|node| node.stats().live).min();
+    let stable = world
+        .observer()
+        .failed
+        .iter()
+        .filter(|failed| !**failed)
+        .count();
+    let smallest = hosts
+        .iter()
+        .filter_map(|host| world.node(*host))
+        .map(|node| node.stats().live)
+        .min();
     (stable as f64, smallest.unwrap_or(0) as f64)
 }
 
@@ -224,8 +257,12 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let total = SIZES.len() * (repeats + 1) + (RELAYS.len() + LOSSES.len()) * few.len();
     let mut runner = Runner::new(options, progress, total);
     let found = runner.run(&SIZES, &seeds, |size, seed| first_detection(*size, seed));
-    let quiets = runner.run(&SIZES, &[options.base], |size, seed| quiet(*size, seed)).concat();
-    let failed = runner.run(&RELAYS, few, |relays, seed| false_positives(0.95, *relays, seed));
+    let quiets = runner
+        .run(&SIZES, &[options.base], |size, seed| quiet(*size, seed))
+        .concat();
+    let failed = runner.run(&RELAYS, few, |relays, seed| {
+        false_positives(0.95, *relays, seed)
+    });
     let sizes = runner.run(&LOSSES, few, |loss, seed| lossy_group(*loss, 1, seed));
     vec![
         detection_table(repeats, &found, &quiets),
@@ -235,16 +272,23 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
 }
 
 fn detection_table(repeats: usize, found: &[Vec<f64>], quiets: &[(f64, u64)]) -> PaperTable {
-    let rows = SIZES.iter().zip(found).zip(quiets).map(|((size, found), &(load, gap))| Row {
-        name: size.to_string(),
-        cells: vec![
-            Cell { ours: mean(found), paper: Some(FIRST_DETECTION) },
-            Cell::ours(Some(periods_expected(*size))),
-            Cell::ours(quantile(found, 0.99)),
-            Cell::both(load, 2.0),
-            Cell::both(gap as f64, (2 * size - 1) as f64),
-        ],
-    });
+    let rows = SIZES
+        .iter()
+        .zip(found)
+        .zip(quiets)
+        .map(|((size, found), &(load, gap))| Row {
+            name: size.to_string(),
+            cells: vec![
+                Cell {
+                    ours: mean(found),
+                    paper: Some(FIRST_DETECTION),
+                },
+                Cell::ours(Some(periods_expected(*size))),
+                Cell::ours(quantile(found, 0.99)),
+                Cell::both(load, 2.0),
+                Cell::both(gap as f64, (2 * size - 1) as f64),
+            ],
+        });
     PaperTable {
         title: "SWIM: first detection, load, completeness".to_owned(),
         source: format!("Sections 3.1, 4.3 and Figures 2 and 3a; {repeats} crashes per row"),
@@ -262,7 +306,9 @@ fn detection_table(repeats: usize, found: &[Vec<f64>], quiets: &[(f64, u64)]) ->
 
 fn false_positive_table(repeats: usize, failed: &[Vec<(u64, u64)>]) -> PaperTable {
     let rows = RELAYS.iter().zip(failed).map(|(relays, runs)| {
-        let (all, failed) = runs.iter().fold((0, 0), |sum, run| (sum.0 + run.0, sum.1 + run.1));
+        let (all, failed) = runs
+            .iter()
+            .fold((0, 0), |sum, run| (sum.0 + run.0, sum.1 + run.1));
         let ours = failed as f64 / all as f64 * FIRST_DETECTION;
         Row {
             name: relays.to_string(),
@@ -280,24 +326,34 @@ fn false_positive_table(repeats: usize, failed: &[Vec<(u64, u64)>]) -> PaperTabl
         columns: ["PM(F)", "probes", "failed"].map(str::to_owned).into(),
         rows: rows.collect(),
         notes: vec![
-            "PM(F) is the share of probes that fail, times e/(e-1), as in the paper's formula.".to_owned(),
+            "PM(F) is the share of probes that fail, times e/(e-1), as in the paper's formula."
+                .to_owned(),
         ],
     }
 }
 
 fn figure_4_table(repeats: usize, sizes: &[Vec<(f64, f64)>]) -> PaperTable {
-    let rows = [("10 %", Some(12.0)), ("30 %", None)].into_iter().zip(sizes).map(|((name, paper), runs)| {
-        let (stable, smallest): (Vec<f64>, Vec<f64>) = runs.iter().copied().unzip();
-        let whole = smallest.iter().filter(|size| **size >= FIGURE_4.0 as f64).count();
-        Row {
-            name: name.to_owned(),
-            cells: vec![
-                Cell { ours: mean(&stable), paper },
-                Cell::ours(mean(&smallest)),
-                Cell::ours(Some(100.0 * whole as f64 / repeats as f64)),
-            ],
-        }
-    });
+    let rows = [("10 %", Some(12.0)), ("30 %", None)]
+        .into_iter()
+        .zip(sizes)
+        .map(|((name, paper), runs)| {
+            let (stable, smallest): (Vec<f64>, Vec<f64>) = runs.iter().copied().unzip();
+            let whole = smallest
+                .iter()
+                .filter(|size| **size >= FIGURE_4.0 as f64)
+                .count();
+            Row {
+                name: name.to_owned(),
+                cells: vec![
+                    Cell {
+                        ours: mean(&stable),
+                        paper,
+                    },
+                    Cell::ours(mean(&smallest)),
+                    Cell::ours(Some(100.0 * whole as f64 / repeats as f64)),
+                ],
+            }
+        });
     PaperTable {
         title: "SWIM: 17 processes join one at a time; views after 175 s".to_owned(),
         source: format!("Figure 4, SWIM+Inf+Susp; {repeats} runs per row"),
@@ -321,8 +377,14 @@ mod tests {
     fn load_is_independent_of_size_and_every_member_is_probed() {
         for size in [6, 28, 56] {
             let (load, gap) = quiet(size, 1);
-            assert!((load - 2.0).abs() < 0.02, "{size} members: {load} messages per period");
-            assert!((size as u64..2 * size as u64).contains(&gap), "{size} members: {gap} periods");
+            assert!(
+                (load - 2.0).abs() < 0.02,
+                "{size} members: {load} messages per period"
+            );
+            assert!(
+                (size as u64..2 * size as u64).contains(&gap),
+                "{size} members: {gap} periods"
+            );
         }
     }
 }

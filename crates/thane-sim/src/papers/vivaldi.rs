@@ -42,12 +42,23 @@ pub struct Times {
 impl Times {
     /// Reads a row-major matrix in units of `unit_ms`. A value of 0 means missing.
     fn from_rows(name: &'static str, numbers: &[u16], places: usize, unit_ms: f64) -> Self {
-        assert!(numbers.len() == places * places, "{name} is not a square matrix of {places} places");
+        assert!(
+            numbers.len() == places * places,
+            "{name} is not a square matrix of {places} places"
+        );
         let time = |(index, number): (usize, &u16)| {
             let is_known = *number > 0 && index / places != index % places;
-            if is_known { f64::from(*number) * unit_ms } else { f64::NAN }
+            if is_known {
+                f64::from(*number) * unit_ms
+            } else {
+                f64::NAN
+            }
         };
-        Self { name, places, ms: numbers.iter().enumerate().map(time).collect() }
+        Self {
+            name,
+            places,
+            ms: numbers.iter().enumerate().map(time).collect(),
+        }
     }
 
     /// Reads a symmetric matrix from its lower triangle.
@@ -67,9 +78,17 @@ impl Times {
         let time = |index: usize| {
             let from = index / places;
             let to = index % places;
-            if from == to { f64::NAN } else { matrix.rtt(from, to).as_secs_f64() * 1e3 }
+            if from == to {
+                f64::NAN
+            } else {
+                matrix.rtt(from, to).as_secs_f64() * 1e3
+            }
         };
-        Self { name, places, ms: (0..places * places).map(time).collect() }
+        Self {
+            name,
+            places,
+            ms: (0..places * places).map(time).collect(),
+        }
     }
 
     fn between(&self, from: usize, to: usize) -> Option<f64> {
@@ -101,7 +120,10 @@ pub fn plain_rules() -> VivaldiConfig {
 }
 
 fn clients(config: &VivaldiConfig, count: usize) -> Vec<VivaldiClient> {
-    vec![VivaldiClient::new(config.clone()).expect("invariant: the experiment's settings are valid"); count]
+    vec![
+        VivaldiClient::new(config.clone()).expect("invariant: the experiment's settings are valid");
+        count
+    ]
 }
 
 /// One member measures the latency to another.
@@ -116,7 +138,9 @@ fn measure(
     let theirs = clients[to].coordinate().clone();
     let rtt = Duration::from_secs_f64(ms / 1e3);
     // As in a real member, a time above ten seconds is rejected and leaves the coordinate unchanged.
-    let _learnt = clients[from].update(filter, &theirs, rtt, &mut || rng.unit()).is_ok();
+    let _learnt = clients[from]
+        .update(filter, &theirs, rtt, &mut || rng.unit())
+        .is_ok();
 }
 
 /// Runs one set of rules on one matrix, with one seed.
@@ -130,15 +154,23 @@ pub fn accuracy(times: &Times, rules: &VivaldiConfig, seed: u64) -> Accuracy {
             let to = (from + 1 + rng.below(times.places - 1)) % times.places;
             if let Some(ms) = times.between(from, to) {
                 // Members rarely meet the same peer twice, so there is nothing to filter.
-                measure(&mut clients, &mut LatencyFilter::default(), from, to, ms, &mut rng);
+                measure(
+                    &mut clients,
+                    &mut LatencyFilter::default(),
+                    from,
+                    to,
+                    ms,
+                    &mut rng,
+                );
             }
         }
         if CYCLES.contains(&cycle) {
             medians.extend(quantile(&errors(times, &clients), 0.5));
         }
     }
-    let absolute: Vec<f64> =
-        pairs(times).map(|(from, to, ms)| (estimate_ms(&clients, from, to) - ms).abs()).collect();
+    let absolute: Vec<f64> = pairs(times)
+        .map(|(from, to, ms)| (estimate_ms(&clients, from, to) - ms).abs())
+        .collect();
     Accuracy {
         medians,
         p90: quantile(&errors(times, &clients), 0.9).unwrap_or(f64::NAN),
@@ -160,7 +192,9 @@ fn estimate_ms(clients: &[VivaldiClient], from: usize, to: usize) -> f64 {
 }
 
 fn errors(times: &Times, clients: &[VivaldiClient]) -> Vec<f64> {
-    pairs(times).map(|(from, to, ms)| (estimate_ms(clients, from, to) - ms).abs() / ms).collect()
+    pairs(times)
+        .map(|(from, to, ms)| (estimate_ms(clients, from, to) - ms).abs() / ms)
+        .collect()
 }
 
 /// The Azure regions, and two slices of `PlanetLab`.
@@ -229,7 +263,9 @@ pub fn wandering(slices: &[Times], rules: &VivaldiConfig, seed: u64) -> Wanderin
     let mut clients = clients(rules, SEATTLE_DEVICES);
     let neighbours: Vec<Vec<usize>> = (0..SEATTLE_DEVICES)
         .map(|from| {
-            let mut others: Vec<usize> = (0..SEATTLE_DEVICES).filter(|other| *other != from).collect();
+            let mut others: Vec<usize> = (0..SEATTLE_DEVICES)
+                .filter(|other| *other != from)
+                .collect();
             for at in 0..NEIGHBOURS {
                 let other = at + rng.below(others.len() - at);
                 others.swap(at, other);
@@ -242,7 +278,10 @@ pub fn wandering(slices: &[Times], rules: &VivaldiConfig, seed: u64) -> Wanderin
     let mut wrong = Vec::new();
     let mut moved = Vec::new();
     for (number, slice) in slices.iter().enumerate() {
-        let before: Vec<_> = clients.iter().map(|client| client.coordinate().clone()).collect();
+        let before: Vec<_> = clients
+            .iter()
+            .map(|client| client.coordinate().clone())
+            .collect();
         for at in 0..NEIGHBOURS {
             for from in 0..SEATTLE_DEVICES {
                 let to = neighbours[from][at];
@@ -251,7 +290,9 @@ pub fn wandering(slices: &[Times], rules: &VivaldiConfig, seed: u64) -> Wanderin
                 }
             }
         }
-        let Some(next) = slices.get(number + 1).filter(|_| number >= WARM_UP) else { continue };
+        let Some(next) = slices.get(number + 1).filter(|_| number >= WARM_UP) else {
+            continue;
+        };
         wrong.extend(errors(next, &clients));
         // The distance between two coordinates includes both of their heights. Subtract the height that they have in
         // common, because it is not movement.
@@ -261,7 +302,10 @@ pub fn wandering(slices: &[Times], rules: &VivaldiConfig, seed: u64) -> Wanderin
         };
         moved.extend(clients.iter().zip(&before).filter_map(way));
     }
-    Wandering { error: quantile(&wrong, 0.5).unwrap_or(f64::NAN), drift_ms: mean(&moved).unwrap_or(f64::NAN) }
+    Wandering {
+        error: quantile(&wrong, 0.5).unwrap_or(f64::NAN),
+        drift_ms: mean(&moved).unwrap_or(f64::NAN),
+    }
 }
 
 /// Successive time slices of round-trip times between personal devices in one city.
@@ -275,9 +319,14 @@ pub fn seattle() -> Vec<Times> {
 /// Decodes a gzipped file in `data`, which holds the low bytes of 16-bit numbers followed by their high bytes.
 fn unpacked(file: &[u8]) -> Vec<u16> {
     let mut bytes = Vec::new();
-    GzDecoder::new(file).read_to_end(&mut bytes).expect("invariant: the bundled data is intact");
+    GzDecoder::new(file)
+        .read_to_end(&mut bytes)
+        .expect("invariant: the bundled data is intact");
     let (low, high) = bytes.split_at(bytes.len() / 2);
-    low.iter().zip(high).map(|(low, high)| u16::from_le_bytes([*low, *high])).collect()
+    low.iter()
+        .zip(high)
+        .map(|(low, high)| u16::from_le_bytes([*low, *high]))
+        .collect()
 }
 
 /// Runs all experiments.
@@ -286,26 +335,38 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let rules = rules();
     // Use at least three seeds, like the reference.
     let seeds = crate::sweep::seeds(options.base, options.repeats.max(3));
-    let cases: Vec<_> =
-        (0..matrices.len()).flat_map(|matrix| rules.iter().map(move |rules| (matrix, rules))).collect();
+    let cases: Vec<_> = (0..matrices.len())
+        .flat_map(|matrix| rules.iter().map(move |rules| (matrix, rules)))
+        .collect();
     let mut runner = Runner::new(options, progress, cases.len() * seeds.len());
-    let reached =
-        runner.run(&cases, &seeds, |(matrix, rules), seed| accuracy(&matrices[*matrix], &rules.config, seed));
+    let reached = runner.run(&cases, &seeds, |(matrix, rules), seed| {
+        accuracy(&matrices[*matrix], &rules.config, seed)
+    });
 
     let mut rows = Vec::new();
     for (&(matrix, rules), of_seeds) in cases.iter().zip(&reached) {
-        let mut figures: Vec<f64> =
-            (0..CYCLES.len()).map(|index| mean_of(of_seeds, |run| run.medians[index])).collect();
+        let mut figures: Vec<f64> = (0..CYCLES.len())
+            .map(|index| mean_of(of_seeds, |run| run.medians[index]))
+            .collect();
         figures.push(mean_of(of_seeds, |run| run.p90));
         figures.push(mean_of(of_seeds, |run| run.absolute_ms));
         let cells = figures
             .iter()
             .zip(rules.reference[matrix])
-            .map(|(ours, paper)| Cell { ours: Some(*ours), paper })
+            .map(|(ours, paper)| Cell {
+                ours: Some(*ours),
+                paper,
+            })
             .collect();
-        rows.push(Row { name: format!("{}: {}", matrices[matrix].name, rules.name), cells });
+        rows.push(Row {
+            name: format!("{}: {}", matrices[matrix].name, rules.name),
+            cells,
+        });
     }
-    let mut columns: Vec<String> = CYCLES.iter().map(|cycles| format!("{cycles} cycles")).collect();
+    let mut columns: Vec<String> = CYCLES
+        .iter()
+        .map(|cycles| format!("{cycles} cycles"))
+        .collect();
     columns.extend(["90 %".to_owned(), "error ms".to_owned()]);
     let accuracy = PaperTable {
         title: "Median relative error of coordinates, by number of cycles".to_owned(),
@@ -332,11 +393,25 @@ fn mean_of(runs: &[Accuracy], figure: impl Fn(&Accuracy) -> f64) -> f64 {
 fn wandering_table(seeds: &[u64]) -> PaperTable {
     let slices = seattle();
     let row = |name: &str, filter: usize| {
-        let config = VivaldiConfig { latency_filter: filter, ..VivaldiConfig::default() };
-        let runs: Vec<Wandering> = seeds.iter().map(|seed| wandering(&slices, &config, *seed)).collect();
-        let mean = |figure: fn(&Wandering) -> f64| runs.iter().map(figure).sum::<f64>() / runs.len() as f64;
-        let cells = vec![Cell::ours(Some(mean(|run| run.error))), Cell::ours(Some(mean(|run| run.drift_ms)))];
-        Row { name: name.to_owned(), cells }
+        let config = VivaldiConfig {
+            latency_filter: filter,
+            ..VivaldiConfig::default()
+        };
+        let runs: Vec<Wandering> = seeds
+            .iter()
+            .map(|seed| wandering(&slices, &config, *seed))
+            .collect();
+        let mean = |figure: fn(&Wandering) -> f64| {
+            runs.iter().map(figure).sum::<f64>() / runs.len() as f64
+        };
+        let cells = vec![
+            Cell::ours(Some(mean(|run| run.error))),
+            Cell::ours(Some(mean(|run| run.drift_ms))),
+        ];
+        Row {
+            name: name.to_owned(),
+            cells,
+        }
     };
     PaperTable {
         title: "Coordinates under changing latencies: 99 personal devices in Seattle".to_owned(),
@@ -346,8 +421,15 @@ fn wandering_table(seeds: &[u64]) -> PaperTable {
             slices.len()
         ),
         key: "latency filter",
-        columns: vec!["error against the next slice".to_owned(), "drift ms a slice".to_owned()],
-        rows: vec![row("none", 1), row("median of 3 (Serf's)", 3), row("median of 5", 5)],
+        columns: vec![
+            "error against the next slice".to_owned(),
+            "drift ms a slice".to_owned(),
+        ],
+        rows: vec![
+            row("none", 1),
+            row("median of 3 (Serf's)", 3),
+            row("median of 5", 5),
+        ],
         notes: Vec::new(),
     }
 }
@@ -362,15 +444,43 @@ mod tests {
         let places = 12;
         let line = |index: usize| (index / places).abs_diff(index % places) as f64 * 10.0;
         let ms = (0..places * places)
-            .map(|index| if line(index) > 0.0 { line(index) } else { f64::NAN })
+            .map(|index| {
+                if line(index) > 0.0 {
+                    line(index)
+                } else {
+                    f64::NAN
+                }
+            })
             .collect();
-        let straight = accuracy(&Times { name: "line", places, ms }, &VivaldiConfig::default(), 1);
+        let straight = accuracy(
+            &Times {
+                name: "line",
+                places,
+                ms,
+            },
+            &VivaldiConfig::default(),
+            1,
+        );
         assert!(straight.medians[4] < 0.03, "{straight:?}");
         let mut rng = SimRng::new(1, "test", 0);
         let ms = (0..places * places)
-            .map(|index| if line(index) > 0.0 { 10.0 + rng.unit() * 200.0 } else { f64::NAN })
+            .map(|index| {
+                if line(index) > 0.0 {
+                    10.0 + rng.unit() * 200.0
+                } else {
+                    f64::NAN
+                }
+            })
             .collect();
-        let chance = accuracy(&Times { name: "chance", places, ms }, &VivaldiConfig::default(), 1);
+        let chance = accuracy(
+            &Times {
+                name: "chance",
+                places,
+                ms,
+            },
+            &VivaldiConfig::default(),
+            1,
+        );
         assert!(chance.medians[4] > 3.0 * straight.medians[4], "{chance:?}");
     }
 
@@ -381,8 +491,10 @@ mod tests {
     fn serfs_rules_match_the_reference_accuracy() {
         let azure = &matrices()[0];
         let seeds = crate::sweep::seeds(2004, 6);
-        let runs: Vec<Accuracy> =
-            seeds.iter().map(|seed| accuracy(azure, &VivaldiConfig::default(), *seed)).collect();
+        let runs: Vec<Accuracy> = seeds
+            .iter()
+            .map(|seed| accuracy(azure, &VivaldiConfig::default(), *seed))
+            .collect();
         let reference = rules()[1].reference[0];
         for (at, wanted) in reference.iter().enumerate() {
             let wanted = wanted.expect("every cell for Serf's rules has a reference value");
@@ -392,7 +504,10 @@ mod tests {
                 at => mean_of(&runs, |run| run.medians[at]),
             };
             let tolerance = if at < 3 { 0.25 } else { 0.10 };
-            assert!((ours / wanted - 1.0).abs() <= tolerance, "column {at}: {ours:.3}, reference {wanted}");
+            assert!(
+                (ours / wanted - 1.0).abs() <= tolerance,
+                "column {at}: {ours:.3}, reference {wanted}"
+            );
         }
     }
 
@@ -401,10 +516,20 @@ mod tests {
         let slices = seattle();
         assert_eq!(slices.len(), 48);
         let run = |latency_filter| {
-            wandering(&slices, &VivaldiConfig { latency_filter, ..VivaldiConfig::default() }, 7)
+            wandering(
+                &slices,
+                &VivaldiConfig {
+                    latency_filter,
+                    ..VivaldiConfig::default()
+                },
+                7,
+            )
         };
         let without = run(1);
         let with = run(3);
-        assert!(with.drift_ms < without.drift_ms && with.error < without.error, "{without:?}, {with:?}");
+        assert!(
+            with.drift_ms < without.drift_ms && with.error < without.error,
+            "{without:?}, {with:?}"
+        );
     }
 }

@@ -66,20 +66,28 @@ pub struct Costs {
 }
 
 /// Runs all rules with the same seeds. `done` receives the number of finished runs and the total.
-pub fn compare(question: &Question, threads: usize, done: impl Fn(usize, usize) + Sync) -> Compared {
+pub fn compare(
+    question: &Question,
+    threads: usize,
+    done: impl Fn(usize, usize) + Sync,
+) -> Compared {
     let rules: Vec<&dyn Rule> = [SERF].into_iter().chain(RULES).collect();
     let runs: usize = question.seeds.len();
     let interval: f64 = question.gossip_interval.as_secs_f64();
-    let costs = rules.iter().enumerate().map(|(number, rule): (usize, &&dyn Rule)| {
-        let done = |so_far: usize| done(number * runs + so_far, rules.len() * runs);
-        let figures: Figures = measure(*rule, &question.cluster, &question.seeds, threads, done);
-        let names: f64 = figures.offers.mean + figures.requests.mean;
-        Costs {
-            bytes_sent: figures.copies.mean * question.bytes as f64 + names * NAME_BYTES,
-            last_after: figures.last_round.mean * interval,
-            figures,
-        }
-    });
+    let costs = rules
+        .iter()
+        .enumerate()
+        .map(|(number, rule): (usize, &&dyn Rule)| {
+            let done = |so_far: usize| done(number * runs + so_far, rules.len() * runs);
+            let figures: Figures =
+                measure(*rule, &question.cluster, &question.seeds, threads, done);
+            let names: f64 = figures.offers.mean + figures.requests.mean;
+            Costs {
+                bytes_sent: figures.copies.mean * question.bytes as f64 + names * NAME_BYTES,
+                last_after: figures.last_round.mean * interval,
+                figures,
+            }
+        });
     Compared {
         nodes: question.cluster.members,
         loss: question.cluster.loss,
@@ -93,15 +101,26 @@ pub fn compare(question: &Question, threads: usize, done: impl Fn(usize, usize) 
 impl Costs {
     /// Formats the values in the order of [`Compared::COLUMNS`].
     pub fn cells(&self) -> [String; 6] {
-        let Figures { rule, missed, copies, last_round, periods_min, periods_max, .. } = &self.figures;
+        let Figures {
+            rule,
+            missed,
+            copies,
+            last_round,
+            periods_min,
+            periods_max,
+            ..
+        } = &self.figures;
         let periods: String = match (periods_min, periods_max) {
             (Some(min), Some(max)) if min == max => max.to_string(),
             (Some(min), Some(max)) => format!("{min} to {max}"),
             (Some(min), None) => format!("{min} to never"),
             (None, _) => "never".to_owned(),
         };
-        let last: String =
-            if last_round.mean > 0.0 { format!("{:.2} s", self.last_after) } else { "-".to_owned() };
+        let last: String = if last_round.mean > 0.0 {
+            format!("{:.2} s", self.last_after)
+        } else {
+            "-".to_owned()
+        };
         [
             (*rule).to_owned(),
             percent(missed.mean),
@@ -138,7 +157,12 @@ impl Compared {
             .into_iter()
             .chain(self.rules.iter().map(Costs::cells))
             .collect();
-        let width = |at: usize| rows.iter().map(|row: &[String; 6]| row[at].len()).max().unwrap_or(0);
+        let width = |at: usize| {
+            rows.iter()
+                .map(|row: &[String; 6]| row[at].len())
+                .max()
+                .unwrap_or(0)
+        };
         let lines = rows.iter().map(|row: &[String; 6]| {
             let first: String = format!("{:<width$}", row[0], width = width(0));
             (1..row.len()).fold(first, |line: String, at: usize| {
@@ -156,13 +180,18 @@ fn percent(share: f64) -> String {
     if percent <= 0.0 {
         return "0 %".to_owned();
     }
-    let decimals: usize =
-        (0..9).find(|decimals: &usize| percent * 10.0_f64.powi(*decimals as i32) >= 9.95).unwrap_or(9);
+    let decimals: usize = (0..9)
+        .find(|decimals: &usize| percent * 10.0_f64.powi(*decimals as i32) >= 9.95)
+        .unwrap_or(9);
     format!("{percent:.decimals$} %")
 }
 
 fn bytes(count: f64) -> String {
-    if count < 999.5 { format!("{count:.0} B") } else { format!("{:.2} kB", count / 1e3) }
+    if count < 999.5 {
+        format!("{count:.0} B")
+    } else {
+        format!("{:.2} kB", count / 1e3)
+    }
 }
 
 #[cfg(test)]
@@ -186,24 +215,52 @@ mod tests {
     #[test]
     fn each_rule_has_a_line_with_what_it_costs() {
         let question: Question = Question {
-            cluster: Cluster { members: 30, loss: 0.0 },
+            cluster: Cluster {
+                members: 30,
+                loss: 0.0,
+            },
             gossip_interval: Duration::from_millis(500),
             bytes: 1000,
             seeds: vec![1, 2, 3],
         };
         let compared: Compared = compare(&question, 1, |_done, _all| {});
-        let names: Vec<&str> = compared.rules.iter().map(|costs: &Costs| costs.figures.rule).collect();
-        assert_eq!(names, ["serf", "saturation", "hops", "decay", "push-pull", "push-offer", "anti-entropy"]);
+        let names: Vec<&str> = compared
+            .rules
+            .iter()
+            .map(|costs: &Costs| costs.figures.rule)
+            .collect();
+        assert_eq!(
+            names,
+            [
+                "serf",
+                "saturation",
+                "hops",
+                "decay",
+                "push-pull",
+                "push-offer",
+                "anti-entropy"
+            ]
+        );
         let text: String = compared.text();
         assert!(
-            text.lines().skip(1).map(|line: &str| line.split(' ').next().unwrap_or("")).take(7).eq(names),
+            text.lines()
+                .skip(1)
+                .map(|line: &str| line.split(' ').next().unwrap_or(""))
+                .take(7)
+                .eq(names),
             "{text}"
         );
         // 8 copies in rounds of 3, and nothing else.
-        assert!((compared.rules[0].bytes_sent - 9000.0).abs() < 1e-6, "{text}");
+        assert!(
+            (compared.rules[0].bytes_sent - 9000.0).abs() < 1e-6,
+            "{text}"
+        );
         // Every member except the sender receives one copy. The 18 offers and the requests are 8 bytes each.
         let copies: f64 = 29.0 / 30.0;
-        assert!((compared.rules[4].bytes_sent - (copies * 1008.0 + 18.0 * 8.0)).abs() < 1e-6, "{text}");
+        assert!(
+            (compared.rules[4].bytes_sent - (copies * 1008.0 + 18.0 * 8.0)).abs() < 1e-6,
+            "{text}"
+        );
         let serf: &Costs = &compared.rules[0];
         assert!((serf.last_after - serf.figures.last_round.mean / 2.0).abs() < 1e-9);
     }

@@ -38,10 +38,17 @@ pub fn measure(
     threads: usize,
     done: impl Fn(usize) + Sync,
 ) -> Figures {
-    let runs: Vec<Run> = for_each(seeds, threads, |seed: &u64| spread(rule, cluster, *seed), done);
+    let runs: Vec<Run> = for_each(
+        seeds,
+        threads,
+        |seed: &u64| spread(rule, cluster, *seed),
+        done,
+    );
     let members: f64 = cluster.members.max(1) as f64;
-    let estimate = |of: &dyn Fn(&Run) -> f64| Estimate::of(&runs.iter().map(of).collect::<Vec<f64>>());
-    let for_each_member = |of: fn(&Round) -> u64| estimate(&|run: &Run| run.total(of) as f64 / members);
+    let estimate =
+        |of: &dyn Fn(&Run) -> f64| Estimate::of(&runs.iter().map(of).collect::<Vec<f64>>());
+    let for_each_member =
+        |of: fn(&Round) -> u64| estimate(&|run: &Run| run.total(of) as f64 / members);
     let periods = || runs.iter().map(|run: &Run| run.periods);
     Figures {
         rule: rule.name(),
@@ -53,7 +60,9 @@ pub fn measure(
         requests: for_each_member(|round: &Round| round.asked),
         last_round: estimate(&|run: &Run| run.last_round() as f64),
         periods_min: periods().flatten().min(),
-        periods_max: periods().max_by_key(|count: &Option<u32>| count.unwrap_or(u32::MAX)).flatten(),
+        periods_max: periods()
+            .max_by_key(|count: &Option<u32>| count.unwrap_or(u32::MAX))
+            .flatten(),
         reached: reached(&runs, members),
     }
 }

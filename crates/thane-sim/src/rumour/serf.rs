@@ -20,6 +20,10 @@ impl Rule for Serf {
 
     fn turn(&self, progress: Progress, members: usize, _chance: f64) -> Turn {
         let digits: u32 = members.checked_ilog10().map_or(0, |power: u32| power + 1);
-        if progress.sent < COPIES_MULT * digits { Turn::Send(TARGETS) } else { Turn::End }
+        if progress.sent < COPIES_MULT * digits {
+            Turn::Send(TARGETS)
+        } else {
+            Turn::End
+        }
     }
 }

@@ -73,24 +73,44 @@ impl Run<'_> {
         }
         let process = self.world.restart(host);
         let joining = Joining::RetryAt(self.world.now() + REJOIN_TIME);
-        let dealt_with = self.world.node(host).map_or(0, |node| node.stats().event_time);
-        self.begin_program(host, Program { process, joining, listens_from: u64::MAX, dealt_with });
+        let dealt_with = self
+            .world
+            .node(host)
+            .map_or(0, |node| node.stats().event_time);
+        self.begin_program(
+            host,
+            Program {
+                process,
+                joining,
+                listens_from: u64::MAX,
+                dealt_with,
+            },
+        );
     }
 
     fn let_lie(&mut self, what: &Byzantine) {
         let number = self.liars;
         self.liars += 1;
-        let config = super::run::config(self.scenario, format!("liar-{number}"), self.world.next_addr());
+        let config = super::run::config(
+            self.scenario,
+            format!("liar-{number}"),
+            self.world.next_addr(),
+        );
         if what.can_forge(self.scenario.parameters.encrypted) {
             self.forged = true;
-            self.world.observer_mut().expect_forgery(what.messages as usize);
+            self.world
+                .observer_mut()
+                .expect_forgery(what.messages as usize);
         }
         self.world.add_byzantine(config, what.clone());
     }
 
     fn query(&mut self, host: HostId) {
         // Allow extra time for a slow machine or a skewed clock, but the query must still finish.
-        if self.send_query(host, QUERY_TIMEOUT, QUERY_TIMEOUT * 2).is_some() {
+        if self
+            .send_query(host, QUERY_TIMEOUT, QUERY_TIMEOUT * 2)
+            .is_some()
+        {
             self.asked += 1;
         }
     }
@@ -102,41 +122,77 @@ impl Run<'_> {
         timeout: Duration,
         within: Duration,
     ) -> Option<(ProcessId, QueryId)> {
-        let params = QueryParams { request_ack: true, timeout: Some(timeout), ..QueryParams::default() };
-        let query =
-            self.world.command(host, |node, now| node.query(now, "who", b"is there", &params))?.ok()?;
+        let params = QueryParams {
+            request_ack: true,
+            timeout: Some(timeout),
+            ..QueryParams::default()
+        };
+        let query = self
+            .world
+            .command(host, |node, now| {
+                node.query(now, "who", b"is there", &params)
+            })?
+            .ok()?;
         let process = self.world.process(host)?;
         let now = self.world.now();
-        self.world.observer_mut().see(now, process, Observation::Asked { query, until: now + within });
+        self.world.observer_mut().see(
+            now,
+            process,
+            Observation::Asked {
+                query,
+                until: now + within,
+            },
+        );
         Some((process, query))
     }
 
     // ---- keys ----
 
     fn begin_rotation(&mut self, host: HostId) {
-        let (Some(old), None) = (self.keys.primary().cloned(), &self.rotation) else { return };
+        let (Some(old), None) = (self.keys.primary().cloned(), &self.rotation) else {
+            return;
+        };
         self.keys_made += 1;
-        let Ok(new) = Key::new(&[100 + self.keys_made; 32]) else { return };
-        let Some(by) = self.world.process(host) else { return };
+        let Ok(new) = Key::new(&[100 + self.keys_made; 32]) else {
+            return;
+        };
+        let Some(by) = self.world.process(host) else {
+            return;
+        };
         let command = KeyCommand::Install(new.clone());
-        if let Some(Ok(op)) = self.world.command(host, |node, now| node.keys(now, &command, 0)) {
-            self.rotation = Some(Rotation { by, op, step: Step::Install, new, old });
+        if let Some(Ok(op)) = self
+            .world
+            .command(host, |node, now| node.keys(now, &command, 0))
+        {
+            self.rotation = Some(Rotation {
+                by,
+                op,
+                step: Step::Install,
+                new,
+                old,
+            });
         }
     }
 
     /// Advances the key rotation if all members completed the last step, and abandons the rotation otherwise.
     pub(super) fn go_on_with_keys(&mut self) {
-        let Some(rotation) = self.rotation.clone() else { return };
+        let Some(rotation) = self.rotation.clone() else {
+            return;
+        };
         if self.world.process(rotation.by.host) != Some(rotation.by) {
             self.rotation = None;
             return;
         }
-        let Some(report) = self.key_reports.remove(&(rotation.by, rotation.op)) else { return };
+        let Some(report) = self.key_reports.remove(&(rotation.by, rotation.op)) else {
+            return;
+        };
         self.rotation = None;
         if report.result().is_err() {
             return;
         }
-        let Rotation { by, step, new, old, .. } = rotation;
+        let Rotation {
+            by, step, new, old, ..
+        } = rotation;
         let mut ring = self.keys.clone();
         let next = match step {
             Step::Install => {
@@ -159,9 +215,17 @@ impl Run<'_> {
         }
         self.keys = ring;
         if let Some((step, command)) = next
-            && let Some(Ok(op)) = self.world.command(by.host, |node, now| node.keys(now, &command, 0))
+            && let Some(Ok(op)) = self
+                .world
+                .command(by.host, |node, now| node.keys(now, &command, 0))
         {
-            self.rotation = Some(Rotation { by, op, step, new, old });
+            self.rotation = Some(Rotation {
+                by,
+                op,
+                step,
+                new,
+                old,
+            });
         }
     }
 
@@ -188,11 +252,17 @@ impl Run<'_> {
         let wanted = self.keys.primary()?;
         let running = self.running();
         let ring_of = |host: &HostId| self.world.node(*host).map(Node::keyring);
-        let all_read = |key: &Key| running.iter().filter_map(ring_of).all(|ring| ring.keys().contains(key));
+        let all_read = |key: &Key| {
+            running
+                .iter()
+                .filter_map(ring_of)
+                .all(|ring| ring.keys().contains(key))
+        };
         running.iter().copied().find(|host| {
             ring_of(host).is_some_and(|ring| {
                 let sealing = ring.primary();
-                !ring.keys().contains(wanted) || sealing.is_some_and(|key| key != wanted && !all_read(key))
+                !ring.keys().contains(wanted)
+                    || sealing.is_some_and(|key| key != wanted && !all_read(key))
             })
         })
     }

@@ -10,7 +10,8 @@ use crate::byzantine::{Byzantine, Lie};
 use crate::clock::Clock;
 use crate::disk::DiskFault;
 use crate::network::{
-    Bandwidth, Bursts, Effect, Hosts, Latency, LinkFault, Loss, Matrix, Quality, Topology, ZoneLink, Zones,
+    Bandwidth, Bursts, Effect, Hosts, Latency, LinkFault, Loss, Matrix, Quality, Topology,
+    ZoneLink, Zones,
 };
 use crate::rng::SimRng;
 use crate::world::{Crash, HostId};
@@ -34,7 +35,10 @@ impl Scenario {
         let mut rng = SimRng::new(seed, "parameters", 0);
         let rules = draw_rules(&mut SimRng::new(seed, "rules", 0));
         let parameters = draw_parameters(seed, rules, &mut rng);
-        let parameters = Parameters { hosts: hosts.unwrap_or(parameters.hosts), ..parameters };
+        let parameters = Parameters {
+            hosts: hosts.unwrap_or(parameters.hosts),
+            ..parameters
+        };
         let mut rng = SimRng::new(seed, "plan", 0);
         let plan = draw_plan(&parameters, &mut rng);
         let plan = draw_moves(plan, &mut SimRng::new(seed, "moves", 0));
@@ -56,8 +60,13 @@ fn draw_moves(plan: Vec<Planned>, rng: &mut SimRng) -> Vec<Planned> {
             Action::Crash(host, _) => {
                 crashed.insert(*host);
             }
-            Action::Start(host) | Action::Restart(host) if crashed.remove(host) && rng.chance(0.7) => {
-                moving.push(Planned { at: planned.at, action: Action::Move(*host) });
+            Action::Start(host) | Action::Restart(host)
+                if crashed.remove(host) && rng.chance(0.7) =>
+            {
+                moving.push(Planned {
+                    at: planned.at,
+                    action: Action::Move(*host),
+                });
             }
             _ => {}
         }
@@ -67,9 +76,19 @@ fn draw_moves(plan: Vec<Planned>, rng: &mut SimRng) -> Vec<Planned> {
 }
 
 /// For one seed in five, a few running members get a new address.
-fn draw_address_changes(parameters: &Parameters, plan: Vec<Planned>, rng: &mut SimRng) -> Vec<Planned> {
+fn draw_address_changes(
+    parameters: &Parameters,
+    plan: Vec<Planned>,
+    rng: &mut SimRng,
+) -> Vec<Planned> {
     if rng.chance(0.2) {
-        scatter(parameters, plan, rng.between(1, 4), Action::ChangeAddress, rng)
+        scatter(
+            parameters,
+            plan,
+            rng.between(1, 4),
+            Action::ChangeAddress,
+            rng,
+        )
     } else {
         plan
     }
@@ -95,7 +114,10 @@ fn scatter(
     let span = parameters.faults_until.since(parameters.faults_from);
     for _ in 0..count {
         let at = parameters.faults_from + rng.span(Duration::ZERO, span);
-        plan.push(Planned { at, action: action(HostId::numbered(rng.below(parameters.hosts))) });
+        plan.push(Planned {
+            at,
+            action: action(HostId::numbered(rng.below(parameters.hosts))),
+        });
     }
     plan.sort_by_key(|planned| planned.at);
     plan
@@ -113,20 +135,36 @@ fn draw_rules(rng: &mut SimRng) -> Rules {
 }
 
 fn draw_parameters(seed: u64, rules: Rules, rng: &mut SimRng) -> Parameters {
-    let hosts = if rng.chance(0.6) { rng.between(3, 8) } else { rng.between(9, 32) };
+    let hosts = if rng.chance(0.6) {
+        rng.between(3, 8)
+    } else {
+        rng.between(9, 32)
+    };
     // Half of the clusters form before the faults begin.
-    let faults_from = if rng.chance(0.5) { Time::ZERO } else { Time::ZERO + SECOND * 30 };
+    let faults_from = if rng.chance(0.5) {
+        Time::ZERO
+    } else {
+        Time::ZERO + SECOND * 30
+    };
     let faults_until = faults_from + rng.span(SECOND * 20, SECOND * 90);
     let quality = draw_quality(rng);
     Parameters {
         seed,
         hosts,
-        profile: if rng.chance(0.7) { Profile::Lan } else { Profile::Local },
+        profile: if rng.chance(0.7) {
+            Profile::Lan
+        } else {
+            Profile::Local
+        },
         rules,
         encrypted: rng.chance(0.25),
         labelled: rng.chance(0.2),
         compressed: rng.chance(0.25),
-        replay: if rng.chance(0.3) { Replay::Old } else { Replay::Ignore },
+        replay: if rng.chance(0.3) {
+            Replay::Old
+        } else {
+            Replay::Ignore
+        },
         faults_from,
         faults_until,
         quality,
@@ -134,15 +172,33 @@ fn draw_parameters(seed: u64, rules: Rules, rng: &mut SimRng) -> Parameters {
 }
 
 fn draw_quality(rng: &mut SimRng) -> Quality {
-    let share = |rng: &mut SimRng, on: f64, most: f64| if rng.chance(on) { rng.unit() * most } else { 0.0 };
+    let share = |rng: &mut SimRng, on: f64, most: f64| {
+        if rng.chance(on) {
+            rng.unit() * most
+        } else {
+            0.0
+        }
+    };
     let least = rng.span(Duration::from_micros(100), MS * 20);
     let spread = rng.span(Duration::ZERO, MS * 30);
     let latency = match rng.below(5) {
         0 => Latency::Constant(least),
-        1 => Latency::Normal { mean: least, deviation: spread },
-        2 => Latency::Lognormal { median: least, sigma: rng.unit() * 1.5 },
-        3 => Latency::Pareto { least: least / 4, shape: 1.0 + rng.unit() * 2.0 },
-        _ => Latency::Uniform { from: least, to: least + spread },
+        1 => Latency::Normal {
+            mean: least,
+            deviation: spread,
+        },
+        2 => Latency::Lognormal {
+            median: least,
+            sigma: rng.unit() * 1.5,
+        },
+        3 => Latency::Pareto {
+            least: least / 4,
+            shape: 1.0 + rng.unit() * 2.0,
+        },
+        _ => Latency::Uniform {
+            from: least,
+            to: least + spread,
+        },
     };
     let loss = if rng.chance(0.25) {
         Loss::Bursts(Bursts {
@@ -185,9 +241,16 @@ fn draw_plan(parameters: &Parameters, rng: &mut SimRng) -> Vec<Planned> {
     }
     add(Time::ZERO, Action::Start(hosts[0]));
     // Start the members all at once, or one after another.
-    let spread = if rng.chance(0.3) { Duration::ZERO } else { SECOND * 10 };
+    let spread = if rng.chance(0.3) {
+        Duration::ZERO
+    } else {
+        SECOND * 10
+    };
     for &host in &hosts[1..] {
-        add(Time::ZERO + rng.span(Duration::ZERO, spread), Action::Start(host));
+        add(
+            Time::ZERO + rng.span(Duration::ZERO, spread),
+            Action::Start(host),
+        );
     }
     let from = parameters.faults_from;
     let until = parameters.faults_until;
@@ -201,7 +264,10 @@ fn draw_plan(parameters: &Parameters, rng: &mut SimRng) -> Vec<Planned> {
         }
     }
     if rng.chance(0.2) {
-        add(from + rng.span(Duration::ZERO, span / 2), Action::Byzantine(draw_byzantine(rng)));
+        add(
+            from + rng.span(Duration::ZERO, span / 2),
+            Action::Byzantine(draw_byzantine(rng)),
+        );
     }
     for planned in draw_workload(parameters, &hosts, rng) {
         add(planned.at, planned.action);
@@ -217,7 +283,10 @@ fn draw_surroundings(parameters: &Parameters, hosts: &[HostId], rng: &mut SimRng
     // The local profile's timeouts assume a single machine.
     if parameters.profile == Profile::Lan && rng.chance(0.25) {
         actions.push(Action::Topology(if rng.chance(0.3) {
-            Topology::Matrix { rtt: Matrix::azure(), spread: rng.unit() * 0.1 }
+            Topology::Matrix {
+                rtt: Matrix::azure(),
+                spread: rng.unit() * 0.1,
+            }
         } else {
             draw_zones(rng)
         }));
@@ -228,13 +297,20 @@ fn draw_surroundings(parameters: &Parameters, hosts: &[HostId], rng: &mut SimRng
                 continue;
             }
             let drift_ppm = rng.between(0, 200_000) as i32 - 100_000;
-            let clock = Clock { offset: rng.span(Duration::ZERO, SECOND * 1_000_000), drift_ppm };
+            let clock = Clock {
+                offset: rng.span(Duration::ZERO, SECOND * 1_000_000),
+                drift_ppm,
+            };
             actions.push(Action::Clock(host, clock));
         }
     }
     if rng.chance(0.5) {
         let rejoin_after_leave = rng.chance(0.3);
-        actions.extend(hosts.iter().map(|host| Action::Disk(*host, rejoin_after_leave)));
+        actions.extend(
+            hosts
+                .iter()
+                .map(|host| Action::Disk(*host, rejoin_after_leave)),
+        );
     }
     actions
 }
@@ -244,7 +320,10 @@ fn draw_zones(rng: &mut SimRng) -> Topology {
     let names = &names[..rng.between(2, 4)];
     let mut zones = Zones::even(names, Latency::Constant(rng.span(MS, MS * 60)));
     if rng.chance(0.5) {
-        let latency = Latency::Uniform { from: MS * 50, to: rng.span(MS * 50, MS * 150) };
+        let latency = Latency::Uniform {
+            from: MS * 50,
+            to: rng.span(MS * 50, MS * 150),
+        };
         zones.links.push(ZoneLink {
             from: names[0].into(),
             to: names[1].into(),
@@ -257,7 +336,12 @@ fn draw_zones(rng: &mut SimRng) -> Topology {
 }
 
 fn draw_byzantine(rng: &mut SimRng) -> Byzantine {
-    let all = [Lie::Malformed, Lie::Replayed, Lie::Forged, Lie::Impersonating];
+    let all = [
+        Lie::Malformed,
+        Lie::Replayed,
+        Lie::Forged,
+        Lie::Impersonating,
+    ];
     let mut lies: Vec<Lie> = all.into_iter().filter(|_| rng.chance(0.4)).collect();
     if lies.is_empty() {
         lies.push(Lie::Replayed);
@@ -289,7 +373,10 @@ fn draw_workload(parameters: &Parameters, hosts: &[HostId], rng: &mut SimRng) ->
     }
     if parameters.encrypted {
         for _ in 0..rng.between(0, 2) {
-            add(from + rng.span(Duration::ZERO, span), Action::RotateKeys(one_of(hosts, rng)));
+            add(
+                from + rng.span(Duration::ZERO, span),
+                Action::RotateKeys(one_of(hosts, rng)),
+            );
         }
     }
     // A rolling restart of as many members as time allows.
@@ -302,7 +389,11 @@ fn draw_workload(parameters: &Parameters, hosts: &[HostId], rng: &mut SimRng) ->
             if again > until {
                 break;
             }
-            let end = if leaves { Action::Leave(host) } else { Action::Crash(host, Crash::Process) };
+            let end = if leaves {
+                Action::Leave(host)
+            } else {
+                Action::Crash(host, Crash::Process)
+            };
             add(at, end);
             add(again, Action::Restart(host));
             at = again + rng.span(Duration::ZERO, SECOND * 5);
@@ -313,8 +404,16 @@ fn draw_workload(parameters: &Parameters, hosts: &[HostId], rng: &mut SimRng) ->
         for _ in 0..parameters.hosts * 2 {
             let at = from + rng.span(Duration::ZERO, span);
             let host = one_of(hosts, rng);
-            let crash = if rng.chance(0.5) { Crash::Process } else { Crash::Machine };
-            let again = if rng.chance(0.5) { Action::Start(host) } else { Action::Restart(host) };
+            let crash = if rng.chance(0.5) {
+                Crash::Process
+            } else {
+                Crash::Machine
+            };
+            let again = if rng.chance(0.5) {
+                Action::Start(host)
+            } else {
+                Action::Restart(host)
+            };
             add(at, Action::Crash(host, crash));
             add((at + rng.span(MS * 100, SECOND * 10)).min(until), again);
         }
@@ -370,16 +469,32 @@ impl Kind {
 }
 
 /// Generates a fault, and the step that ends it.
-fn draw_fault(kind: Kind, hosts: &[HostId], rng: &mut SimRng, at: Time, until: Time) -> Vec<Planned> {
+fn draw_fault(
+    kind: Kind,
+    hosts: &[HostId],
+    rng: &mut SimRng,
+    at: Time,
+    until: Time,
+) -> Vec<Planned> {
     let host = one_of(hosts, rng);
     let later = (at + rng.span(MS * 100, SECOND * 60)).min(until);
     let left = until.since(at);
     let planned = |at: Time, action| Planned { at, action };
-    let again = |rng: &mut SimRng| if rng.chance(0.5) { Action::Start(host) } else { Action::Restart(host) };
+    let again = |rng: &mut SimRng| {
+        if rng.chance(0.5) {
+            Action::Start(host)
+        } else {
+            Action::Restart(host)
+        }
+    };
     match kind {
         // Three out of four crashed members come back.
         Kind::Crash => {
-            let crash = if rng.chance(0.5) { Crash::Process } else { Crash::Machine };
+            let crash = if rng.chance(0.5) {
+                Crash::Process
+            } else {
+                Crash::Machine
+            };
             let mut both = vec![planned(at, Action::Crash(host, crash))];
             if rng.chance(0.75) {
                 both.push(planned(later, again(rng)));
@@ -400,22 +515,35 @@ fn draw_fault(kind: Kind, hosts: &[HostId], rng: &mut SimRng, at: Time, until: T
             vec![planned(at, Action::Slow(host, each, later.since(at)))]
         }
         Kind::Disk => {
-            let fault = if rng.chance(0.5) { DiskFault::Full } else { DiskFault::Failing };
+            let fault = if rng.chance(0.5) {
+                DiskFault::Full
+            } else {
+                DiskFault::Failing
+            };
             vec![planned(at, Action::BreakDisk(host, fault, later.since(at)))]
         }
         Kind::Partition => {
             let side = draw_side(hosts, host, rng);
             // Some partitions last until all faults stop, so that each side declares the other failed.
             let end = if rng.chance(0.5) { until } else { later };
-            vec![planned(at, Action::Partition(side)), planned(end, Action::Heal)]
+            vec![
+                planned(at, Action::Partition(side)),
+                planned(end, Action::Heal),
+            ]
         }
         Kind::OneWay if rng.chance(0.5) => {
             let other = one_of(hosts, rng);
-            vec![planned(at, Action::CutOneWay(host, other)), planned(later, Action::Heal)]
+            vec![
+                planned(at, Action::CutOneWay(host, other)),
+                planned(later, Action::Heal),
+            ]
         }
         Kind::OneWay | Kind::Bridge | Kind::Flapping | Kind::BadWay => {
             let end = if rng.chance(0.3) { until } else { later };
-            vec![planned(at, Action::Fault(draw_link_fault(kind, hosts, host, rng), end.since(at)))]
+            vec![planned(
+                at,
+                Action::Fault(draw_link_fault(kind, hosts, host, rng), end.since(at)),
+            )]
         }
         Kind::Leave => {
             let mut both = vec![planned(at, Action::Leave(host))];
@@ -425,8 +553,19 @@ fn draw_fault(kind: Kind, hosts: &[HostId], rng: &mut SimRng, at: Time, until: T
             both
         }
         Kind::ForceLeave => {
-            let prune = if rng.chance(0.3) { Prune::Erase } else { Prune::Keep };
-            vec![planned(at, Action::ForceLeave { by: one_of(hosts, rng), target: host, prune })]
+            let prune = if rng.chance(0.3) {
+                Prune::Erase
+            } else {
+                Prune::Keep
+            };
+            vec![planned(
+                at,
+                Action::ForceLeave {
+                    by: one_of(hosts, rng),
+                    target: host,
+                    prune,
+                },
+            )]
         }
     }
 }
@@ -434,7 +573,11 @@ fn draw_fault(kind: Kind, hosts: &[HostId], rng: &mut SimRng, at: Time, until: T
 /// Picks one side of a partition: this host alone, or about half of the cluster.
 fn draw_side(hosts: &[HostId], host: HostId, rng: &mut SimRng) -> Vec<HostId> {
     let side: Vec<HostId> = hosts.iter().copied().filter(|_| rng.chance(0.5)).collect();
-    if rng.chance(0.3) || side.is_empty() { vec![host] } else { side }
+    if rng.chance(0.3) || side.is_empty() {
+        vec![host]
+    } else {
+        side
+    }
 }
 
 fn draw_link_fault(kind: Kind, hosts: &[HostId], host: HostId, rng: &mut SimRng) -> LinkFault {
@@ -447,31 +590,54 @@ fn draw_link_fault(kind: Kind, hosts: &[HostId], host: HostId, rng: &mut SimRng)
             let mut left = Vec::new();
             let mut right = Vec::new();
             for host in hosts.iter().filter(|host| !bridging.contains(host)) {
-                if rng.chance(0.5) { left.push(*host) } else { right.push(*host) }
+                if rng.chance(0.5) {
+                    left.push(*host)
+                } else {
+                    right.push(*host)
+                }
             }
             LinkFault::partition(left, right)
         }
-        Kind::OneWay => LinkFault::between(Hosts::AllBut(side.clone()), Hosts::Only(side), Effect::Cut),
+        Kind::OneWay => {
+            LinkFault::between(Hosts::AllBut(side.clone()), Hosts::Only(side), Effect::Cut)
+        }
         Kind::Flapping => {
-            let cut = LinkFault::between(Hosts::AllBut(side.clone()), Hosts::Only(side), Effect::Cut);
-            let cut = LinkFault { both_ways: rng.chance(0.5), ..cut };
-            cut.flapping(rng.span(MS * 200, SECOND * 20), rng.span(MS * 200, SECOND * 20))
+            let cut =
+                LinkFault::between(Hosts::AllBut(side.clone()), Hosts::Only(side), Effect::Cut);
+            let cut = LinkFault {
+                both_ways: rng.chance(0.5),
+                ..cut
+            };
+            cut.flapping(
+                rng.span(MS * 200, SECOND * 20),
+                rng.span(MS * 200, SECOND * 20),
+            )
         }
         _ => {
             let effect = match rng.below(6) {
                 0 => Effect::Loss(Loss::Uniform(rng.unit() * 0.9)),
                 1 => Effect::Delay(Latency::Constant(rng.span(MS, MS * 400))),
                 2 => Effect::Duplication(rng.unit()),
-                3 => Effect::Reordering { share: rng.unit(), delay: rng.span(MS * 10, SECOND) },
+                3 => Effect::Reordering {
+                    share: rng.unit(),
+                    delay: rng.span(MS * 10, SECOND),
+                },
                 4 => Effect::Mtu(rng.between(576, 1420)),
                 _ => Effect::Bandwidth(draw_bandwidth(rng)),
             };
             // The fault affects either the host's whole uplink or a single pair.
-            let other = if rng.chance(0.5) { Hosts::All } else { Hosts::Only(vec![one_of(hosts, rng)]) };
+            let other = if rng.chance(0.5) {
+                Hosts::All
+            } else {
+                Hosts::Only(vec![one_of(hosts, rng)])
+            };
             LinkFault::between(Hosts::Only(vec![host]), other, effect)
         }
     };
-    LinkFault { both_ways: fault.both_ways || (kind == Kind::BadWay && rng.chance(0.5)), ..fault }
+    LinkFault {
+        both_ways: fault.both_ways || (kind == Kind::BadWay && rng.chance(0.5)),
+        ..fault
+    }
 }
 
 #[cfg(test)]
@@ -488,10 +654,16 @@ mod tests {
     fn plans_are_in_order_and_over_when_faults_stop() {
         for seed in 0..200 {
             let scenario = Scenario::draw(seed);
-            assert!(scenario.plan.is_sorted_by_key(|planned| planned.at), "seed {seed}");
+            assert!(
+                scenario.plan.is_sorted_by_key(|planned| planned.at),
+                "seed {seed}"
+            );
             let start = Time::ZERO + SECOND * 10;
             let end = scenario.parameters.faults_until.max(start);
-            assert!(scenario.plan.iter().all(|planned| planned.at <= end), "seed {seed}");
+            assert!(
+                scenario.plan.iter().all(|planned| planned.at <= end),
+                "seed {seed}"
+            );
         }
     }
 }

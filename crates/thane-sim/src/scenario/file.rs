@@ -30,13 +30,21 @@ impl Scenario {
     /// # Errors
     /// If the text is not valid JSON, has unknown fields, refers to a nonexistent host, or has steps out of order.
     pub fn from_json(text: &str) -> Result<Self, PlanError> {
-        let scenario: Self = serde_json::from_str(text).map_err(|error| PlanError(error.to_string()))?;
+        let scenario: Self =
+            serde_json::from_str(text).map_err(|error| PlanError(error.to_string()))?;
         let hosts = scenario.parameters.hosts;
         if !(1..=HOSTS_MAX).contains(&hosts) {
-            return Err(PlanError(format!("it has {hosts} hosts, but must have 1 to {HOSTS_MAX}")));
+            return Err(PlanError(format!(
+                "it has {hosts} hosts, but must have 1 to {HOSTS_MAX}"
+            )));
         }
         for planned in &scenario.plan {
-            if let Some(host) = planned.action.hosts().into_iter().find(|host| host.index() >= hosts) {
+            if let Some(host) = planned
+                .action
+                .hosts()
+                .into_iter()
+                .find(|host| host.index() >= hosts)
+            {
                 return Err(PlanError(format!(
                     "host {} of {:?} does not exist; the plan has {hosts} hosts",
                     host.0, planned
@@ -53,7 +61,11 @@ impl Scenario {
 impl Action {
     /// The hosts that the action refers to.
     pub fn hosts(&self) -> Vec<HostId> {
-        self.clone().hosts_mut().into_iter().map(|host| *host).collect()
+        self.clone()
+            .hosts_mut()
+            .into_iter()
+            .map(|host| *host)
+            .collect()
     }
 
     fn hosts_mut(&mut self) -> Vec<&mut HostId> {
@@ -107,12 +119,20 @@ pub(super) mod moment {
 
     use crate::span;
 
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
-    pub(in crate::scenario) fn serialize<S: Serializer>(moment: &Time, to: S) -> Result<S::Ok, S::Error> {
+    #[expect(
+        clippy::trivially_copy_pass_by_ref,
+        reason = "serde requires this signature"
+    )]
+    pub(in crate::scenario) fn serialize<S: Serializer>(
+        moment: &Time,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
         span::serialize(&moment.since_start(), to)
     }
 
-    pub(in crate::scenario) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Time, D::Error> {
+    pub(in crate::scenario) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Time, D::Error> {
         span::deserialize(from).map(Time::from_start)
     }
 }
@@ -141,26 +161,46 @@ mod tests {
     fn every_drawn_scenario_survives_being_written_and_read() {
         for seed in 0..300 {
             let scenario = Scenario::draw(seed);
-            assert_eq!(Scenario::from_json(&scenario.to_json()), Ok(scenario), "seed {seed}");
+            assert_eq!(
+                Scenario::from_json(&scenario.to_json()),
+                Ok(scenario),
+                "seed {seed}"
+            );
         }
     }
 
     #[test]
     fn invalid_plans_are_rejected_with_a_reason() {
         let good = Scenario::draw(1).to_json();
-        let refused = |text: &str| Scenario::from_json(text).expect_err("it is no plan").to_string();
+        let refused = |text: &str| {
+            Scenario::from_json(text)
+                .expect_err("it is no plan")
+                .to_string()
+        };
         assert!(refused("{}").contains("missing field `parameters`"));
         assert!(
-            refused(&good.replacen("\"plan\":[", "\"plan\":[{\"at\":0.0,\"action\":{\"start\":4000}},", 1))
-                .contains("host 4000")
+            refused(&good.replacen(
+                "\"plan\":[",
+                "\"plan\":[{\"at\":0.0,\"action\":{\"start\":4000}},",
+                1
+            ))
+            .contains("host 4000")
         );
         assert!(
-            refused(&good.replacen("\"plan\":[", "\"plan\":[{\"at\":9e5,\"action\":\"heal\"},", 1))
-                .contains("not in chronological order")
+            refused(&good.replacen(
+                "\"plan\":[",
+                "\"plan\":[{\"at\":9e5,\"action\":\"heal\"},",
+                1
+            ))
+            .contains("not in chronological order")
         );
         assert!(
-            refused(&good.replacen("\"plan\":[", "\"plan\":[{\"at\":-1,\"action\":\"heal\"},", 1))
-                .contains("-1 s")
+            refused(&good.replacen(
+                "\"plan\":[",
+                "\"plan\":[{\"at\":-1,\"action\":\"heal\"},",
+                1
+            ))
+            .contains("-1 s")
         );
     }
 }

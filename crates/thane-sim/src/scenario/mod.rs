@@ -132,7 +132,11 @@ pub enum Action {
     /// Inject a link fault for this long.
     Fault(LinkFault, #[serde(with = "crate::span")] Duration),
     /// Slow a machine down. The first duration is the time per input, and the second is how long the fault lasts.
-    Slow(HostId, #[serde(with = "crate::span")] Duration, #[serde(with = "crate::span")] Duration),
+    Slow(
+        HostId,
+        #[serde(with = "crate::span")] Duration,
+        #[serde(with = "crate::span")] Duration,
+    ),
     /// Block a process's network I/O for this long, while its timers keep running.
     Block(HostId, #[serde(with = "crate::span")] Duration),
     /// Break a host's disk, for this long.
@@ -218,13 +222,21 @@ pub type Prepare<'a> = dyn Fn(&mut World<Watch>) + 'a;
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let it = &self.parameters;
-        writeln!(f, "seed {}: {} hosts, {:?} profile, {:?} rules", it.seed, it.hosts, it.profile, it.rules)?;
+        writeln!(
+            f,
+            "seed {}: {} hosts, {:?} profile, {:?} rules",
+            it.seed, it.hosts, it.profile, it.rules
+        )?;
         writeln!(
             f,
             "  encrypted {}, labeled {}, compressed {}, event replay on join {:?}",
             it.encrypted, it.labelled, it.compressed, it.replay
         )?;
-        writeln!(f, "  faults from {} until {}, with {:?}", it.faults_from, it.faults_until, it.quality)?;
+        writeln!(
+            f,
+            "  faults from {} until {}, with {:?}",
+            it.faults_from, it.faults_until, it.quality
+        )?;
         for planned in &self.plan {
             writeln!(f, "  {} {:?}", planned.at, planned.action)?;
         }
@@ -298,7 +310,11 @@ impl fmt::Display for FailureCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Violation(violation) => write!(f, "{violation}"),
-            Self::Disagreement { bound, about, differences } => {
+            Self::Disagreement {
+                bound,
+                about,
+                differences,
+            } => {
                 write!(f, "no agreement about {about} within {bound:?}:")?;
                 for difference in differences.iter().take(20) {
                     write!(f, "\n  {difference}")?;

@@ -30,7 +30,10 @@ impl Run<'_> {
         self.act(&Action::UserEvent(sender));
         self.act(&Action::UserEvent(another));
         self.act(&Action::SetTags(another));
-        assert!(self.sent == before + 2, "a healthy node rejected a user event");
+        assert!(
+            self.sent == before + 2,
+            "a healthy node rejected a user event"
+        );
         self.events_spread()?;
         self.agree("tags")?;
         self.all_answer(sender)?;
@@ -69,7 +72,11 @@ impl Run<'_> {
             missing = Some(still);
         }
         let differences = missing.into_iter().flatten().collect();
-        Err(FailureCause::Disagreement { bound: QUERY_TIMEOUT * TRIES as u32, about: "a query", differences })
+        Err(FailureCause::Disagreement {
+            bound: QUERY_TIMEOUT * TRIES as u32,
+            about: "a query",
+            differences,
+        })
     }
 
     /// Sends one query, and returns the members that failed to acknowledge it or to respond.
@@ -77,7 +84,10 @@ impl Run<'_> {
         // A slow clock makes the query take longer.
         let within = QUERY_TIMEOUT.mul_f64(1.25);
         let Some((process, query)) = self.send_query(asker, QUERY_TIMEOUT, within) else {
-            return Ok(BTreeSet::from([format!("{} could not send the query", self.world.name(asker))]));
+            return Ok(BTreeSet::from([format!(
+                "{} could not send the query",
+                self.world.name(asker)
+            )]));
         };
         self.run_to(self.world.now() + within + Duration::from_secs(1))?;
         let replies = self.world.observer().replies();
@@ -95,25 +105,40 @@ impl Run<'_> {
     /// Installs a new key everywhere and removes the old keys. All members must then have the same keyring.
     fn rotate_keys(&mut self, host: HostId) -> Result<(), FailureCause> {
         let new = Key::new(&[8; 32]).expect("invariant: 32 bytes make a key");
-        let rings = self.running().into_iter().filter_map(|host| self.world.node(host)).map(Node::keyring);
+        let rings = self
+            .running()
+            .into_iter()
+            .filter_map(|host| self.world.node(host))
+            .map(Node::keyring);
         let old: BTreeSet<String> = rings.flat_map(Keyring::keys).map(Key::to_base64).collect();
         self.keys(host, &KeyCommand::Install(new.clone()))?;
         self.keys(host, &KeyCommand::Use(new.clone()))?;
-        for old in old.iter().filter_map(|text| Key::from_base64(text).ok()).filter(|old| *old != new) {
+        for old in old
+            .iter()
+            .filter_map(|text| Key::from_base64(text).ok())
+            .filter(|old| *old != new)
+        {
             self.keys(host, &KeyCommand::Remove(old))?;
         }
         let rings: BTreeMap<String, _> = self
             .running()
             .into_iter()
             .filter_map(|host| {
-                Some((self.world.name(host).to_owned(), self.world.node(host)?.keyring().clone()))
+                Some((
+                    self.world.name(host).to_owned(),
+                    self.world.node(host)?.keyring().clone(),
+                ))
             })
             .collect();
         let differences = keyrings_agree(&rings);
         if differences.is_empty() {
             return Ok(());
         }
-        Err(FailureCause::Disagreement { bound: KEYS_TIMEOUT, about: "keys", differences })
+        Err(FailureCause::Disagreement {
+            bound: KEYS_TIMEOUT,
+            about: "keys",
+            differences,
+        })
     }
 
     /// Repeats a key command until all members have executed it. Like a query, a key command is gossiped and can miss
@@ -121,7 +146,9 @@ impl Run<'_> {
     fn keys(&mut self, host: HostId, command: &KeyCommand) -> Result<(), FailureCause> {
         let mut complaints = Vec::new();
         for _ in 0..TRIES {
-            let given = self.world.command(host, |node, now| node.keys(now, command, 0));
+            let given = self
+                .world
+                .command(host, |node, now| node.keys(now, command, 0));
             let (Some(Ok(op)), Some(process)) = (given, self.world.process(host)) else {
                 complaints = vec![format!("{} refused {command:?}", self.world.name(host))];
                 continue;
@@ -138,7 +165,9 @@ impl Run<'_> {
             };
             match report.map(|report| (report.result(), report)) {
                 Some((Ok(()), _)) => return Ok(()),
-                Some((Err(error), report)) => complaints = vec![format!("{error}: {:?}", report.messages)],
+                Some((Err(error), report)) => {
+                    complaints = vec![format!("{error}: {:?}", report.messages)]
+                }
                 None => complaints = vec!["the command did not finish".to_owned()],
             }
         }

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::{
-    Config, Key, KeyReport, Keyring, LifeState, Member, OpId, Outcome, Prune, Replay, Status, Tags, Time,
+    Config, Key, KeyReport, Keyring, LifeState, Member, OpId, Outcome, Prune, Replay, Status, Tags,
+    Time,
 };
 
 use super::deeds::Rotation;
@@ -36,7 +37,9 @@ pub(super) fn run(scenario: &Scenario, prepare: &Prepare<'_>) -> Result<Report, 
     let result = catch_unwind(AssertUnwindSafe(|| run.all_of_it())).unwrap_or_else(|panic| {
         let message = panic.downcast_ref::<String>().cloned();
         let message = message.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
-        Err(FailureCause::Panic(message.unwrap_or_else(|| "without a message".into())))
+        Err(FailureCause::Panic(
+            message.unwrap_or_else(|| "without a message".into()),
+        ))
     });
     result.map_err(|cause| {
         let history = run.world.observer().history().map(str::to_owned).collect();
@@ -148,7 +151,10 @@ impl<'a> Run<'a> {
         self.peace()?;
         let healing = self.agree("members")?.since(healed_at);
         if self.forged {
-            let times = self.running().into_iter().filter_map(|host| self.world.node(host));
+            let times = self
+                .running()
+                .into_iter()
+                .filter_map(|host| self.world.node(host));
             self.events_from = times.map(|node| node.stats().event_time).max().unwrap_or(0);
         }
         self.calm(true);
@@ -229,7 +235,10 @@ impl<'a> Run<'a> {
 
     /// Whether a host is still paused, or its process is about to leave.
     fn is_in_progress(&self, host: HostId) -> bool {
-        let leaves = self.world.node(host).is_some_and(|node| node.life_state() != LifeState::Alive);
+        let leaves = self
+            .world
+            .node(host)
+            .is_some_and(|node| node.life_state() != LifeState::Alive);
         leaves || self.world.is_paused(host) || self.world.is_blocked(host)
     }
 
@@ -256,7 +265,10 @@ impl<'a> Run<'a> {
     pub(super) fn agree(&mut self, about: &'static str) -> Result<Time, FailureCause> {
         // With mixed rules, the first host has the slowest detector.
         let detector = self.scenario.parameters.rules.of(0);
-        let config = Config { detector, ..self.config().clone() };
+        let config = Config {
+            detector,
+            ..self.config().clone()
+        };
         let bound = convergence_bound(&config, self.hosts.len());
         let mut deadline = self.world.now() + bound;
         // Extend the deadline after an operator's join, but at most once per host. A cluster that keeps splitting has
@@ -281,7 +293,11 @@ impl<'a> Run<'a> {
             } else {
                 since = None;
                 if now >= deadline {
-                    return Err(FailureCause::Disagreement { bound, about, differences });
+                    return Err(FailureCause::Disagreement {
+                        bound,
+                        about,
+                        differences,
+                    });
                 }
             }
             self.run_to(now + LOOK)?;
@@ -304,7 +320,11 @@ impl<'a> Run<'a> {
                 return Ok(());
             }
             if self.world.now() >= deadline {
-                return Err(FailureCause::Disagreement { bound, about: "user events", differences });
+                return Err(FailureCause::Disagreement {
+                    bound,
+                    about: "user events",
+                    differences,
+                });
             }
             self.run_to(self.world.now() + LOOK)?;
         }
@@ -320,7 +340,11 @@ impl<'a> Run<'a> {
     }
 
     pub(super) fn running(&self) -> Vec<HostId> {
-        self.hosts.iter().copied().filter(|host| self.world.node(*host).is_some()).collect()
+        self.hosts
+            .iter()
+            .copied()
+            .filter(|host| self.world.node(*host).is_some())
+            .collect()
     }
 
     fn differences(&mut self) -> Vec<String> {
@@ -332,17 +356,30 @@ impl<'a> Run<'a> {
                 let ending = self.endings.get(&host).copied().unwrap_or(Ending::Stopped);
                 let ever_left = self.forged || self.ever_left.contains(&host);
                 let leave_was_heard = self.heard_leaving.contains(&host);
-                truth.insert(name, Truth::Ended { ending, ever_left, leave_was_heard });
+                truth.insert(
+                    name,
+                    Truth::Ended {
+                        ending,
+                        ever_left,
+                        leave_was_heard,
+                    },
+                );
                 continue;
             };
             if node.life_state() != LifeState::Alive {
                 return vec![format!("{name} is about to leave")];
             }
-            let view: Vec<Member> = node.members().filter(|member| !self.was_made_up(member)).collect();
+            let view: Vec<Member> = node
+                .members()
+                .filter(|member| !self.was_made_up(member))
+                .collect();
             let at = self.world.now();
             let life = self.programs[&host].process;
             truth.insert(name.clone(), Truth::Runs(life, node.local()));
-            views.insert(name, self.world.observer_mut().through_tamper(at, life, view));
+            views.insert(
+                name,
+                self.world.observer_mut().through_tamper(at, life, view),
+            );
         }
         disagreements(&truth, &views)
     }
@@ -352,7 +389,10 @@ impl<'a> Run<'a> {
     fn was_made_up(&self, member: &Member) -> bool {
         self.forged
             && matches!(member.status, Status::Failed | Status::Left)
-            && !self.started.iter().any(|host| self.world.name(*host) == &*member.name)
+            && !self
+                .started
+                .iter()
+                .any(|host| self.world.name(*host) == &*member.name)
     }
 
     /// Acts as an operator, and joins parts of the cluster that cannot find each other. Two running processes
@@ -362,11 +402,22 @@ impl<'a> Run<'a> {
     fn join_strangers(&mut self) -> Result<(), FailureCause> {
         loop {
             let running = self.running();
-            let mut part: BTreeMap<HostId, usize> =
-                running.iter().enumerate().map(|(number, host)| (*host, number)).collect();
+            let mut part: BTreeMap<HostId, usize> = running
+                .iter()
+                .enumerate()
+                .map(|(number, host)| (*host, number))
+                .collect();
             for &a in &running {
-                for member in self.world.node(a).into_iter().flat_map(thane_core::Node::members) {
-                    let b = running.iter().copied().find(|host| self.world.name(*host) == &*member.name);
+                for member in self
+                    .world
+                    .node(a)
+                    .into_iter()
+                    .flat_map(thane_core::Node::members)
+                {
+                    let b = running
+                        .iter()
+                        .copied()
+                        .find(|host| self.world.name(*host) == &*member.name);
                     let where_it_is = |b: &HostId| self.world.addr(*b) == member.addr;
                     let is_tried = |b: &HostId| {
                         member.status == Status::Alive
@@ -375,12 +426,20 @@ impl<'a> Run<'a> {
                     if let Some(b) = b.filter(where_it_is).filter(is_tried) {
                         let keep = part[&a];
                         let lose = part[&b];
-                        part.values_mut().filter(|label| **label == lose).for_each(|label| *label = keep);
+                        part.values_mut()
+                            .filter(|label| **label == lose)
+                            .for_each(|label| *label = keep);
                     }
                 }
             }
-            let Some(&first) = running.first() else { return Ok(()) };
-            let Some(stranger) = running.iter().copied().find(|host| part[host] != part[&first]) else {
+            let Some(&first) = running.first() else {
+                return Ok(());
+            };
+            let Some(stranger) = running
+                .iter()
+                .copied()
+                .find(|host| part[host] != part[&first])
+            else {
                 return Ok(());
             };
             self.operator_joins += 1;
@@ -394,29 +453,50 @@ impl<'a> Run<'a> {
 
     /// Whether `a` can tell that `b` belongs to its cluster: `b` lists `a`, or `a` lists every member that is alive at `b`.
     fn recognizes(&self, a: HostId, b: HostId) -> bool {
-        let (Some(a), Some(b)) = (self.world.node(a), self.world.node(b)) else { return false };
+        let (Some(a), Some(b)) = (self.world.node(a), self.world.node(b)) else {
+            return false;
+        };
         let lists = |node: &thane_core::Node, it: &Member| {
-            node.member(&it.name).is_some_and(|known| known.addr == it.addr)
+            node.member(&it.name)
+                .is_some_and(|known| known.addr == it.addr)
         };
         // If `b` is alone and never learned that its move arrived, it ignores pings from addresses that it does not know.
-        let have_both_moved = [a, b].iter().all(|node| node.counters().address_changes > 0);
+        let have_both_moved = [a, b]
+            .iter()
+            .all(|node| node.counters().address_changes > 0);
         let may_ignore = have_both_moved && b.stats().live == 1;
         lists(b, &a.local())
-            || !may_ignore && b.members().all(|it| it.status != Status::Alive || lists(a, &it))
+            || !may_ignore
+                && b.members()
+                    .all(|it| it.status != Status::Alive || lists(a, &it))
     }
 
     // ---- applications ----
 
     fn is_joining(&self, host: HostId) -> bool {
-        self.programs.get(&host).is_some_and(|program| !matches!(program.joining, Joining::Done))
+        self.programs
+            .get(&host)
+            .is_some_and(|program| !matches!(program.joining, Joining::Done))
     }
 
     fn start(&mut self, host: HostId) {
         let process = self.world.start(host);
         let first = self.started.is_empty();
-        let joining = if first { Joining::Done } else { Joining::RetryAt(self.world.now()) };
+        let joining = if first {
+            Joining::Done
+        } else {
+            Joining::RetryAt(self.world.now())
+        };
         let listens_from = if first { 0 } else { u64::MAX };
-        self.begin_program(host, Program { process, joining, listens_from, dealt_with: 0 });
+        self.begin_program(
+            host,
+            Program {
+                process,
+                joining,
+                listens_from,
+                dealt_with: 0,
+            },
+        );
     }
 
     pub(super) fn begin_program(&mut self, host: HostId, program: Program) {
@@ -429,7 +509,10 @@ impl<'a> Run<'a> {
 
     fn join(&mut self, host: HostId, to: &[SocketAddr]) {
         let replay = self.scenario.parameters.replay;
-        let joining = match self.world.command(host, |node, now| node.join(now, to, replay)) {
+        let joining = match self
+            .world
+            .command(host, |node, now| node.join(now, to, replay))
+        {
             Some(Ok(op)) => Joining::Trying(op),
             // The process is leaving, and will not join again.
             Some(Err(_)) => Joining::Done,
@@ -443,13 +526,21 @@ impl<'a> Run<'a> {
 
     /// Removes processes that have exited, records completed joins, and retries failed joins.
     fn look_after_programs(&mut self) {
-        let gone: Vec<HostId> =
-            self.programs.keys().copied().filter(|host| self.world.process(*host).is_none()).collect();
+        let gone: Vec<HostId> = self
+            .programs
+            .keys()
+            .copied()
+            .filter(|host| self.world.process(*host).is_none())
+            .collect();
         for host in gone {
             self.programs.remove(&host);
             // Crashes are recorded when they are injected, so this process exited on its own.
             let stopped = self.world.was_stopped(host);
-            self.endings.entry(host).or_insert(if stopped { Ending::Stopped } else { Ending::Left });
+            self.endings.entry(host).or_insert(if stopped {
+                Ending::Stopped
+            } else {
+                Ending::Left
+            });
         }
         self.answer_questions();
         self.joins_done();
@@ -462,20 +553,32 @@ impl<'a> Run<'a> {
             .map(|(host, _)| *host)
             .collect();
         for host in due {
-            let found = self.world.node(host).is_some_and(|node| node.stats().live > 1);
+            let found = self
+                .world
+                .node(host)
+                .is_some_and(|node| node.stats().live > 1);
             if let (true, Some(program)) = (found, self.programs.get_mut(&host))
                 && program.process.life > 1
                 && self.world.snapshot(host).is_some()
             {
                 // The process has rejoined by itself.
                 program.joining = Joining::Done;
-                program.listens_from = self.world.node(host).map_or(0, |node| node.stats().event_time);
+                program.listens_from = self
+                    .world
+                    .node(host)
+                    .map_or(0, |node| node.stats().event_time);
                 continue;
             }
             // Pick up to three random peers, since an operator would list more than one.
-            let others: Vec<HostId> = self.started.iter().copied().filter(|other| *other != host).collect();
-            let mut to: Vec<SocketAddr> =
-                (0..3).filter_map(|_| self.rng.pick(&others).map(|other| self.world.addr(*other))).collect();
+            let others: Vec<HostId> = self
+                .started
+                .iter()
+                .copied()
+                .filter(|other| *other != host)
+                .collect();
+            let mut to: Vec<SocketAddr> = (0..3)
+                .filter_map(|_| self.rng.pick(&others).map(|other| self.world.addr(*other)))
+                .collect();
             to.sort_unstable();
             to.dedup();
             let alone = self.running().len() == 1;
@@ -501,7 +604,9 @@ impl<'a> Run<'a> {
             else {
                 continue;
             };
-            if program.process != process || !matches!(program.joining, Joining::Trying(own) if own == op) {
+            if program.process != process
+                || !matches!(program.joining, Joining::Trying(own) if own == op)
+            {
                 continue;
             }
             if contacted == 0 {
@@ -509,7 +614,10 @@ impl<'a> Run<'a> {
                 continue;
             }
             program.joining = Joining::Done;
-            let heard = self.world.node(process.host).map_or(0, |node| node.stats().event_time);
+            let heard = self
+                .world
+                .node(process.host)
+                .map_or(0, |node| node.stats().event_time);
             program.listens_from = match self.scenario.parameters.replay {
                 Replay::Old => program.dealt_with,
                 Replay::Ignore => heard,
@@ -522,7 +630,9 @@ impl<'a> Run<'a> {
     pub(super) fn act(&mut self, action: &Action) {
         self.look_after_programs();
         let now = self.world.now();
-        self.world.observer_mut().note(now, &format!("-- {action:?}"));
+        self.world
+            .observer_mut()
+            .note(now, &format!("-- {action:?}"));
         match action {
             Action::Start(host) => {
                 if self.world.node(*host).is_none() {
@@ -544,7 +654,8 @@ impl<'a> Run<'a> {
             Action::SetTags(host) => {
                 let mut tags = Tags::new();
                 tags.insert("version".into(), self.rng.below(1000).to_string());
-                self.world.command(*host, |node, now| node.set_tags(now, tags));
+                self.world
+                    .command(*host, |node, now| node.set_tags(now, tags));
             }
             Action::Leave(host) => {
                 self.dismissing(*host, *host);
@@ -558,7 +669,9 @@ impl<'a> Run<'a> {
     }
 
     fn user_event(&mut self, host: HostId) {
-        let Some(program) = self.programs.get(&host).copied() else { return };
+        let Some(program) = self.programs.get(&host).copied() else {
+            return;
+        };
         if self.world.is_paused(host) {
             return;
         }
@@ -567,10 +680,15 @@ impl<'a> Run<'a> {
         let mut payload = format!("{}/", self.sent).into_bytes();
         payload.resize(payload.len() + self.rng.below(200), b'x');
         let payload = Bytes::from(payload);
-        let sending = Observation::Sending { name: name.clone(), payload: payload.clone() };
+        let sending = Observation::Sending {
+            name: name.clone(),
+            payload: payload.clone(),
+        };
         let now = self.world.now();
         self.world.observer_mut().see(now, program.process, sending);
-        let sent = self.world.command(host, |node, now| node.user_event(now, &name, &payload, false));
+        let sent = self.world.command(host, |node, now| {
+            node.user_event(now, &name, &payload, false)
+        });
         self.sent += u64::from(matches!(sent, Some(Ok(_))));
     }
 
@@ -580,7 +698,10 @@ impl<'a> Run<'a> {
         }
         let name = self.world.name(target).to_owned();
         self.dismissing(by, target);
-        if let Some(Ok(_)) = self.world.command(by, |node, now| node.force_leave(now, &name, prune)) {
+        if let Some(Ok(_)) = self
+            .world
+            .command(by, |node, now| node.force_leave(now, &name, prune))
+        {
             self.ever_left.insert(target);
         }
     }
@@ -589,7 +710,9 @@ impl<'a> Run<'a> {
     fn answer_questions(&mut self) {
         for (process, question) in self.world.observer_mut().take_questions() {
             if self.world.process(process.host) == Some(process) {
-                self.world.command(process.host, |node, now| node.respond(now, question.token, b"here"));
+                self.world.command(process.host, |node, now| {
+                    node.respond(now, question.token, b"here")
+                });
             }
         }
     }
@@ -599,7 +722,9 @@ impl<'a> Run<'a> {
         if let Some(process) = self.world.process(by) {
             let now = self.world.now();
             let name = self.world.name(target).to_owned();
-            self.world.observer_mut().see(now, process, Observation::Dismissing { name });
+            self.world
+                .observer_mut()
+                .see(now, process, Observation::Dismissing { name });
         }
     }
 }

@@ -28,13 +28,25 @@ fn scenario(hosts: usize, plan: impl IntoIterator<Item = (u64, Action)>) -> Scen
         faults_until: at(30_000),
         quality: Quality::good(),
     };
-    let plan = plan.into_iter().map(|(millis, action)| Planned { at: at(millis), action });
-    Scenario { parameters, plan: plan.collect() }
+    let plan = plan.into_iter().map(|(millis, action)| Planned {
+        at: at(millis),
+        action,
+    });
+    Scenario {
+        parameters,
+        plan: plan.collect(),
+    }
 }
 
 #[test]
 fn the_last_member_may_be_leaving_when_the_faults_stop() {
-    let alone = scenario(2, [(0, Action::Start(HostId(0))), (29_990, Action::Leave(HostId(0)))]);
+    let alone = scenario(
+        2,
+        [
+            (0, Action::Start(HostId(0))),
+            (29_990, Action::Leave(HostId(0))),
+        ],
+    );
     let report = alone.run().unwrap_or_else(|failure| panic!("{failure}"));
     assert_eq!(
         (report.tally.starts, report.tally.leaves),
@@ -45,9 +57,17 @@ fn the_last_member_may_be_leaving_when_the_faults_stop() {
 
 #[test]
 fn the_network_degrades_even_without_planned_steps() {
-    let mut quiet = scenario(4, (0..4).map(|host| (u64::from(host) * 100, Action::Start(HostId(host)))));
-    let lost =
-        |scenario: &Scenario| scenario.run().unwrap_or_else(|failure| panic!("{failure}")).tally.packets_lost;
+    let mut quiet = scenario(
+        4,
+        (0..4).map(|host| (u64::from(host) * 100, Action::Start(HostId(host)))),
+    );
+    let lost = |scenario: &Scenario| {
+        scenario
+            .run()
+            .unwrap_or_else(|failure| panic!("{failure}"))
+            .tally
+            .packets_lost
+    };
     assert_eq!(lost(&quiet), 0);
     quiet.parameters.quality.loss = Loss::Uniform(0.3);
     assert!(lost(&quiet) > 10);
@@ -85,6 +105,12 @@ fn a_member_that_starts_a_new_cluster_ignores_older_events() {
     parameters.profile = Profile::Lan;
     parameters.faults_from = at(0);
     parameters.faults_until = at(55_262);
-    let report = met_by_replay.run().unwrap_or_else(|failure| panic!("{failure}"));
-    assert_eq!((report.tally.leaves, report.operator_joins), (2, 0), "the members meet without a join");
+    let report = met_by_replay
+        .run()
+        .unwrap_or_else(|failure| panic!("{failure}"));
+    assert_eq!(
+        (report.tally.leaves, report.operator_joins),
+        (2, 0),
+        "the members meet without a join"
+    );
 }

@@ -20,7 +20,9 @@ const TOPIC: &str = "plan";
 impl Scenario {
     /// Whether the scenario uses topics.
     pub(super) fn has_topics(&self) -> bool {
-        self.plan.iter().any(|planned| matches!(planned.action, Action::Publish(_)))
+        self.plan
+            .iter()
+            .any(|planned| matches!(planned.action, Action::Publish(_)))
     }
 
     /// The topic's ordering.
@@ -42,17 +44,28 @@ impl Run<'_> {
     /// Acts as an operator, and makes all members trust the new keys of processes that restarted without their files.
     fn trust_all_keys(&mut self) {
         for host in self.running() {
-            let Some(TopicAnswer::Keys(keys)) = self.ask_topics(host, TopicCommand::Keys) else { continue };
-            for MemberKey { member, key, .. } in
-                keys.into_iter().filter(|key: &MemberKey| key.trust != Trust::Trusted)
+            let Some(TopicAnswer::Keys(keys)) = self.ask_topics(host, TopicCommand::Keys) else {
+                continue;
+            };
+            for MemberKey { member, key, .. } in keys
+                .into_iter()
+                .filter(|key: &MemberKey| key.trust != Trust::Trusted)
             {
-                self.ask_topics(host, TopicCommand::Trust { member, key: Some(key) });
+                self.ask_topics(
+                    host,
+                    TopicCommand::Trust {
+                        member,
+                        key: Some(key),
+                    },
+                );
             }
         }
     }
 
     fn ask_topics(&mut self, host: HostId, command: TopicCommand) -> Option<TopicAnswer> {
-        self.world.command(host, |node, now| node.command_topics(now, command))?.ok()
+        self.world
+            .command(host, |node, now| node.command_topics(now, command))?
+            .ok()
     }
 
     /// The messages that a member has delivered. `None` if it does not know the topic, or is paused.
@@ -74,19 +87,41 @@ impl Run<'_> {
     pub(super) fn publish(&mut self, host: HostId) {
         let order: Order = self.scenario.order();
         let token: Token = self.scenario.token();
-        let settings: Words =
-            [("order".to_owned(), order.to_string()), ("token".to_owned(), token.to_string())].into();
-        self.ask_topics(host, TopicCommand::Create { name: TOPIC.to_owned(), settings });
-        let seen: Vec<MessageId> =
-            self.delivered(host).map(|delivered: Vec<Delivery>| ids(&delivered)).unwrap_or_default();
+        let settings: Words = [
+            ("order".to_owned(), order.to_string()),
+            ("token".to_owned(), token.to_string()),
+        ]
+        .into();
+        self.ask_topics(
+            host,
+            TopicCommand::Create {
+                name: TOPIC.to_owned(),
+                settings,
+            },
+        );
+        let seen: Vec<MessageId> = self
+            .delivered(host)
+            .map(|delivered: Vec<Delivery>| ids(&delivered))
+            .unwrap_or_default();
         // Some messages are too large for a packet.
-        let length: usize = if self.published.len() % 8 == 7 { 3000 } else { 20 };
+        let length: usize = if self.published.len() % 8 == 7 {
+            3000
+        } else {
+            20
+        };
         let payload: Bytes = format!("{:length$}", self.published.len()).into();
         let time: u64 = self.world.now().since_start().as_millis() as u64;
-        let publish: TopicCommand =
-            TopicCommand::Publish { topic: TOPIC.to_owned(), time, payloads: vec![payload.clone()] };
+        let publish: TopicCommand = TopicCommand::Publish {
+            topic: TOPIC.to_owned(),
+            time,
+            payloads: vec![payload.clone()],
+        };
         if let Some(TopicAnswer::Published { sender, first }) = self.ask_topics(host, publish) {
-            self.published.push(Published { id: (sender, first), payload: payload.to_vec(), seen });
+            self.published.push(Published {
+                id: (sender, first),
+                payload: payload.to_vec(),
+                seen,
+            });
         }
     }
 
@@ -99,7 +134,10 @@ impl Run<'_> {
             self.trust_all_keys();
             let mut delivered: BTreeMap<String, Vec<Delivery>> = BTreeMap::new();
             for host in self.running() {
-                delivered.insert(self.world.name(host).to_owned(), self.delivered(host).unwrap_or_default());
+                delivered.insert(
+                    self.world.name(host).to_owned(),
+                    self.delivered(host).unwrap_or_default(),
+                );
             }
             let broken: Vec<String> =
                 topic_kept_its_promises(self.scenario.order(), &self.published, &delivered, false);
@@ -109,7 +147,11 @@ impl Run<'_> {
             }
             if !broken.is_empty() || self.world.now() >= deadline {
                 let differences: Vec<String> = broken.into_iter().chain(missing).collect();
-                return Err(FailureCause::Disagreement { bound, about: "a topic", differences });
+                return Err(FailureCause::Disagreement {
+                    bound,
+                    about: "a topic",
+                    differences,
+                });
             }
             self.run_to(self.world.now() + std::time::Duration::from_secs(1))?;
         }
@@ -126,10 +168,15 @@ fn ids(items: &[Delivery]) -> Vec<MessageId> {
 
 /// Finds messages that one member has, but that another member is missing without having reported a gap.
 fn missing(delivered: &BTreeMap<String, Vec<Delivery>>) -> Vec<String> {
-    let all: BTreeSet<MessageId> = delivered.values().flat_map(|items: &Vec<Delivery>| ids(items)).collect();
+    let all: BTreeSet<MessageId> = delivered
+        .values()
+        .flat_map(|items: &Vec<Delivery>| ids(items))
+        .collect();
     let mut missing: Vec<String> = Vec::new();
     for (member, items) in delivered {
-        let has_gap: bool = items.iter().any(|item: &Delivery| matches!(item, Delivery::Gap { .. }));
+        let has_gap: bool = items
+            .iter()
+            .any(|item: &Delivery| matches!(item, Delivery::Gap { .. }));
         let own: BTreeSet<MessageId> = ids(items).into_iter().collect();
         for (sender, number) in all.difference(&own).filter(|_| !has_gap) {
             missing.push(format!(

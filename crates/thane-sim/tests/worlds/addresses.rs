@@ -31,8 +31,16 @@ fn add(world: &mut Cluster, cluster: &str, name: &str, abilities: Capabilities) 
     host
 }
 
-fn form(world: &mut Cluster, cluster: &str, names: &[&str], abilities: Capabilities) -> Vec<HostId> {
-    let hosts: Vec<HostId> = names.iter().map(|name| add(world, cluster, name, abilities)).collect();
+fn form(
+    world: &mut Cluster,
+    cluster: &str,
+    names: &[&str],
+    abilities: Capabilities,
+) -> Vec<HostId> {
+    let hosts: Vec<HostId> = names
+        .iter()
+        .map(|name| add(world, cluster, name, abilities))
+        .collect();
     for host in &hosts[1..] {
         join(world, *host, hosts[0]);
     }
@@ -44,7 +52,11 @@ fn form(world: &mut Cluster, cluster: &str, names: &[&str], abilities: Capabilit
 
 fn join(world: &mut Cluster, host: HostId, seed: HostId) {
     let to = world.addr(seed);
-    world.command(host, |node, now| node.join(now, &[to], Replay::Ignore).unwrap()).unwrap();
+    world
+        .command(host, |node, now| {
+            node.join(now, &[to], Replay::Ignore).unwrap()
+        })
+        .unwrap();
 }
 
 /// Whether these hosts list each other as alive at their current addresses, and list no other member as alive.
@@ -53,14 +65,20 @@ fn agree(world: &Cluster, hosts: &[HostId]) -> bool {
     expected.sort_unstable();
     hosts.iter().all(|host| {
         let members = world.node(*host).into_iter().flat_map(Node::members);
-        let mut alive: Vec<_> = members.filter(|it| it.status == Status::Alive).map(|it| it.addr).collect();
+        let mut alive: Vec<_> = members
+            .filter(|it| it.status == Status::Alive)
+            .map(|it| it.addr)
+            .collect();
         alive.sort_unstable();
         alive == expected
     })
 }
 
 fn refusals(world: &Cluster, hosts: &[HostId]) -> u64 {
-    hosts.iter().map(|host| world.node(*host).unwrap().counters().reconnects_refused).sum()
+    hosts
+        .iter()
+        .map(|host| world.node(*host).unwrap().counters().reconnects_refused)
+        .sum()
 }
 
 /// The way in which a member of `staging` comes to have an address of `prod`.
@@ -80,7 +98,12 @@ enum Reuse {
 }
 
 /// Reuses the address of the last member of `prod`. Returns the violated rule, if any.
-fn reuse(seed: u64, how: Reuse, names: [&[&str]; 2], abilities: [Capabilities; 2]) -> Option<&'static str> {
+fn reuse(
+    seed: u64,
+    how: Reuse,
+    names: [&[&str]; 2],
+    abilities: [Capabilities; 2],
+) -> Option<&'static str> {
     let mut world = world(seed);
     let mut prod = form(&mut world, "prod", names[0], abilities[0]);
     let mut staging = form(&mut world, "staging", names[1], abilities[1]);
@@ -118,8 +141,14 @@ fn reuse(seed: u64, how: Reuse, names: [&[&str]; 2], abilities: [Capabilities; 2
     if let Some(violation) = world.observer().violation() {
         return Some(violation.rule);
     }
-    assert!(agree(&world, &prod) && agree(&world, &staging), "seed {seed}, {how:?}, {names:?}");
-    assert!(how == Reuse::Alone || refusals(&world, &prod) > 0, "seed {seed}, {how:?}, {names:?}");
+    assert!(
+        agree(&world, &prod) && agree(&world, &staging),
+        "seed {seed}, {how:?}, {names:?}"
+    );
+    assert!(
+        how == Reuse::Alone || refusals(&world, &prod) > 0,
+        "seed {seed}, {how:?}, {names:?}"
+    );
     None
 }
 
@@ -127,27 +156,64 @@ const SAME: &[&str] = &["db-0", "db-1", "db-2"];
 
 #[test]
 fn clusters_with_the_same_names_stay_apart_when_an_address_is_reused() {
-    use Reuse::{AfterReaping, Alone, InSnapshot, Restart, RestartWithoutDisk, Twice, WhileRunning};
-    for (how, seed) in [Restart, RestartWithoutDisk, WhileRunning, AfterReaping, InSnapshot, Twice, Alone]
-        .into_iter()
-        .zip(0..)
+    use Reuse::{
+        AfterReaping, Alone, InSnapshot, Restart, RestartWithoutDisk, Twice, WhileRunning,
+    };
+    for (how, seed) in [
+        Restart,
+        RestartWithoutDisk,
+        WhileRunning,
+        AfterReaping,
+        InSnapshot,
+        Twice,
+        Alone,
+    ]
+    .into_iter()
+    .zip(0..)
     {
-        assert_eq!(reuse(seed, how, [SAME; 2], [Capabilities::CORE; 2]), None, "{how:?}");
+        assert_eq!(
+            reuse(seed, how, [SAME; 2], [Capabilities::CORE; 2]),
+            None,
+            "{how:?}"
+        );
     }
 }
 
 #[test]
 fn one_common_name_or_an_older_peer_does_not_merge_clusters() {
     let guarded = [Capabilities::CORE; 2];
-    assert_eq!(reuse(1, Reuse::Restart, [&["a", "b", "db"], &["x", "y", "db"]], guarded), None);
+    assert_eq!(
+        reuse(
+            1,
+            Reuse::Restart,
+            [&["a", "b", "db"], &["x", "y", "db"]],
+            guarded
+        ),
+        None
+    );
     assert_eq!(reuse(2, Reuse::Restart, [&SAME[..2]; 2], guarded), None);
-    assert_eq!(reuse(3, Reuse::Restart, [SAME; 2], [Capabilities::CORE, UNGUARDED]), None);
+    assert_eq!(
+        reuse(
+            3,
+            Reuse::Restart,
+            [SAME; 2],
+            [Capabilities::CORE, UNGUARDED]
+        ),
+        None
+    );
 }
 
 #[test]
 fn a_reconnection_that_checks_only_the_name_is_caught() {
-    for (how, seed) in [Reuse::Restart, Reuse::AfterReaping, Reuse::Alone].into_iter().zip(0..) {
-        assert_eq!(reuse(seed, how, [SAME; 2], [UNGUARDED; 2]), Some(MERGED), "{how:?}");
+    for (how, seed) in [Reuse::Restart, Reuse::AfterReaping, Reuse::Alone]
+        .into_iter()
+        .zip(0..)
+    {
+        assert_eq!(
+            reuse(seed, how, [SAME; 2], [UNGUARDED; 2]),
+            Some(MERGED),
+            "{how:?}"
+        );
     }
 }
 
@@ -174,7 +240,12 @@ fn a_restarted_member_that_knows_no_one_is_found_again() {
 fn a_partition_heals_after_each_side_has_replaced_members() {
     for (length, seed) in [(45, 1), (200, 2)] {
         let mut world = world(seed);
-        let old = form(&mut world, "prod", &["a", "b", "x", "y"], Capabilities::CORE);
+        let old = form(
+            &mut world,
+            "prod",
+            &["a", "b", "x", "y"],
+            Capabilities::CORE,
+        );
         let new = ["c", "z"].map(|name| add(&mut world, "prod", name, Capabilities::CORE));
         world.partition(&[old[2], old[3], new[1]]);
         world.run_for(SECOND * 40);
@@ -185,7 +256,10 @@ fn a_partition_heals_after_each_side_has_replaced_members() {
         world.run_for(SECOND * length);
         world.network_mut().heal();
         let hosts = [old[1], old[2], new[0], new[1]];
-        assert!(world.run_until(SECOND * 300, |world| agree(world, &hosts)), "after {length} s");
+        assert!(
+            world.run_until(SECOND * 300, |world| agree(world, &hosts)),
+            "after {length} s"
+        );
         assert_eq!(refusals(&world, &hosts), 0);
     }
 }
@@ -200,7 +274,9 @@ fn removing_the_members_of_the_previous_run_ends_the_search() {
     world.run_for(SECOND * 5);
     let sought = |world: &Cluster| world.node(hosts[0]).unwrap().to_restore().alive.len() - 1;
     assert_eq!(sought(&world), 1);
-    world.command(hosts[0], |node, now| node.force_leave(now, "b", Prune::Keep).unwrap());
+    world.command(hosts[0], |node, now| {
+        node.force_leave(now, "b", Prune::Keep).unwrap()
+    });
     assert_eq!(sought(&world), 0);
 }
 
@@ -222,7 +298,11 @@ fn is_followed(seed: u64, gap: Duration, of_others: Capabilities, bug: Option<Ke
     world.change_address(device);
     let is_followed = world.run_until(SECOND * 5, |world| agree(world, &hosts));
     world.run_for(SECOND * 60);
-    assert_eq!(world.observer().violation(), None, "seed {seed}, after {gap:?}");
+    assert_eq!(
+        world.observer().violation(),
+        None,
+        "seed {seed}, after {gap:?}"
+    );
     is_followed && agree(&world, &hosts)
 }
 
@@ -237,7 +317,10 @@ fn two_members_that_move_before_and_during_a_partition_meet_again() {
         world.run_for(SECOND * 30);
         world.change_address(hosts[0]);
         world.network_mut().heal();
-        assert!(world.run_until(SECOND * 60, |world| agree(world, &hosts)), "seed {seed}");
+        assert!(
+            world.run_until(SECOND * 60, |world| agree(world, &hosts)),
+            "seed {seed}"
+        );
     }
 }
 
@@ -259,11 +342,20 @@ struct KeepsQuiet;
 
 impl Saboteur for KeepsQuiet {
     fn puts_out(&mut self, _: Time, _: ProcessId, output: Output) -> Vec<Output> {
-        if matches!(output, Output::Send { .. } | Output::Write { .. }) { Vec::new() } else { vec![output] }
+        if matches!(output, Output::Send { .. } | Output::Write { .. }) {
+            Vec::new()
+        } else {
+            vec![output]
+        }
     }
 }
 
 #[test]
 fn a_member_that_does_not_announce_its_new_address_is_caught() {
-    assert!(!is_followed(1, Duration::ZERO, Capabilities::CORE, Some(KeepsQuiet)));
+    assert!(!is_followed(
+        1,
+        Duration::ZERO,
+        Capabilities::CORE,
+        Some(KeepsQuiet)
+    ));
 }

@@ -19,15 +19,25 @@ fn months_of_churn_lose_nothing_and_leave_idle_traffic_flat() {
     assert!(spread(&idle).unwrap() < 10.0, "{months:#?}");
     let disk: Vec<_> = months.iter().map(|month| month.disk_bytes).collect();
     let per_member = growth_per_year(&disk).unwrap() / 365 / u64::from(MEMBERS_PER_DAY);
-    assert!(per_member < 200, "{per_member} bytes for each member: {months:#?}");
+    assert!(
+        per_member < 200,
+        "{per_member} bytes for each member: {months:#?}"
+    );
 }
 
 #[test]
 fn evicting_the_key_of_the_voters_is_caught() {
     let mut setup = small(20);
     setup.evicts_voters_key = true;
-    let violation = Aging::new(setup).unwrap().run_month(|_| ()).unwrap_err().to_string();
-    assert!(violation.contains("ordered") || violation.contains("\"orders\""), "{violation}");
+    let violation = Aging::new(setup)
+        .unwrap()
+        .run_month(|_| ())
+        .unwrap_err()
+        .to_string();
+    assert!(
+        violation.contains("ordered") || violation.contains("\"orders\""),
+        "{violation}"
+    );
 }
 
 #[test]

@@ -11,7 +11,10 @@ const HOSTS: usize = 72;
 
 fn number(name: &str) -> Option<u64> {
     let text: String = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name} is {text:?}, but it must be a number")))
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name} is {text:?}, but it must be a number")),
+    )
 }
 
 #[test]

@@ -35,14 +35,21 @@ impl Observer for Diary {
 
 fn config(name: &str, addr: std::net::SocketAddr, encrypted: bool) -> Config {
     let keyring = Keyring::new(encrypted.then(|| Key::new(&[7; 32]).unwrap()));
-    Config { keyring, ..Config::lan(name, addr) }
+    Config {
+        keyring,
+        ..Config::lan(name, addr)
+    }
 }
 
 fn all_alive(world: &World<Diary>, hosts: &[HostId]) -> bool {
     hosts.iter().all(|holder| {
         hosts.iter().all(|about| {
-            let member = world.node(*holder).and_then(|node| node.member(world.name(*about)));
-            member.is_some_and(|member| member.status == Status::Alive && member.state == State::Alive)
+            let member = world
+                .node(*holder)
+                .and_then(|node| node.member(world.name(*about)));
+            member.is_some_and(|member| {
+                member.status == Status::Alive && member.state == State::Alive
+            })
         })
     })
 }
@@ -59,27 +66,46 @@ fn lied_to(seed: u64, encrypted: bool, has_key: bool, lie: Lie) -> World<Diary> 
     let first = world.addr(hosts[0]);
     for &host in &hosts {
         world.start(host);
-        world.command(host, |node, now| node.join(now, &[first], Replay::Ignore).unwrap());
+        world.command(host, |node, now| {
+            node.join(now, &[first], Replay::Ignore).unwrap()
+        });
     }
     assert!(world.run_until(10 * SECOND, |world| all_alive(world, &hosts)));
     let liar = config("mallory", world.next_addr(), encrypted);
-    let what = Byzantine { pace: Duration::from_millis(50), messages: 1200, has_key, lies: vec![lie] };
+    let what = Byzantine {
+        pace: Duration::from_millis(50),
+        messages: 1200,
+        has_key,
+        lies: vec![lie],
+    };
     world.add_byzantine(liar, what);
     world.run_for(60 * SECOND);
     world.end_byzantine();
     // Wait for the last votes on name conflicts.
     world.run_for(20 * SECOND);
     let within = convergence_bound(&config("x", world.next_addr(), false), 10);
-    let stopped: Vec<HostId> = hosts.iter().copied().filter(|host| world.node(*host).is_none()).collect();
+    let stopped: Vec<HostId> = hosts
+        .iter()
+        .copied()
+        .filter(|host| world.node(*host).is_none())
+        .collect();
     world.observer_mut().stopped = stopped.len();
     // An operator restarts the members that stopped, without their state.
-    let running = hosts.iter().find(|host| world.node(**host).is_some()).map(|host| world.addr(*host));
+    let running = hosts
+        .iter()
+        .find(|host| world.node(**host).is_some())
+        .map(|host| world.addr(*host));
     for host in stopped {
         world.start(host);
         let to = running.unwrap_or(first);
-        world.command(host, |node, now| node.join(now, &[to], Replay::Ignore).unwrap());
+        world.command(host, |node, now| {
+            node.join(now, &[to], Replay::Ignore).unwrap()
+        });
     }
-    assert!(world.run_until(within, |world| all_alive(world, &hosts)), "seed {seed}, {lie:?}");
+    assert!(
+        world.run_until(within, |world| all_alive(world, &hosts)),
+        "seed {seed}, {lie:?}"
+    );
     world
 }
 
@@ -90,9 +116,18 @@ fn forged_accusations_are_refuted_and_no_member_is_lost() {
         let world = lied_to(seed, seed % 2 == 0, true, Lie::Forged);
         assert!(world.tally().lies_forged > 500);
         let diary = world.observer();
-        assert!(diary.suspected > 10, "too few forged accusations were accepted");
-        assert!(diary.refuted > 10, "too few forged accusations were refuted");
-        assert!(diary.user_events > 0, "forged events from a peer with the key should be delivered");
+        assert!(
+            diary.suspected > 10,
+            "too few forged accusations were accepted"
+        );
+        assert!(
+            diary.refuted > 10,
+            "too few forged accusations were refuted"
+        );
+        assert!(
+            diary.user_events > 0,
+            "forged events from a peer with the key should be delivered"
+        );
         assert_eq!(diary.stopped, 0, "a forged message stopped a member");
     }
 }
@@ -112,10 +147,19 @@ fn without_the_key_nothing_is_believed() {
         let world = lied_to(6, true, false, lie);
         let told = world.observer();
         assert_eq!((told.suspected, told.user_events), (0, 0), "{lie:?}");
-        let dropped = |host| world.node(host).map_or(0, |node| node.counters().packets_dropped);
+        let dropped = |host| {
+            world
+                .node(host)
+                .map_or(0, |node| node.counters().packets_dropped)
+        };
         let dropped: u64 = world.hosts().map(dropped).sum();
         assert!(dropped > 300, "only {dropped} packets were dropped");
-        assert!(world.hosts().take(5).all(|host| world.node(host).unwrap().stats().members == 5));
+        assert!(
+            world
+                .hosts()
+                .take(5)
+                .all(|host| world.node(host).unwrap().stats().members == 5)
+        );
     }
 }
 
@@ -125,7 +169,11 @@ fn malformed_messages_are_dropped_and_counted() {
     for seed in 0..5 {
         let world = lied_to(10 + seed, seed % 2 == 0, true, Lie::Malformed);
         assert!(world.tally().lies_malformed > 500);
-        let dropped = |host| world.node(host).map_or(0, |node| node.counters().messages_dropped);
+        let dropped = |host| {
+            world
+                .node(host)
+                .map_or(0, |node| node.counters().messages_dropped)
+        };
         assert!(world.hosts().map(dropped).sum::<u64>() > 100);
     }
 }
@@ -136,7 +184,12 @@ fn replayed_messages_have_no_effect() {
         let world = lied_to(20 + seed, seed % 2 == 0, false, Lie::Replayed);
         assert!(world.tally().lies_replayed > 500);
         assert_eq!(world.observer().user_events, 0);
-        assert!(world.hosts().take(5).all(|host| world.node(host).unwrap().stats().members == 5));
+        assert!(
+            world
+                .hosts()
+                .take(5)
+                .all(|host| world.node(host).unwrap().stats().members == 5)
+        );
     }
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use thane_core::{Event, LifeState, Replay, State, Status, StopReason, Time};
 use thane_sim::check::Observation;
 use thane_sim::{
-    Action, Ending, Failure, FailureCause, HostId, Parameters, Planned, ProcessId, Profile, Quality, Report,
-    Rules, Scenario, World,
+    Action, Ending, Failure, FailureCause, HostId, Parameters, Planned, ProcessId, Profile,
+    Quality, Report, Rules, Scenario, World,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -18,12 +18,23 @@ fn at(seconds: u32) -> Time {
 /// Four hosts, with events and tags at 15 s. The third crashes and restarts, and the fourth leaves permanently at 60 s.
 fn scenario() -> Scenario {
     let mut world = World::new(0, Quality::good());
-    let hosts: Vec<HostId> = (0..4).map(|number| world.add_lan_host(&format!("n{number}"))).collect();
-    let planned = |seconds, action| Planned { at: at(seconds), action };
-    let mut plan: Vec<Planned> = hosts.iter().map(|host| planned(0, Action::Start(*host))).collect();
+    let hosts: Vec<HostId> = (0..4)
+        .map(|number| world.add_lan_host(&format!("n{number}")))
+        .collect();
+    let planned = |seconds, action| Planned {
+        at: at(seconds),
+        action,
+    };
+    let mut plan: Vec<Planned> = hosts
+        .iter()
+        .map(|host| planned(0, Action::Start(*host)))
+        .collect();
     plan.push(planned(15, Action::UserEvent(hosts[1])));
     plan.push(planned(15, Action::SetTags(hosts[0])));
-    plan.push(planned(20, Action::Crash(hosts[2], thane_sim::Crash::Process)));
+    plan.push(planned(
+        20,
+        Action::Crash(hosts[2], thane_sim::Crash::Process),
+    ));
     plan.push(planned(45, Action::Start(hosts[2])));
     plan.push(planned(60, Action::Leave(hosts[3])));
     let parameters = Parameters {
@@ -58,7 +69,9 @@ fn broken(lie: impl Lie) -> String {
     };
     match failure.cause {
         FailureCause::Violation(violation) => violation.rule.to_owned(),
-        FailureCause::Disagreement { about, differences, .. } => {
+        FailureCause::Disagreement {
+            about, differences, ..
+        } => {
             format!("{about}: {}", differences.join("; "))
         }
         FailureCause::Panic(message) => panic!("{message}"),
@@ -93,7 +106,11 @@ fn a_node_that_believes_itself_failed_is_caught() {
 #[test]
 fn a_node_that_believes_itself_suspect_is_caught() {
     let rule = broken(|_, process, seen| {
-        if let Observation::State { local, life: LifeState::Alive, .. } = seen
+        if let Observation::State {
+            local,
+            life: LifeState::Alive,
+            ..
+        } = seen
             && is_host(process, 0)
         {
             local.state = State::Suspect;
@@ -110,11 +127,16 @@ fn an_incarnation_that_falls_is_caught() {
             && is_host(process, 1)
             && now > at(12)
         {
-            view.iter_mut().filter(|member| &*member.name == "n0").for_each(|member| member.incarnation = 0);
+            view.iter_mut()
+                .filter(|member| &*member.name == "n0")
+                .for_each(|member| member.incarnation = 0);
         }
         true
     });
-    assert_eq!(rule, "a member's incarnation never decreases at a node that still remembers the member");
+    assert_eq!(
+        rule,
+        "a member's incarnation never decreases at a node that still remembers the member"
+    );
 }
 
 #[test]
@@ -141,7 +163,10 @@ fn a_lamport_clock_that_falls_is_caught() {
 fn a_node_that_stops_itself_is_caught() {
     let rule = broken(|now, _, seen| {
         if now > at(5) {
-            *seen = Observation::AskedToStop(StopReason::NameConflict { matching: 0, responses: 3 });
+            *seen = Observation::AskedToStop(StopReason::NameConflict {
+                matching: 0,
+                responses: 3,
+            });
         }
         true
     });
@@ -204,7 +229,10 @@ fn every_size_over_its_limit_is_caught() {
             }
             true
         });
-        assert_eq!(rule, "queues and tables stay within their limits", "size {which}");
+        assert_eq!(
+            rule, "queues and tables stay within their limits",
+            "size {which}"
+        );
     }
 }
 
@@ -224,18 +252,26 @@ fn every_limit_that_the_core_reports_is_checked() {
             }
             true
         });
-        assert_eq!(rule, "queues and tables stay within their limits", "size {which}");
+        assert_eq!(
+            rule, "queues and tables stay within their limits",
+            "size {which}"
+        );
     }
 }
 
 /// Changes host 1's view of a member only at the end, so that the per-step checkers do not catch it first.
-fn believes(name: &'static str, change: impl Fn(&mut thane_core::Member) + Clone + Send + 'static) -> String {
+fn believes(
+    name: &'static str,
+    change: impl Fn(&mut thane_core::Member) + Clone + Send + 'static,
+) -> String {
     broken(move |now, process, seen| {
         if let Observation::View(view) = seen
             && is_host(process, 1)
             && now > at(85)
         {
-            view.iter_mut().filter(|member| &*member.name == name).for_each(&change);
+            view.iter_mut()
+                .filter(|member| &*member.name == name)
+                .for_each(&change);
         }
         true
     })
@@ -244,7 +280,9 @@ fn believes(name: &'static str, change: impl Fn(&mut thane_core::Member) + Clone
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn views_that_are_wrong_in_the_end_are_caught() {
-    let of = |text: String, part: &str| assert!(text.contains(part), "{text:?} does not contain {part:?}");
+    let of = |text: String, part: &str| {
+        assert!(text.contains(part), "{text:?} does not contain {part:?}")
+    };
     of(
         believes("n2", |member| member.status = Status::Failed),
         "n1 is wrong about n2, which is running: failed / alive",
@@ -261,11 +299,26 @@ fn views_that_are_wrong_in_the_end_are_caught() {
         believes("n2", |member| member.incarnation += 1),
         "n1 is wrong about n2, which is running: incarnation",
     );
-    of(believes("n0", |member| member.meta = "x".into()), "n1 is wrong about n0, which is running: tags");
-    of(believes("n2", |member| member.addr.set_port(1)), "n1 is wrong about n2, which is running: at");
-    of(believes("n3", |member| member.status = Status::Alive), "n1 lists n3 as alive");
-    of(believes("n3", |member| member.status = Status::Failed), "views of n3 differ");
-    of(believes("n3", |member| member.name = "ghost".into()), "n1 lists ghost, which never existed");
+    of(
+        believes("n0", |member| member.meta = "x".into()),
+        "n1 is wrong about n0, which is running: tags",
+    );
+    of(
+        believes("n2", |member| member.addr.set_port(1)),
+        "n1 is wrong about n2, which is running: at",
+    );
+    of(
+        believes("n3", |member| member.status = Status::Alive),
+        "n1 lists n3 as alive",
+    );
+    of(
+        believes("n3", |member| member.status = Status::Failed),
+        "views of n3 differ",
+    );
+    of(
+        believes("n3", |member| member.name = "ghost".into()),
+        "n1 lists ghost, which never existed",
+    );
     // Report the member as sought, so that the check for abandoned members does not fire first.
     let unknown = broken(|now, process, seen| {
         match seen {
@@ -300,5 +353,8 @@ fn an_event_that_one_node_misses_is_caught() {
     let text = broken(|_, process, seen| {
         !(is_host(process, 0) && matches!(seen, Observation::Told(Event::User(_))))
     });
-    assert!(text.starts_with("user events: host 0 life 1 missed user event"), "{text}");
+    assert!(
+        text.starts_with("user events: host 0 life 1 missed user event"),
+        "{text}"
+    );
 }

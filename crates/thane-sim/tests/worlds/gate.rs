@@ -13,18 +13,29 @@ fn cluster(seed: u64) -> (World, Vec<HostId>) {
     let hosts: Vec<HostId> = (0..10)
         .map(|number| {
             let config = Config::lan(format!("node-{number}"), world.next_addr());
-            world.add_host(Config { detector: Detector::swim(), ..config })
+            world.add_host(Config {
+                detector: Detector::swim(),
+                ..config
+            })
         })
         .collect();
     let first = world.addr(hosts[0]);
     for &host in &hosts {
         world.start(host);
         if host != hosts[0] {
-            world.command(host, |node, now| node.join(now, &[first], Replay::Ignore).unwrap()).unwrap();
+            world
+                .command(host, |node, now| {
+                    node.join(now, &[first], Replay::Ignore).unwrap()
+                })
+                .unwrap();
         }
     }
     let whole = world.run_until(MS(10_000), |world| {
-        hosts.iter().all(|host| world.node(*host).is_some_and(|node| node.stats().live == 10))
+        hosts.iter().all(|host| {
+            world
+                .node(*host)
+                .is_some_and(|node| node.stats().live == 10)
+        })
     });
     assert!(whole);
     world.run_for(MS(5_000));
@@ -33,7 +44,9 @@ fn cluster(seed: u64) -> (World, Vec<HostId>) {
 
 fn suspects_of(world: &World, host: HostId) -> usize {
     let members = world.node(host).unwrap().members();
-    members.filter(|member| matches!(member.state, State::Suspect | State::Dead)).count()
+    members
+        .filter(|member| matches!(member.state, State::Suspect | State::Dead))
+        .count()
 }
 
 #[test]
@@ -52,7 +65,9 @@ fn a_blocked_member_is_suspected_suspects_one_peer_and_recovers() {
     world.run_for(MS(6_900));
     assert!(world.is_blocked(blocked));
     assert!(
-        hosts.iter().all(|host| *host == blocked || suspects_of(&world, *host) >= 1),
+        hosts
+            .iter()
+            .all(|host| *host == blocked || suspects_of(&world, *host) >= 1),
         "all other members suspect the blocked member"
     );
     assert_eq!(
@@ -82,7 +97,10 @@ fn role_of(world: &World, member: HostId, at: HostId) -> Option<String> {
 
 #[test]
 fn a_state_exchange_overtakes_queued_packets() {
-    for (block, arrives) in [(MS(4_000), "in time"), (MS(14_000), "after the initiator has given up")] {
+    for (block, arrives) in [
+        (MS(4_000), "in time"),
+        (MS(14_000), "after the initiator has given up"),
+    ] {
         let (mut world, hosts) = cluster(5);
         let blocked = hosts[4];
         let other = hosts[1];
@@ -91,14 +109,28 @@ fn a_state_exchange_overtakes_queued_packets() {
         world.block(blocked, block);
         world.run_for(MS(2_000));
         let tags = [("role".to_owned(), "web".to_owned())].into();
-        world.command(other, |node, now| node.set_tags(now, tags).unwrap()).unwrap();
+        world
+            .command(other, |node, now| node.set_tags(now, tags).unwrap())
+            .unwrap();
         let to = world.addr(blocked);
-        world.command(other, |node, now| node.join(now, &[to], Replay::Ignore).unwrap()).unwrap();
+        world
+            .command(other, |node, now| {
+                node.join(now, &[to], Replay::Ignore).unwrap()
+            })
+            .unwrap();
         world.run_for(block.saturating_sub(MS(2_001)));
         assert!(world.is_blocked(blocked));
-        assert_eq!(role_of(&world, other, blocked), None, "the blocked member's outgoing exchanges wait too");
+        assert_eq!(
+            role_of(&world, other, blocked),
+            None,
+            "the blocked member's outgoing exchanges wait too"
+        );
         world.run_for(MS(51));
-        assert_eq!(role_of(&world, other, blocked).as_deref(), Some("web"), "{arrives}");
+        assert_eq!(
+            role_of(&world, other, blocked).as_deref(),
+            Some("web"),
+            "{arrives}"
+        );
     }
 }
 
@@ -113,7 +145,10 @@ fn the_backlog_is_processed_in_order_until_the_next_block() {
     let before = received(&world);
     world.run_for(MS(35));
     let taken = received(&world) - before;
-    assert!((2..=3).contains(&taken), "{taken} packets were handled in 35 ms");
+    assert!(
+        (2..=3).contains(&taken),
+        "{taken} packets were handled in 35 ms"
+    );
     world.block(blocked, MS(1_000));
     let before = received(&world);
     world.run_for(MS(999));

@@ -6,7 +6,13 @@ use thane_core::{Config, Replay, Status};
 use thane_sim::{HostId, Quality, World};
 
 fn knows_all(world: &World, host: HostId, size: usize) -> bool {
-    world.node(host).unwrap().members().filter(|member| member.status == Status::Alive).count() == size
+    world
+        .node(host)
+        .unwrap()
+        .members()
+        .filter(|member| member.status == Status::Alive)
+        .count()
+        == size
 }
 
 #[test]
@@ -24,7 +30,9 @@ fn members_that_start_together_know_each_other_after_a_moment() {
             let first = world.addr(hosts[0]);
             for host in &hosts {
                 world.start(*host);
-                world.command(*host, |node, now| node.join(now, &[first], Replay::Ignore).unwrap());
+                world.command(*host, |node, now| {
+                    node.join(now, &[first], Replay::Ignore).unwrap()
+                });
                 world.run_for(Duration::from_millis(3));
             }
             let all_know = |world: &World| hosts.iter().all(|host| knows_all(world, *host, size));

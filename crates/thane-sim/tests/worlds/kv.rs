@@ -29,11 +29,21 @@ const UNWRITTEN: Duration = Duration::from_millis(100);
 
 fn put(key: &str, value: &str) -> Edit {
     let action: Action = Action::Put(Bytes::copy_from_slice(value.as_bytes()));
-    Edit { key: key.to_owned(), action, expects: None, lasts: None }
+    Edit {
+        key: key.to_owned(),
+        action,
+        expects: None,
+        lasts: None,
+    }
 }
 
 fn edit(key: &str, action: Action) -> Edit {
-    Edit { key: key.to_owned(), action, expects: None, lasts: None }
+    Edit {
+        key: key.to_owned(),
+        action,
+        expects: None,
+        lasts: None,
+    }
 }
 
 struct Cluster {
@@ -92,7 +102,11 @@ impl Cluster {
 
     fn join(&mut self, at: usize) {
         let host: HostId = self.hosts[at];
-        let is_alone = |world: &World| world.node(host).is_none_or(|node: &Node| node.members().count() < 2);
+        let is_alone = |world: &World| {
+            world
+                .node(host)
+                .is_none_or(|node: &Node| node.members().count() < 2)
+        };
         let others: Vec<SocketAddr> = self
             .hosts
             .iter()
@@ -103,8 +117,10 @@ impl Cluster {
             if others.is_empty() || !is_alone(&self.world) {
                 return;
             }
-            self.world.command(host, |node, now| node.join(now, &others, Replay::Ignore));
-            self.world.run_until(Duration::from_secs(12), |world: &World| !is_alone(world));
+            self.world
+                .command(host, |node, now| node.join(now, &others, Replay::Ignore));
+            self.world
+                .run_until(Duration::from_secs(12), |world: &World| !is_alone(world));
         }
     }
 
@@ -125,13 +141,28 @@ impl Cluster {
         if !self.is_up(at) {
             return;
         }
-        let saw: BTreeSet<String> = self.view(at).get(key).as_ref().map(values).unwrap_or_default();
+        let saw: BTreeSet<String> = self
+            .view(at)
+            .get(key)
+            .as_ref()
+            .map(values)
+            .unwrap_or_default();
         self.written += 1;
         let value: String = format!("{} by n{at}", self.written);
         let now: Time = self.world.now();
-        let edit: Edit = if deletes { edit(key, Action::Delete) } else { put(key, &value) };
+        let edit: Edit = if deletes {
+            edit(key, Action::Delete)
+        } else {
+            put(key, &value)
+        };
         self.write(at, vec![edit]).unwrap();
-        self.history.wrote(&format!("n{at}"), now, key, (!deletes).then_some(&value), saw);
+        self.history.wrote(
+            &format!("n{at}"),
+            now,
+            key,
+            (!deletes).then_some(&value),
+            saw,
+        );
         self.look(at);
     }
 
@@ -150,14 +181,20 @@ impl Cluster {
             Some((_, healed)) => healed.is_some_and(|healed: Time| now.since(healed) > MENDING),
             None => true,
         };
-        let is_witness =
-            |other: &usize| *other != at && self.is_up(*other) && now.since(self.begun[*other]) > UNHEARD;
-        let is_elsewhere: bool = is_whole && (0..self.hosts.len()).any(|index: usize| is_witness(&index));
+        let is_witness = |other: &usize| {
+            *other != at && self.is_up(*other) && now.since(self.begun[*other]) > UNHEARD
+        };
+        let is_elsewhere: bool =
+            is_whole && (0..self.hosts.len()).any(|index: usize| is_witness(&index));
         if !self.has_disk[at] && !is_elsewhere {
             // Data that exists only in its memory would be lost permanently.
             return;
         }
-        let unsure: Duration = if self.has_disk[at] { UNWRITTEN } else { UNHEARD };
+        let unsure: Duration = if self.has_disk[at] {
+            UNWRITTEN
+        } else {
+            UNHEARD
+        };
         let since: Time = Time::from_start(now.since_start().saturating_sub(unsure));
         self.history.ended(&format!("n{at}"), since);
         self.world.crash(self.hosts[at], crash);
@@ -187,14 +224,20 @@ impl Cluster {
     }
 
     fn all(&self) -> BTreeMap<String, BTreeMap<String, BTreeSet<String>>> {
-        (0..self.hosts.len()).map(|at: usize| (format!("n{at}"), contents(self.view(at)))).collect()
+        (0..self.hosts.len())
+            .map(|at: usize| (format!("n{at}"), contents(self.view(at))))
+            .collect()
     }
 
     /// Waits until all stores are equal, and returns how long that took.
     fn settle(&mut self, most: Duration) -> Duration {
         let since: Time = self.world.now();
         let versions = |cluster: &Self, at: usize| {
-            cluster.view(at).all("").map(|entry: Entry| (entry.key, entry.version)).collect::<Vec<_>>()
+            cluster
+                .view(at)
+                .all("")
+                .map(|entry: Entry| (entry.key, entry.version))
+                .collect::<Vec<_>>()
         };
         while (1..self.hosts.len()).any(|at: usize| versions(self, at) != versions(self, 0)) {
             assert!(
@@ -204,7 +247,10 @@ impl Cluster {
                 self.all(),
                 self.hosts
                     .iter()
-                    .map(|host: &HostId| self.world.node(*host).map(|node: &Node| node.stats().live))
+                    .map(|host: &HostId| self
+                        .world
+                        .node(*host)
+                        .map(|node: &Node| node.stats().live))
                     .collect::<Vec<_>>()
             );
             self.world.run_for(Duration::from_millis(100));
@@ -221,7 +267,10 @@ impl Cluster {
 
 fn lossy() -> Quality {
     Quality {
-        latency: Latency::Uniform { from: Duration::from_millis(1), to: Duration::from_millis(80) },
+        latency: Latency::Uniform {
+            from: Duration::from_millis(1),
+            to: Duration::from_millis(80),
+        },
         loss: Loss::Uniform(0.25),
         duplication: 0.05,
         ..Quality::good()
@@ -236,7 +285,11 @@ fn trouble(seed: u64, steps: usize, plant: Option<Plant>) -> Cluster {
     let mut rng: SimRng = SimRng::new(seed, "store", 0);
     let members: usize = rng.between(3, 7);
     let has_disk: Vec<bool> = (0..members).map(|_| rng.chance(0.6)).collect();
-    let quality: Quality = if rng.chance(0.7) { lossy() } else { Quality::good() };
+    let quality: Quality = if rng.chance(0.7) {
+        lossy()
+    } else {
+        Quality::good()
+    };
     let mut cluster: Cluster = Cluster::new(seed, quality, &has_disk);
     let mut backups: Vec<Option<Rows>> = vec![None; members];
     let mut memories: Vec<Option<Memory>> = vec![None; members];
@@ -245,13 +298,24 @@ fn trouble(seed: u64, steps: usize, plant: Option<Plant>) -> Cluster {
         let key: String = format!("key/{}", rng.below(8));
         match rng.below(100) {
             0..=64 => cluster.change(at, &key, rng.chance(0.35)),
-            65..=68 => cluster.cut(&(0..members).filter(|_| rng.chance(0.5)).collect::<Vec<usize>>()),
+            65..=68 => cluster.cut(
+                &(0..members)
+                    .filter(|_| rng.chance(0.5))
+                    .collect::<Vec<usize>>(),
+            ),
             69..=74 => {
                 cluster.heal();
                 cluster.world.run_for(Duration::from_secs(3));
             }
             75..=78 => {
-                cluster.crash(at, if rng.chance(0.5) { Crash::Process } else { Crash::Machine });
+                cluster.crash(
+                    at,
+                    if rng.chance(0.5) {
+                        Crash::Process
+                    } else {
+                        Crash::Machine
+                    },
+                );
                 memories[at] = memories[at].take().filter(|_| cluster.is_up(at));
             }
             79..=84 => {
@@ -268,7 +332,11 @@ fn trouble(seed: u64, steps: usize, plant: Option<Plant>) -> Cluster {
                 // Data that exists only on this disk would be lost.
                 cluster.heal();
                 cluster.world.run_for(Duration::from_secs(40));
-                if (0..members).filter(|other: &usize| cluster.is_up(*other)).count() == members {
+                if (0..members)
+                    .filter(|other: &usize| cluster.is_up(*other))
+                    .count()
+                    == members
+                {
                     cluster.settle(Duration::from_secs(180));
                     cluster.crash(at, Crash::Process);
                     *cluster.world.rows(cluster.hosts[at]) = backups[at].take().unwrap();
@@ -284,11 +352,15 @@ fn trouble(seed: u64, steps: usize, plant: Option<Plant>) -> Cluster {
                 cluster.world.run_for(Duration::from_secs(40));
                 if (0..members).all(|other| cluster.is_up(other)) {
                     cluster.settle(Duration::from_secs(180));
-                    cluster.world.set_store_back(cluster.hosts[at], memories[at].take().unwrap());
+                    cluster
+                        .world
+                        .set_store_back(cluster.hosts[at], memories[at].take().unwrap());
                     cluster.seen[at] = Seen::default();
                 }
             }
-            _ => cluster.world.run_for(rng.span(Duration::from_millis(5), Duration::from_secs(2))),
+            _ => cluster
+                .world
+                .run_for(rng.span(Duration::from_millis(5), Duration::from_secs(2))),
         }
         (0..members)
             .filter(|at: &usize| cluster.is_up(*at))
@@ -345,8 +417,15 @@ fn reused_sequence_numbers_are_caught() {
 /// Rolls a virtual machine back to a memory snapshot, and keeps writing. Returns the violations at the end.
 fn set_back(seed: u64, is_blind: bool) -> Vec<String> {
     let mut rng = SimRng::new(seed, "set back", 0);
-    let mut cluster =
-        Cluster::new(seed, if rng.chance(0.5) { lossy() } else { Quality::good() }, &[false; 4]);
+    let mut cluster = Cluster::new(
+        seed,
+        if rng.chance(0.5) {
+            lossy()
+        } else {
+            Quality::good()
+        },
+        &[false; 4],
+    );
     let mut sum = 0;
     let mut writes = |cluster: &mut Cluster, at: usize, rng: &mut SimRng, most: usize| {
         for _ in 0..rng.below(most) {
@@ -355,13 +434,17 @@ fn set_back(seed: u64, is_blind: bool) -> Vec<String> {
                 0 => {
                     let by = rng.below(100) as i64;
                     sum += by;
-                    cluster.write(at, vec![edit("hits", Action::Count(by))]).unwrap();
+                    cluster
+                        .write(at, vec![edit("hits", Action::Count(by))])
+                        .unwrap();
                 }
                 1 => cluster.change(at, &key, true),
                 _ => cluster.change(at, &key, false),
             }
             if rng.chance(0.3) {
-                cluster.world.run_for(rng.span(Duration::from_millis(1), Duration::from_millis(300)));
+                cluster
+                    .world
+                    .run_for(rng.span(Duration::from_millis(1), Duration::from_millis(300)));
             }
         }
     };
@@ -391,10 +474,13 @@ fn set_back(seed: u64, is_blind: bool) -> Vec<String> {
     }
     let mut wrong = cluster.history.judge(&all);
     for at in 0..4 {
-        let found = cluster.view(at).get("hits").map_or(0, |entry| match entry.value {
-            Value::Counter(sum) => sum,
-            _ => i64::MIN,
-        });
+        let found = cluster
+            .view(at)
+            .get("hits")
+            .map_or(0, |entry| match entry.value {
+                Value::Counter(sum) => sum,
+                _ => i64::MIN,
+            });
         if found != sum {
             wrong.push(format!("n{at} counted {found} instead of {sum}"));
         }
@@ -405,7 +491,8 @@ fn set_back(seed: u64, is_blind: bool) -> Vec<String> {
 #[test]
 fn an_undetected_rollback_is_caught() {
     assert!((0..20).any(|seed| {
-        panic::catch_unwind(AssertUnwindSafe(|| set_back(seed, true))).map_or(true, |wrong| !wrong.is_empty())
+        panic::catch_unwind(AssertUnwindSafe(|| set_back(seed, true)))
+            .map_or(true, |wrong| !wrong.is_empty())
     }));
 }
 
@@ -413,18 +500,28 @@ fn an_undetected_rollback_is_caught() {
 fn set_back_under_load(seed: u64) -> Vec<String> {
     let mut rng = SimRng::new(seed, "back under load", 0);
     let members = rng.between(3, 5);
-    let quality = if rng.chance(0.5) { lossy() } else { Quality::good() };
+    let quality = if rng.chance(0.5) {
+        lossy()
+    } else {
+        Quality::good()
+    };
     let mut cluster = Cluster::new(seed, quality, &vec![false; members]);
     let keys = rng.between(2, 20);
     let write = |cluster: &mut Cluster, rng: &mut SimRng, most: usize| {
         for _ in 0..rng.below(most) {
             // Half of all writes come from the machine that is rolled back.
-            let at = if rng.chance(0.5) { 1 } else { rng.below(members) };
+            let at = if rng.chance(0.5) {
+                1
+            } else {
+                rng.below(members)
+            };
             // Until its new writer ID is known, other members' writes may remove its writes, which then reappear.
             cluster.seen[1] = Seen::default();
             cluster.change(at, &format!("key/{}", rng.below(keys)), rng.chance(0.25));
             if rng.chance(0.4) {
-                cluster.world.run_for(rng.span(Duration::from_millis(1), Duration::from_millis(300)));
+                cluster
+                    .world
+                    .run_for(rng.span(Duration::from_millis(1), Duration::from_millis(300)));
             }
         }
     };
@@ -438,7 +535,9 @@ fn set_back_under_load(seed: u64) -> Vec<String> {
         cluster.world.set_store_back(cluster.hosts[1], memory);
         cluster.seen[1] = Seen::default();
         write(&mut cluster, &mut rng, 40);
-        cluster.world.run_for(rng.span(Duration::from_millis(1), Duration::from_secs(40)));
+        cluster
+            .world
+            .run_for(rng.span(Duration::from_millis(1), Duration::from_secs(40)));
     }
     cluster.world.run_for(Duration::from_secs(60));
     cluster.settle(Duration::from_secs(180));
@@ -466,9 +565,18 @@ fn a_version_vector_that_is_merged_too_early_is_caught() {
             return;
         }
         for other in disks {
-            let seen =
-                cluster.world.rows(other).of(NUMBER).clone().into_iter().filter(|(key, _)| key[0] == b's');
-            cluster.world.rows(cluster.hosts[at]).of(NUMBER).extend(seen.collect::<Vec<(Bytes, Bytes)>>());
+            let seen = cluster
+                .world
+                .rows(other)
+                .of(NUMBER)
+                .clone()
+                .into_iter()
+                .filter(|(key, _)| key[0] == b's');
+            cluster
+                .world
+                .rows(cluster.hosts[at])
+                .of(NUMBER)
+                .extend(seen.collect::<Vec<(Bytes, Bytes)>>());
         }
     }));
 }
@@ -487,14 +595,20 @@ fn a_forgotten_deletion_is_caught() {
         for at in [0, 1] {
             cluster.crash(at, Crash::Machine);
             if forgets {
-                cluster.world.rows(cluster.hosts[at]).of(NUMBER).retain(|key, _| key[0] != b's');
+                cluster
+                    .world
+                    .rows(cluster.hosts[at])
+                    .of(NUMBER)
+                    .retain(|key, _| key[0] != b's');
             }
         }
         (0..3).for_each(|at: usize| cluster.restart(at));
         cluster.settle(Duration::from_secs(180));
         let wrong: Vec<String> = cluster.history.judge(&cluster.all());
         assert_eq!(
-            wrong.iter().any(|violation: &String| violation.contains("is back")),
+            wrong
+                .iter()
+                .any(|violation: &String| violation.contains("is back")),
             forgets,
             "{wrong:?}"
         );
@@ -551,13 +665,21 @@ fn counters_sets_and_maps_merge_both_sides_of_a_partition() {
                     edit("hosts", Action::Insert(field)),
                 ],
             );
-            let Ok(KvAnswer::Written { sums, .. }) = answer else { panic!("{answer:?}") };
+            let Ok(KvAnswer::Written { sums, .. }) = answer else {
+                panic!("{answer:?}")
+            };
             assert!(sums[0] > 5, "seed {seed}: {sums:?}");
         }
-        cluster.write(0, vec![edit("hosts", Action::Remove(text("gone")))]).unwrap();
+        cluster
+            .write(0, vec![edit("hosts", Action::Remove(text("gone")))])
+            .unwrap();
         // An insert wins over a concurrent remove.
-        cluster.write(3, vec![edit("hosts", Action::Insert(text("kept")))]).unwrap();
-        cluster.write(1, vec![edit("hosts", Action::Remove(text("kept")))]).unwrap();
+        cluster
+            .write(3, vec![edit("hosts", Action::Insert(text("kept")))])
+            .unwrap();
+        cluster
+            .write(1, vec![edit("hosts", Action::Remove(text("kept")))])
+            .unwrap();
         cluster.world.run_for(Duration::from_secs(20));
         cluster.heal();
         cluster.settle(Duration::from_secs(180));
@@ -568,22 +690,49 @@ fn counters_sets_and_maps_merge_both_sides_of_a_partition() {
             Value::Set(["kept", "n0", "n1", "n2", "n3"].map(text).into()),
             "seed {seed}"
         );
-        assert!(matches!(value("seen"), Value::Map(fields) if fields.len() == 4), "seed {seed}");
+        assert!(
+            matches!(value("seen"), Value::Map(fields) if fields.len() == 4),
+            "seed {seed}"
+        );
     }
 }
 
 #[test]
 fn leases_expire_everywhere_and_large_values_reach_every_member() {
     let mut cluster: Cluster = Cluster::new(3, Quality::good(), &[false; 5]);
-    cluster.write(0, vec![Edit { lasts: Some(Duration::from_secs(20)), ..put("lease", "mine") }]).unwrap();
+    cluster
+        .write(
+            0,
+            vec![Edit {
+                lasts: Some(Duration::from_secs(20)),
+                ..put("lease", "mine")
+            }],
+        )
+        .unwrap();
     let long: String = "long ".repeat(200_000);
     cluster.write(1, vec![put("long", &long)]).unwrap();
     let took: Duration = cluster.settle(Duration::from_secs(60));
     assert!(took < Duration::from_secs(2), "{took:?}");
-    assert_eq!(cluster.view(4).get("long").unwrap().value.bytes().unwrap().len(), long.len());
-    cluster.write(2, vec![edit("long", Action::Delete)]).unwrap();
+    assert_eq!(
+        cluster
+            .view(4)
+            .get("long")
+            .unwrap()
+            .value
+            .bytes()
+            .unwrap()
+            .len(),
+        long.len()
+    );
+    cluster
+        .write(2, vec![edit("long", Action::Delete)])
+        .unwrap();
     cluster.world.run_for(Duration::from_secs(21));
-    assert!((0..5).all(|at: usize| cluster.view(at).is_empty()), "{:?}", cluster.all());
+    assert!(
+        (0..5).all(|at: usize| cluster.view(at).is_empty()),
+        "{:?}",
+        cluster.all()
+    );
 }
 
 const HOUR: i64 = 3_600_000;
@@ -598,14 +747,25 @@ fn clock_skew_neither_shortens_nor_extends_leases() {
         cluster.world.set_wall_clock(cluster.hosts[at], ahead);
     }
     let keys = |cluster: &Cluster| {
-        let keys = |at: usize| cluster.view(at).all("").map(|it| it.key.to_string()).collect::<Vec<_>>();
+        let keys = |at: usize| {
+            cluster
+                .view(at)
+                .all("")
+                .map(|it| it.key.to_string())
+                .collect::<Vec<_>>()
+        };
         (0..5).map(keys).collect::<Vec<_>>()
     };
-    let all = ["lease/0", "lease/1", "lease/2", "lease/3", "lease/4"].map(str::to_owned).to_vec();
+    let all = ["lease/0", "lease/1", "lease/2", "lease/3", "lease/4"]
+        .map(str::to_owned)
+        .to_vec();
     // In the first round, no member knows its peers' clocks yet. After that, one more lease is renewed in time.
     for round in 0..3 {
         for at in 0..5 {
-            let lease = Edit { lasts: Some(Duration::from_secs(60)), ..put(&format!("lease/{at}"), "mine") };
+            let lease = Edit {
+                lasts: Some(Duration::from_secs(60)),
+                ..put(&format!("lease/{at}"), "mine")
+            };
             cluster.write(at, vec![lease]).unwrap();
         }
         cluster.world.run_for(Duration::from_secs(40));
@@ -620,7 +780,11 @@ fn clock_skew_neither_shortens_nor_extends_leases() {
     cluster.world.run_for(Duration::from_secs(5));
     assert_eq!(keys(&cluster), vec![all; 5], "after restarts");
     cluster.world.run_for(Duration::from_secs(17));
-    assert!([2, 3].iter().all(|at| cluster.view(*at).is_empty()), "{:?}", cluster.all());
+    assert!(
+        [2, 3].iter().all(|at| cluster.view(*at).is_empty()),
+        "{:?}",
+        cluster.all()
+    );
     // A member that does not know how long it was down learns that from its peers.
     cluster.world.run_for(Duration::from_secs(30));
     assert_eq!(keys(&cluster), vec![Vec::<String>::new(); 5]);
@@ -642,7 +806,11 @@ fn two_halves_with_ten_thousand_keys_each_become_one() {
     cluster.world.run_for(Duration::from_secs(20));
     cluster.heal();
     let is_whole = |world: &World| {
-        world.hosts().all(|host: HostId| world.node(host).is_some_and(|node: &Node| node.stats().live == 4))
+        world.hosts().all(|host: HostId| {
+            world
+                .node(host)
+                .is_some_and(|node: &Node| node.stats().live == 4)
+        })
     };
     assert!(cluster.world.run_until(Duration::from_secs(120), is_whole));
     let took: Duration = cluster.settle(Duration::from_secs(60));
@@ -660,8 +828,12 @@ fn large_sets_reach_a_member_that_joins_later() {
         let add = |element| edit(&format!("set/{set}"), Action::Insert(format!("{element}")));
         cluster.write(0, (0..4090).map(add).collect()).unwrap();
     }
-    let fields = (0..300)
-        .map(|field| edit("map", Action::PutField(format!("{field}"), Bytes::from(vec![b'x'; 12_000]))));
+    let fields = (0..300).map(|field| {
+        edit(
+            "map",
+            Action::PutField(format!("{field}"), Bytes::from(vec![b'x'; 12_000])),
+        )
+    });
     cluster.write(0, fields.collect()).unwrap();
     cluster.restart(1);
     let took = cluster.settle(Duration::from_secs(60));
@@ -670,7 +842,15 @@ fn large_sets_reach_a_member_that_joins_later() {
     cluster.cut(&[0]);
     cluster.world.run_for(Duration::from_secs(10));
     let [gone, new] = ["7", "new"].map(str::to_owned);
-    cluster.write(0, vec![edit("set/3", Action::Remove(gone)), edit("set/3", Action::Insert(new))]).unwrap();
+    cluster
+        .write(
+            0,
+            vec![
+                edit("set/3", Action::Remove(gone)),
+                edit("set/3", Action::Insert(new)),
+            ],
+        )
+        .unwrap();
     cluster.world.run_for(Duration::from_secs(20));
     cluster.heal();
     let again = cluster.settle(Duration::from_secs(120));
@@ -685,21 +865,50 @@ fn the_store_works_across_members_that_do_not_have_it() {
     let add = |at: usize| {
         let config: Config = Config::lan(format!("n{at}"), world.next_addr());
         let has_store: bool = at.is_multiple_of(2);
-        let abilities: Capabilities = if has_store { config.abilities } else { Capabilities::NONE };
-        world.add_host(Config { kv: has_store, abilities, ..config })
+        let abilities: Capabilities = if has_store {
+            config.abilities
+        } else {
+            Capabilities::NONE
+        };
+        world.add_host(Config {
+            kv: has_store,
+            abilities,
+            ..config
+        })
     };
     let hosts: Vec<HostId> = (0..1000).map(add).collect();
     world.start_as_cluster(&hosts);
     world.run_for(Duration::from_secs(5));
     let long: String = "long ".repeat(2000);
     for (at, value) in [(0, "blue"), (500, "red"), (998, &long)] {
-        world.write_store(hosts[at], vec![put("config/color", value)]).unwrap().unwrap();
+        world
+            .write_store(hosts[at], vec![put("config/color", value)])
+            .unwrap()
+            .unwrap();
         let has_it = |world: &World, host: &HostId| {
-            let entry: Option<Entry> = world.store(*host).and_then(|view: &View| view.get("config/color"));
-            entry.is_some_and(|entry: Entry| entry.value.bytes().is_some_and(|bytes| bytes == value))
+            let entry: Option<Entry> = world
+                .store(*host)
+                .and_then(|view: &View| view.get("config/color"));
+            entry
+                .is_some_and(|entry: Entry| entry.value.bytes().is_some_and(|bytes| bytes == value))
         };
-        let all_have_it = |world: &World| hosts.iter().step_by(2).all(|host: &HostId| has_it(world, host));
-        assert!(world.run_until(Duration::from_secs(10), all_have_it), "{} bytes", value.len());
+        let all_have_it = |world: &World| {
+            hosts
+                .iter()
+                .step_by(2)
+                .all(|host: &HostId| has_it(world, host))
+        };
+        assert!(
+            world.run_until(Duration::from_secs(10), all_have_it),
+            "{} bytes",
+            value.len()
+        );
     }
-    assert!(hosts.iter().skip(1).step_by(2).all(|host: &HostId| world.store(*host).is_none()));
+    assert!(
+        hosts
+            .iter()
+            .skip(1)
+            .step_by(2)
+            .all(|host: &HostId| world.store(*host).is_none())
+    );
 }

@@ -26,13 +26,20 @@ struct Watch {
 
 impl Observer for Watch {
     fn output(&mut self, _at: Time, _process: ProcessId, output: &Output) {
-        let (Some((name, ltime)), Output::Event(event)) = (&self.leaver, output) else { return };
+        let (Some((name, ltime)), Output::Event(event)) = (&self.leaver, output) else {
+            return;
+        };
         match event {
             Event::Failed(change) if *change.member.name == **name => self.seen.failed += 1,
             Event::Left(change) if *change.member.name == **name => {
                 self.seen.left += 1;
                 // A state exchange carries both messages, and Serf unavoidably processes the leave message first.
-                let by_gossip = matches!(change.cause, Cause::SaidGoodbye { via: Path::Packet(_) });
+                let by_gossip = matches!(
+                    change.cause,
+                    Cause::SaidGoodbye {
+                        via: Path::Packet(_)
+                    }
+                );
                 let unheard = change.member.status_ltime < *ltime;
                 self.seen.without_intent += u32::from(by_gossip && unheard);
             }
@@ -54,12 +61,16 @@ fn leaves(members: usize, loss: f64, count: u64) -> Seen {
         let first = world.addr(hosts[0]);
         for &host in &hosts {
             world.start(host);
-            world.command(host, |node, now| node.join(now, &[first], Replay::Ignore).unwrap());
+            world.command(host, |node, now| {
+                node.join(now, &[first], Replay::Ignore).unwrap()
+            });
         }
         let all_there = |world: &World<Watch>| {
             let alive_at = |host| {
                 let node: &Node = world.node(host).unwrap();
-                node.members().filter(|member| member.status == Status::Alive).count()
+                node.members()
+                    .filter(|member| member.status == Status::Alive)
+                    .count()
             };
             world.hosts().all(|host| alive_at(host) == members)
         };
@@ -90,11 +101,19 @@ fn leaves(members: usize, loss: f64, count: u64) -> Seen {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_leave_is_seen_as_a_leave_with_few_retransmissions_and_loss() {
-    for (members, loss, count, at_most) in [(4, 0.0, 300, 12), (4, 0.05, 300, 12), (8, 0.0, 150, 60)] {
+    for (members, loss, count, at_most) in
+        [(4, 0.0, 300, 12), (4, 0.05, 300, 12), (8, 0.0, 150, 60)]
+    {
         let seen = leaves(members, loss, count);
         // The only remaining failures are at members that miss the leave message itself, and then probe the leaver.
-        assert!(seen.failed <= at_most, "{members} members, {loss} lost: {seen:?}");
-        assert!(seen.without_intent <= at_most, "{members} members, {loss} lost: {seen:?}");
+        assert!(
+            seen.failed <= at_most,
+            "{members} members, {loss} lost: {seen:?}"
+        );
+        assert!(
+            seen.without_intent <= at_most,
+            "{members} members, {loss} lost: {seen:?}"
+        );
         assert_eq!(
             u64::from(seen.left),
             count * (members as u64 - 1),

@@ -38,16 +38,27 @@ struct Wiretap {
 struct Tap(Arc<Mutex<Wiretap>>);
 
 impl Saboteur for Tap {
-    fn puts_out(&mut self, at: Time, ProcessId { host, .. }: ProcessId, mut output: Output) -> Vec<Output> {
+    fn puts_out(
+        &mut self,
+        at: Time,
+        ProcessId { host, .. }: ProcessId,
+        mut output: Output,
+    ) -> Vec<Output> {
         let mut tap = self.0.lock().unwrap();
         match &mut output {
-            Output::Told { layer: cells::NUMBER, what } => {
-                tap.notifications.push((host, Notification::decode(what).unwrap()));
+            Output::Told {
+                layer: cells::NUMBER,
+                what,
+            } => {
+                tap.notifications
+                    .push((host, Notification::decode(what).unwrap()));
                 return Vec::new();
             }
             Output::Write { bytes, .. } => {
                 *tap.written.entry(host).or_default() += bytes.len();
-                let before = tap.burst.filter(|(then, writer, _)| (*then, *writer) == (at, host));
+                let before = tap
+                    .burst
+                    .filter(|(then, writer, _)| (*then, *writer) == (at, host));
                 let burst = before.map_or(0, |(.., bytes)| bytes) + bytes.len();
                 tap.burst = Some((at, host, burst));
                 tap.burst_max = tap.burst_max.max(burst);
@@ -104,7 +115,15 @@ impl Lab {
         let caller = HostId::numbered(members - 1);
         let ended = BTreeMap::new();
         let executed = BTreeMap::new();
-        Self { fleet, tap, caller, calls: 0, ended, executed, blocked: BTreeSet::new() }
+        Self {
+            fleet,
+            tap,
+            caller,
+            calls: 0,
+            ended,
+            executed,
+            blocked: BTreeSet::new(),
+        }
     }
 
     fn tap(&self) -> MutexGuard<'_, Wiretap> {
@@ -113,7 +132,13 @@ impl Lab {
 
     fn between_cells(&self, effect: Effect) -> LinkFault {
         let [from, to] = [0, 1].map(|cell| Hosts::Only(self.fleet.hosts_of(cell)));
-        LinkFault { from, to, both_ways: true, effect, flapping: None }
+        LinkFault {
+            from,
+            to,
+            both_ways: true,
+            effect,
+            flapping: None,
+        }
     }
 
     fn afflict(&mut self, effect: Effect) {
@@ -121,7 +146,9 @@ impl Lab {
     }
 
     fn command(&mut self, host: HostId, command: &Command) {
-        self.fleet.world.command(host, |node, now| node.command_layer(now, cells::NUMBER, &command.encode()));
+        self.fleet.world.command(host, |node, now| {
+            node.command_layer(now, cells::NUMBER, &command.encode())
+        });
     }
 
     fn links(&self, host: HostId) -> Links {
@@ -130,17 +157,29 @@ impl Lab {
 
     /// The contact to which the caller has a link.
     fn contact(&self) -> HostId {
-        self.fleet.hosts_of(1).into_iter().find(|host| self.links(*host).incoming > 0).unwrap()
+        self.fleet
+            .hosts_of(1)
+            .into_iter()
+            .find(|host| self.links(*host).incoming > 0)
+            .unwrap()
     }
 
     fn start(&mut self, kind: Kind, service: u8, size: usize) -> u64 {
         self.calls += 1;
         let id = self.calls;
         let retry_for = 30 * SECOND * u32::from(kind == Kind::Event);
-        let request =
-            Request { cell: "cell-2".into(), service, body: format!("{id} {size}").into(), retry_for };
+        let request = Request {
+            cell: "cell-2".into(),
+            service,
+            body: format!("{id} {size}").into(),
+            retry_for,
+        };
         let command = match kind {
-            Kind::Read => Command::Stream { id, request, is_repeatable: true },
+            Kind::Read => Command::Stream {
+                id,
+                request,
+                is_repeatable: true,
+            },
             Kind::Write | Kind::Event => Command::Call { id, request },
         };
         self.command(self.caller, &command);
@@ -151,9 +190,15 @@ impl Lab {
         let notifications = std::mem::take(&mut self.tap().notifications);
         for (host, notification) in notifications {
             match notification {
-                Notification::Called { stream, service, body } => {
-                    let mut words =
-                        str::from_utf8(&body).unwrap().split(' ').map(|word| word.parse().unwrap());
+                Notification::Called {
+                    stream,
+                    service,
+                    body,
+                } => {
+                    let mut words = str::from_utf8(&body)
+                        .unwrap()
+                        .split(' ')
+                        .map(|word| word.parse().unwrap());
                     *self.executed.entry(words.next().unwrap()).or_default() += 1;
                     if service == BLOCK {
                         self.blocked.insert((host, stream));
@@ -165,7 +210,9 @@ impl Lab {
                 Notification::Abandoned { stream } => _ = self.blocked.remove(&(host, stream)),
                 Notification::Ended { id, answer, .. } => {
                     assert!(
-                        self.ended.insert(id, (self.fleet.world.now(), answer)).is_none(),
+                        self.ended
+                            .insert(id, (self.fleet.world.now(), answer))
+                            .is_none(),
                         "{id} ends twice"
                     );
                 }
@@ -189,7 +236,10 @@ impl Lab {
     }
 
     fn finish(&mut self, id: u64) -> Result<Bytes, CallError> {
-        assert!(self.run_until(120 * SECOND, |lab| lab.ended.contains_key(&id)), "call {id} never ends");
+        assert!(
+            self.run_until(120 * SECOND, |lab| lab.ended.contains_key(&id)),
+            "call {id} never ends"
+        );
         self.ended[&id].1.clone()
     }
 
@@ -211,16 +261,24 @@ impl Lab {
 
     fn wake(&mut self, size: usize) {
         for (host, stream) in std::mem::take(&mut self.blocked) {
-            self.command(host, &Command::Answer { stream, answer: Ok(pattern(size)) });
+            self.command(
+                host,
+                &Command::Answer {
+                    stream,
+                    answer: Ok(pattern(size)),
+                },
+            );
         }
     }
 }
 
 #[test]
 fn a_lookup_takes_one_round_trip_of_up_to_three_seconds() {
-    for (millis, configure) in
-        [(200, with_gateways as fn(&mut _, _)), (1200, |_, _| ()), (2880, with_gateways)]
-    {
+    for (millis, configure) in [
+        (200, with_gateways as fn(&mut _, _)),
+        (1200, |_, _| ()),
+        (2880, with_gateways),
+    ] {
         let mut lab = Lab::new(1, 3, configure);
         let added = Duration::from_millis(millis);
         lab.afflict(Effect::Delay(Latency::Constant(added / 2)));
@@ -230,12 +288,22 @@ fn a_lookup_takes_one_round_trip_of_up_to_three_seconds() {
         for _ in 0..3 {
             lab.run_for(10 * SECOND);
             let took = lab.time(Kind::Read);
-            assert!(expected.contains(&took), "{took:?} for a round trip of {added:?}");
+            assert!(
+                expected.contains(&took),
+                "{took:?} for a round trip of {added:?}"
+            );
         }
         let measured = lab.links(lab.caller).distances["cell-2"].round_trip;
-        assert!(expected.contains(&measured), "{measured:?} for a round trip of {added:?}");
+        assert!(
+            expected.contains(&measured),
+            "{measured:?} for a round trip of {added:?}"
+        );
         lab.time(Kind::Event);
-        assert!(lab.executed.values().all(|count| *count == 1), "{:?}", lab.executed);
+        assert!(
+            lab.executed.values().all(|count| *count == 1),
+            "{:?}",
+            lab.executed
+        );
     }
 }
 
@@ -258,10 +326,20 @@ fn an_idle_link_is_silent_and_then_closes() {
     lab.time(Kind::Read);
     let contact = lab.contact();
     lab.run_for(50 * SECOND);
-    assert_eq!((lab.links(lab.caller).outgoing, lab.links(contact).incoming), (1, 1));
-    assert!(lab.tap().written[&lab.caller] < 300, "{:?}", lab.tap().written);
+    assert_eq!(
+        (lab.links(lab.caller).outgoing, lab.links(contact).incoming),
+        (1, 1)
+    );
+    assert!(
+        lab.tap().written[&lab.caller] < 300,
+        "{:?}",
+        lab.tap().written
+    );
     lab.run_for(15 * SECOND);
-    assert_eq!((lab.links(lab.caller).outgoing, lab.links(contact).incoming), (0, 0));
+    assert_eq!(
+        (lab.links(lab.caller).outgoing, lab.links(contact).incoming),
+        (0, 0)
+    );
 }
 
 #[test]
@@ -269,14 +347,24 @@ fn ten_thousand_blocking_queries_through_a_gateway_delay_no_other_call() {
     let mut lab = Lab::new(1, 2, with_gateways);
     lab.time(Kind::Read);
     let alone = lab.time(Kind::Read);
-    let queries: Vec<_> = (0..10_000).map(|_| lab.start(Kind::Read, BLOCK, 0)).collect();
+    let queries: Vec<_> = (0..10_000)
+        .map(|_| lab.start(Kind::Read, BLOCK, 0))
+        .collect();
     lab.run_for(100 * SECOND);
     assert_eq!((lab.blocked.len(), lab.ended.len()), (10_000, 2));
     assert!(lab.time(Kind::Read) < alone * 3 / 2 && lab.time(Kind::Event) < alone * 3);
     lab.wake(500);
     lab.time(Kind::Read);
-    assert!(lab.ended.len() < 1000, "{} responses arrived before the lookup's", lab.ended.len());
-    assert!(queries.into_iter().all(|id| lab.finish(id) == Ok(pattern(500))));
+    assert!(
+        lab.ended.len() < 1000,
+        "{} responses arrived before the lookup's",
+        lab.ended.len()
+    );
+    assert!(
+        queries
+            .into_iter()
+            .all(|id| lab.finish(id) == Ok(pattern(500)))
+    );
     assert_eq!(lab.links(lab.contact()).calls_incoming, 0);
 }
 
@@ -290,7 +378,11 @@ fn a_large_response_streams_in_small_bursts_and_lets_other_calls_pass() {
     lab.run_for(alone);
     assert!(lab.time(Kind::Read) < alone * 3 && !lab.ended.contains_key(&large));
     assert!(lab.finish(large) == Ok(pattern(size)));
-    assert!(lab.tap().burst_max < 512 << 10, "{} bytes at one instant", lab.tap().burst_max);
+    assert!(
+        lab.tap().burst_max < 512 << 10,
+        "{} bytes at one instant",
+        lab.tap().burst_max
+    );
 }
 
 #[test]
@@ -305,7 +397,11 @@ fn a_gateway_fetches_no_more_than_its_member_takes() {
     lab.fleet.world.pause(lab.caller, 5 * SECOND);
     lab.wake(size);
     lab.run_for(4 * SECOND);
-    assert!(lab.tap().written[&contact] < 5 << 20, "{:?}", lab.tap().written);
+    assert!(
+        lab.tap().written[&contact] < 5 << 20,
+        "{:?}",
+        lab.tap().written
+    );
     assert!(lab.finish(large) == Ok(pattern(size)));
 }
 
@@ -313,8 +409,12 @@ fn a_gateway_fetches_no_more_than_its_member_takes() {
 fn a_large_request_arrives_whole() {
     let mut lab = Lab::new(1, 2, with_gateways);
     let body = format!("1 {:01$}", 7, 60_000) + &" 0".repeat(500_000);
-    let request =
-        Request { cell: "cell-2".into(), service: LOOKUP, body: body.into(), retry_for: Duration::ZERO };
+    let request = Request {
+        cell: "cell-2".into(),
+        service: LOOKUP,
+        body: body.into(),
+        retry_for: Duration::ZERO,
+    };
     lab.command(lab.caller, &Command::Call { id: 1, request });
     assert_eq!(lab.finish(1), Ok(pattern(7)));
 }
@@ -341,7 +441,10 @@ fn a_cut_link_leaves_sent_writes_uncertain_and_later_ones_unreached() {
     assert_eq!(lab.finish(write), Err(CallError::Uncertain));
     assert!(lab.fleet.world.now().since(begun) < 13 * SECOND);
     assert!(lab.failure().contains("timed out"));
-    assert!(lab.run_until(100 * SECOND, |lab| lab.blocked.is_empty()), "the contact keeps working on it");
+    assert!(
+        lab.run_until(100 * SECOND, |lab| lab.blocked.is_empty()),
+        "the contact keeps working on it"
+    );
     assert_eq!(lab.executed, [(write, 1)].into());
 }
 
@@ -371,7 +474,15 @@ fn canceling_a_call_stops_the_work_behind_two_gateways() {
 fn no_write_is_executed_twice_or_reported_wrongly_on_a_bad_network() {
     let mut outcomes = [0; 3];
     for seed in 0..12 {
-        let mut lab = Lab::new(seed, 3, if seed % 2 == 0 { with_gateways } else { |_: &mut _, _| () });
+        let mut lab = Lab::new(
+            seed,
+            3,
+            if seed % 2 == 0 {
+                with_gateways
+            } else {
+                |_: &mut _, _| ()
+            },
+        );
         lab.afflict(Effect::Loss(Loss::Uniform(0.1)));
         lab.fleet.world.network_mut().quality.stream_breaks = 0.03;
         if seed % 3 == 0 {
@@ -379,7 +490,9 @@ fn no_write_is_executed_twice_or_reported_wrongly_on_a_bad_network() {
         }
         for step in 0..120 {
             if step % 40 == 15 {
-                lab.fleet.world.fault_for(lab.between_cells(Effect::Cut), SECOND * (1 + seed as u32));
+                lab.fleet
+                    .world
+                    .fault_for(lab.between_cells(Effect::Cut), SECOND * (1 + seed as u32));
             }
             lab.start([Kind::Write, Kind::Event][step % 2], LOOKUP, step * 300);
             lab.run_for(Duration::from_millis(150 * (step as u64 % 7)));
@@ -401,11 +514,24 @@ fn no_write_is_executed_twice_or_reported_wrongly_on_a_bad_network() {
         }
         lab.run_for(200 * SECOND);
         for host in lab.fleet.world.hosts() {
-            let Links { outgoing, incoming, calls_outgoing, calls_incoming, .. } = lab.links(host);
-            assert_eq!([outgoing, incoming, calls_outgoing, calls_incoming], [0; 4], "seed {seed}, {host:?}");
+            let Links {
+                outgoing,
+                incoming,
+                calls_outgoing,
+                calls_incoming,
+                ..
+            } = lab.links(host);
+            assert_eq!(
+                [outgoing, incoming, calls_outgoing, calls_incoming],
+                [0; 4],
+                "seed {seed}, {host:?}"
+            );
         }
     }
-    assert!(outcomes[0] > 700 && outcomes[1] > 0 && outcomes[2] > 0, "{outcomes:?}");
+    assert!(
+        outcomes[0] > 700 && outcomes[1] > 0 && outcomes[2] > 0,
+        "{outcomes:?}"
+    );
 }
 
 #[test]
@@ -415,11 +541,22 @@ fn calls_work_without_links_on_either_side_of_a_gateway() {
         lab.tap().older = older.iter().copied().map(HostId::numbered).collect();
         let queries: Vec<_> = (0..20).map(|_| lab.start(Kind::Write, BLOCK, 0)).collect();
         lab.run_for(30 * SECOND);
-        assert!(older.iter().all(|host| lab.links(HostId::numbered(*host)).outgoing == 0));
+        assert!(
+            older
+                .iter()
+                .all(|host| lab.links(HostId::numbered(*host)).outgoing == 0)
+        );
         lab.wake(100_000);
-        assert!(queries.into_iter().all(|id| lab.finish(id) == Ok(pattern(100_000))), "{older:?}");
+        assert!(
+            queries
+                .into_iter()
+                .all(|id| lab.finish(id) == Ok(pattern(100_000))),
+            "{older:?}"
+        );
         let large = lab.start(Kind::Write, LOOKUP, 2 << 20);
-        assert!(matches!(lab.finish(large), Err(CallError::Failed(text)) if text.contains("upgrade")));
+        assert!(
+            matches!(lab.finish(large), Err(CallError::Failed(text)) if text.contains("upgrade"))
+        );
     }
 }
 
@@ -427,13 +564,27 @@ fn calls_work_without_links_on_either_side_of_a_gateway() {
 fn a_link_outlives_the_key_with_which_it_was_opened() {
     let mut lab = Lab::new(1, 1, |config, _| config.keyring = Keyring::new([key(1)]));
     let blocking = lab.start(Kind::Write, BLOCK, 0);
-    for step in [KeyCommand::Install(key(2)), KeyCommand::Use(key(2)), KeyCommand::Remove(key(1))] {
+    for step in [
+        KeyCommand::Install(key(2)),
+        KeyCommand::Use(key(2)),
+        KeyCommand::Remove(key(1)),
+    ] {
         for host in lab.fleet.world.hosts() {
-            lab.fleet.world.command(host, |node, now| node.keys(now, &step, 0).unwrap());
+            lab.fleet
+                .world
+                .command(host, |node, now| node.keys(now, &step, 0).unwrap());
             lab.run_for(10 * SECOND);
         }
     }
-    assert_eq!(lab.fleet.world.node(lab.contact()).unwrap().keyring().keys(), [key(2)]);
+    assert_eq!(
+        lab.fleet
+            .world
+            .node(lab.contact())
+            .unwrap()
+            .keyring()
+            .keys(),
+        [key(2)]
+    );
     lab.wake(1);
     assert_eq!(lab.finish(blocking), Ok(pattern(1)));
 }
@@ -444,7 +595,10 @@ fn an_error_tells_a_wrong_key_from_a_closed_port() {
     let contact = HostId::numbered(1);
     lab.fleet.world.crash(contact, Crash::Process);
     let closed = lab.failure();
-    assert!(closed.contains("refused the connection") && !closed.contains("key"), "{closed}");
+    assert!(
+        closed.contains("refused the connection") && !closed.contains("key"),
+        "{closed}"
+    );
     for keys in [vec![key(2)], vec![]] {
         lab.fleet.world.crash(contact, Crash::Process);
         lab.fleet.world.set_keyring(contact, Keyring::new(keys));
@@ -457,7 +611,14 @@ fn an_error_tells_a_wrong_key_from_a_closed_port() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_contact_closes_idle_links_to_make_room() {
-    let mut fleet = Fleet::new(1, Shape { cells: 420, members: 1 }, |_, _| ());
+    let mut fleet = Fleet::new(
+        1,
+        Shape {
+            cells: 420,
+            members: 1,
+        },
+        |_, _| (),
+    );
     fleet.start_warm(|_| ());
     let tap = Tap(Arc::default());
     let contact = HostId::numbered(1);
@@ -466,8 +627,21 @@ fn a_contact_closes_idle_links_to_make_room() {
     }
     let ended = BTreeMap::new();
     let executed = BTreeMap::new();
-    let mut lab = Lab { fleet, tap, caller: contact, calls: 0, ended, executed, blocked: BTreeSet::new() };
-    let callers: Vec<_> = lab.fleet.world.hosts().filter(|host| *host != contact).collect();
+    let mut lab = Lab {
+        fleet,
+        tap,
+        caller: contact,
+        calls: 0,
+        ended,
+        executed,
+        blocked: BTreeSet::new(),
+    };
+    let callers: Vec<_> = lab
+        .fleet
+        .world
+        .hosts()
+        .filter(|host| *host != contact)
+        .collect();
     for batch in callers.chunks(50).chain(callers.chunks(50)) {
         for caller in batch {
             lab.caller = *caller;

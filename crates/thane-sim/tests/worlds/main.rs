@@ -1,7 +1,13 @@
 //! Tests in simulated worlds. They share one binary, so that the generic world is compiled only once.
 
-#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
-#![allow(clippy::print_stdout, reason = "tests print their seeds and measurements")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "tests should panic on unexpected results"
+)]
+#![allow(
+    clippy::print_stdout,
+    reason = "tests print their seeds and measurements"
+)]
 
 mod addresses;
 mod age;

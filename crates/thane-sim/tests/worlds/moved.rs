@@ -22,7 +22,9 @@ const NEW_WITHIN: Duration = Duration::from_secs(40);
 
 /// Fresh random seeds, unless `THANE_SIM_BASE` is set.
 fn some_seeds(count: usize) -> Vec<u64> {
-    let given = std::env::var("THANE_SIM_BASE").ok().map(|text| text.parse().unwrap());
+    let given = std::env::var("THANE_SIM_BASE")
+        .ok()
+        .map(|text| text.parse().unwrap());
     let base = given.unwrap_or_else(|| RandomState::new().build_hasher().finish() >> 24);
     println!("seeds from THANE_SIM_BASE={base}");
     seeds(base, count)
@@ -30,7 +32,11 @@ fn some_seeds(count: usize) -> Vec<u64> {
 
 fn join(world: &mut World, host: HostId, seed: HostId) {
     let to = world.addr(seed);
-    world.command(host, |node, now| node.join(now, &[to], Replay::Ignore).unwrap()).unwrap();
+    world
+        .command(host, |node, now| {
+            node.join(now, &[to], Replay::Ignore).unwrap()
+        })
+        .unwrap();
 }
 
 /// A cluster of 3 to 18 members that know each other.
@@ -40,7 +46,10 @@ fn cluster(seed: u64) -> (World, Vec<HostId>) {
         .map(|number| {
             // The planted bug inspects outgoing packets.
             let config = Config::lan(format!("n{number}"), world.next_addr());
-            world.add_host(Config { compression: false, ..config })
+            world.add_host(Config {
+                compression: false,
+                ..config
+            })
         })
         .collect();
     for host in &hosts {
@@ -51,7 +60,9 @@ fn cluster(seed: u64) -> (World, Vec<HostId>) {
     }
     let count = hosts.len();
     let formed = world.run_until(SECOND * 180, |world| {
-        hosts.iter().all(|host| world.node(*host).unwrap().stats().live == count)
+        hosts
+            .iter()
+            .all(|host| world.node(*host).unwrap().stats().live == count)
     });
     assert!(formed, "seed {seed}: the cluster did not form");
     (world, hosts)
@@ -61,9 +72,13 @@ fn cluster(seed: u64) -> (World, Vec<HostId>) {
 fn is_found(world: &World, moved: HostId) -> bool {
     let name = world.name(moved);
     let at = world.addr(moved);
-    world.hosts().filter_map(|host| world.node(host)).all(|node| {
-        node.member(name).is_some_and(|member| member.status == Status::Alive && member.addr == at)
-    })
+    world
+        .hosts()
+        .filter_map(|host| world.node(host))
+        .all(|node| {
+            node.member(name)
+                .is_some_and(|member| member.status == Status::Alive && member.addr == at)
+        })
 }
 
 /// Crashes the second host and re-creates it at a new address, before or after the crash is detected. Returns the time
@@ -71,15 +86,27 @@ fn is_found(world: &World, moved: HostId) -> bool {
 fn recreate(seed: u64, bug: Option<fn() -> Box<dyn Saboteur>>) -> Result<Duration, String> {
     let (mut world, hosts) = cluster(seed);
     let moved = hosts[1];
-    let crash = if seed & 32 == 0 { Crash::Process } else { Crash::Machine };
+    let crash = if seed & 32 == 0 {
+        Crash::Process
+    } else {
+        Crash::Machine
+    };
     world.crash(moved, crash);
-    let pause = if seed & 64 == 0 { MS * (100 + seed as u32 % 800) } else { SECOND * (2 + seed as u32 % 40) };
+    let pause = if seed & 64 == 0 {
+        MS * (100 + seed as u32 % 800)
+    } else {
+        SECOND * (2 + seed as u32 % 40)
+    };
     world.run_for(pause);
     let is_forgotten = world
         .hosts()
         .filter_map(|host| world.node(host)?.member(world.name(moved)))
         .all(|member| member.state == State::Forgotten);
-    let within = if is_forgotten { NEW_WITHIN } else { BACK_WITHIN };
+    let within = if is_forgotten {
+        NEW_WITHIN
+    } else {
+        BACK_WITHIN
+    };
     world.move_host(moved);
     if let Some(bug) = bug {
         world.sabotage(moved, Boxed(bug()));
@@ -87,7 +114,10 @@ fn recreate(seed: u64, bug: Option<fn() -> Box<dyn Saboteur>>) -> Result<Duratio
     world.start(moved);
     join(&mut world, moved, hosts[0]);
     let from = world.now();
-    let what = format!("seed {seed}: {} hosts, {crash:?}, re-created after {pause:?}", hosts.len());
+    let what = format!(
+        "seed {seed}: {} hosts, {crash:?}, re-created after {pause:?}",
+        hosts.len()
+    );
     if !world.run_until(within, |world| is_found(world, moved)) {
         return Err(format!("{what}: the new address was not found in time"));
     }
@@ -105,13 +135,27 @@ fn recreate(seed: u64, bug: Option<fn() -> Box<dyn Saboteur>>) -> Result<Duratio
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_member_recreated_at_a_new_address_is_found_within_seconds() {
-    let results: Vec<Result<Duration, String>> =
-        some_seeds(200).into_iter().map(|seed| recreate(seed, None)).collect();
-    let wrong: Vec<&String> = results.iter().filter_map(|result| result.as_ref().err()).collect();
-    assert!(wrong.is_empty(), "{} of {}: {wrong:#?}", wrong.len(), results.len());
+    let results: Vec<Result<Duration, String>> = some_seeds(200)
+        .into_iter()
+        .map(|seed| recreate(seed, None))
+        .collect();
+    let wrong: Vec<&String> = results
+        .iter()
+        .filter_map(|result| result.as_ref().err())
+        .collect();
+    assert!(
+        wrong.is_empty(),
+        "{} of {}: {wrong:#?}",
+        wrong.len(),
+        results.len()
+    );
     let mut took: Vec<Duration> = results.into_iter().flatten().collect();
     took.sort_unstable();
-    println!("found after {:?} (median), {:?} (maximum)", took[took.len() / 2], took.last().unwrap());
+    println!(
+        "found after {:?} (median), {:?} (maximum)",
+        took[took.len() / 2],
+        took.last().unwrap()
+    );
 }
 
 #[derive(Debug)]
@@ -148,7 +192,9 @@ fn left_in(bytes: &Bytes) -> bool {
 fn a_member_that_does_not_free_its_name_is_caught() {
     // With these seeds, it returns to a cluster of 18 before its crash is detected, so only the leave message can help.
     let seeds = (0..20).map(|n| 128 * n + 15);
-    let wrong = seeds.filter(|seed| recreate(*seed, Some(|| Box::new(Rude))).is_err()).count();
+    let wrong = seeds
+        .filter(|seed| recreate(*seed, Some(|| Box::new(Rude))).is_err())
+        .count();
     assert!(wrong > 10, "only {wrong} of 20 runs caught the planted bug");
 }
 
@@ -167,18 +213,40 @@ fn one_of_two_members_with_the_same_name_survives() {
             world.pause(hosts[1], MS * (seed as u32 % 6_000));
         }
         let ended = world.run_until(SECOND * 60, |world| {
-            [hosts[1], twin].iter().filter(|host| world.node(**host).is_some()).count() == 1
+            [hosts[1], twin]
+                .iter()
+                .filter(|host| world.node(**host).is_some())
+                .count()
+                == 1
         });
-        assert!(ended, "seed {seed}: exactly one of the two must keep running");
+        assert!(
+            ended,
+            "seed {seed}: exactly one of the two must keep running"
+        );
         world.run_for(SECOND * 60);
-        let stays = if world.node(twin).is_some() { twin } else { hosts[1] };
-        assert!(world.node(stays).is_some(), "seed {seed}: both have stopped");
+        let stays = if world.node(twin).is_some() {
+            twin
+        } else {
+            hosts[1]
+        };
+        assert!(
+            world.node(stays).is_some(),
+            "seed {seed}: both have stopped"
+        );
         assert!(
             seed & 32 == 0 || stays == hosts[1],
             "seed {seed}: the original holder of the name was stopped"
         );
-        for host in hosts.iter().filter(|host| **host != hosts[1]).chain([&stays]) {
-            assert!(is_found(&world, *host), "seed {seed}: {} is not known to all", world.name(*host));
+        for host in hosts
+            .iter()
+            .filter(|host| **host != hosts[1])
+            .chain([&stays])
+        {
+            assert!(
+                is_found(&world, *host),
+                "seed {seed}: {} is not known to all",
+                world.name(*host)
+            );
         }
     }
 }

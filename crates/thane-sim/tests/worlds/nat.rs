@@ -40,8 +40,13 @@ fn add(world: &mut Cluster, name: &str, detector: Detector, check: ReachCheck) -
 
 fn join(world: &mut Cluster, host: HostId, seed: HostId) {
     let seed = world.addr(seed);
-    world.command(host, |node, now| node.join(now, &[seed], Replay::Ignore).unwrap());
-    assert!(world.run_until(Duration::from_secs(5), |world| world.node(host).unwrap().stats().live > 1));
+    world.command(host, |node, now| {
+        node.join(now, &[seed], Replay::Ignore).unwrap()
+    });
+    assert!(world.run_until(
+        Duration::from_secs(5),
+        |world| world.node(host).unwrap().stats().live > 1
+    ));
 }
 
 fn is_unreached(world: &Cluster, host: HostId) -> bool {
@@ -63,8 +68,14 @@ fn hubs_are_accused(seed: u64, of_hubs: Detector, of_laptop: Detector, check: Re
     world.run_for(Duration::from_secs(30));
     world.network_mut().heal();
     world.run_for(Duration::from_secs(60));
-    assert!(check == ReachCheck::Off || is_unreached(&world, laptop), "seed {seed}");
-    assert!(hubs.iter().all(|hub| !is_unreached(&world, *hub)), "seed {seed}");
+    assert!(
+        check == ReachCheck::Off || is_unreached(&world, laptop),
+        "seed {seed}"
+    );
+    assert!(
+        hubs.iter().all(|hub| !is_unreached(&world, *hub)),
+        "seed {seed}"
+    );
     world.observer().0.iter().any(|name| name != "laptop")
 }
 
@@ -78,7 +89,10 @@ fn a_member_behind_nat_accuses_no_one() {
                     "seed {seed}, {hubs:?}, {laptop:?}"
                 );
             }
-            assert!(hubs_are_accused(seed, hubs, Detector::thane(), ReachCheck::Off), "seed {seed}");
+            assert!(
+                hubs_are_accused(seed, hubs, Detector::thane(), ReachCheck::Off),
+                "seed {seed}"
+            );
         }
     }
 }
@@ -100,9 +114,9 @@ fn pair(seed: u64, of_seed: Detector, check: ReachCheck) -> (Cluster, [HostId; 2
 fn detection_time(world: &mut Cluster, [seed, newcomer]: [HostId; 2], crash: Crash) -> Duration {
     let crashed = world.now();
     world.crash(seed, crash);
-    assert!(
-        world.run_until(Duration::from_secs(120), |world| world.node(newcomer).unwrap().stats().failed == 1)
-    );
+    assert!(world.run_until(Duration::from_secs(120), |world| {
+        world.node(newcomer).unwrap().stats().failed == 1
+    }));
     world.now().since(crashed)
 }
 
@@ -113,10 +127,16 @@ fn an_ordinary_member_is_reached_promptly_and_detects_failures_as_fast_as_withou
             let [with, without] = [ReachCheck::On, ReachCheck::Off].map(|check| {
                 let (mut world, hosts) = pair(seed, of_seed, check);
                 world.run_for(Duration::from_millis(300));
-                assert!(hosts.iter().all(|host| !is_unreached(&world, *host)), "seed {seed}");
+                assert!(
+                    hosts.iter().all(|host| !is_unreached(&world, *host)),
+                    "seed {seed}"
+                );
                 detection_time(&mut world, hosts, Crash::Machine)
             });
-            assert!(with <= without, "seed {seed}: {with:?}, but {without:?} without the rule");
+            assert!(
+                with <= without,
+                "seed {seed}: {with:?}, but {without:?} without the rule"
+            );
         }
     }
 }
@@ -141,5 +161,8 @@ fn a_seed_remembers_where_an_unreachable_member_joined_from() {
     join(&mut world, container, seed);
     world.run_for(Duration::from_secs(90));
     let source = |name| world.node(seed).unwrap().joined_from_elsewhere(name);
-    assert_eq!((source("container"), source("newcomer")), (Some(world.addr(container).ip()), None));
+    assert_eq!(
+        (source("container"), source("newcomer")),
+        (Some(world.addr(container).ip()), None)
+    );
 }

@@ -6,7 +6,8 @@ use thane_sim::{Matrix, Topology};
 const SEEDS: [u64; 3] = [1, 2, 3];
 
 fn setup(text: &str, near_first: bool) -> Setup {
-    Setup::parse(&format!("{text}, near_first={near_first}")).unwrap_or_else(|wrong| panic!("{wrong}"))
+    Setup::parse(&format!("{text}, near_first={near_first}"))
+        .unwrap_or_else(|wrong| panic!("{wrong}"))
 }
 
 fn run(setup: &Setup, seed: u64) -> Report {
@@ -34,7 +35,10 @@ fn updates_cross_regions_in_fewer_copies_and_spread_as_fast() {
         );
         assert!(bytes_near < bytes * 0.25, "seed {seed}");
         assert!(last_near <= last, "seed {seed}");
-        assert!(measured(&with, "event_missed") <= measured(&without, "event_missed"), "seed {seed}");
+        assert!(
+            measured(&with, "event_missed") <= measured(&without, "event_missed"),
+            "seed {seed}"
+        );
     }
 }
 
@@ -60,9 +64,17 @@ fn with_a_lonely_member() -> Topology {
         (0, _) | (_, 0) => "150",
         _ => "1",
     };
-    let row = |from: usize| (0..30).map(|to| rtt(from, to)).collect::<Vec<_>>().join(",");
+    let row = |from: usize| {
+        (0..30)
+            .map(|to| rtt(from, to))
+            .collect::<Vec<_>>()
+            .join(",")
+    };
     let table: String = (0..30).map(row).collect::<Vec<_>>().join("\n");
-    Topology::Matrix { rtt: Matrix::from_csv(&table).unwrap_or_else(|wrong| panic!("{wrong}")), spread: 0.0 }
+    Topology::Matrix {
+        rtt: Matrix::from_csv(&table).unwrap_or_else(|wrong| panic!("{wrong}")),
+        spread: 0.0,
+    }
 }
 
 #[test]

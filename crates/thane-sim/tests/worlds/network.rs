@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::{
-    Candidate, Config, Delegate, Event, Member, Node, Output, Replay, State, Status, Tags, Time, Veto,
+    Candidate, Config, Delegate, Event, Member, Node, Output, Replay, State, Status, Tags, Time,
+    Veto,
 };
 use thane_sim::bounds::{convergence_bound, suspicion_max};
 use thane_sim::{
-    Bandwidth, Clock, Crash, Effect, HostId, Hosts, LinkFault, Loss, Observer, ProcessId, Quality, SimRng,
-    World,
+    Bandwidth, Clock, Crash, Effect, HostId, Hosts, LinkFault, Loss, Observer, ProcessId, Quality,
+    SimRng, World,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -34,7 +35,10 @@ impl Observer for Diary {
 impl Diary {
     /// When `holder` first delivered a matching event.
     fn first(&self, holder: HostId, what: impl Fn(&Event) -> bool) -> Option<Time> {
-        self.0.iter().find(|(_, process, event)| process.host == holder && what(event)).map(|(at, _, _)| *at)
+        self.0
+            .iter()
+            .find(|(_, process, event)| process.host == holder && what(event))
+            .map(|(at, _, _)| *at)
     }
 
     fn count(&self, what: impl Fn(&Event) -> bool) -> usize {
@@ -45,35 +49,55 @@ impl Diary {
 /// A cluster of hosts `n0`, `n1`, ... that all joined through the first.
 fn cluster(seed: u64, size: usize, quality: Quality) -> (World<Diary>, Vec<HostId>) {
     let mut world = World::observed(seed, quality, Diary::default());
-    let hosts: Vec<HostId> = (0..size).map(|number| world.add_lan_host(&format!("n{number}"))).collect();
+    let hosts: Vec<HostId> = (0..size)
+        .map(|number| world.add_lan_host(&format!("n{number}")))
+        .collect();
     let first = world.addr(hosts[0]);
     for &host in &hosts {
         world.start(host);
         if host != hosts[0] {
-            world.command(host, |node, now| node.join(now, &[first], Replay::Ignore).unwrap()).unwrap();
+            world
+                .command(host, |node, now| {
+                    node.join(now, &[first], Replay::Ignore).unwrap()
+                })
+                .unwrap();
         }
         world.run_for(Duration::from_millis(100));
     }
-    assert!(world.run_until(10 * SECOND, |world| all_alive(world, &hosts)), "the cluster did not form");
+    assert!(
+        world.run_until(10 * SECOND, |world| all_alive(world, &hosts)),
+        "the cluster did not form"
+    );
     (world, hosts)
 }
 
 fn sees(world: &World<Diary>, holder: HostId, about: HostId, status: Status) -> bool {
     let name = world.name(about);
-    world.node(holder).and_then(|node| node.member(name)).is_some_and(|member| member.status == status)
+    world
+        .node(holder)
+        .and_then(|node| node.member(name))
+        .is_some_and(|member| member.status == status)
 }
 
 fn all_alive(world: &World<Diary>, hosts: &[HostId]) -> bool {
     hosts.iter().all(|holder| {
         hosts.iter().all(|about| {
-            let member = world.node(*holder).and_then(|node| node.member(world.name(*about)));
-            member.is_some_and(|member| member.status == Status::Alive && member.state == State::Alive)
+            let member = world
+                .node(*holder)
+                .and_then(|node| node.member(world.name(*about)));
+            member.is_some_and(|member| {
+                member.status == Status::Alive && member.state == State::Alive
+            })
         })
     })
 }
 
 fn bound(world: &World<Diary>, hosts: &[HostId]) -> Duration {
-    let config = hosts.iter().find_map(|host| world.node(*host)).unwrap().config();
+    let config = hosts
+        .iter()
+        .find_map(|host| world.node(*host))
+        .unwrap()
+        .config();
     convergence_bound(config, hosts.len())
 }
 
@@ -81,10 +105,14 @@ fn bound(world: &World<Diary>, hosts: &[HostId]) -> Duration {
 fn two_nodes_join_and_learn_of_each_other() {
     let (world, hosts) = cluster(1, 2, Quality::good());
     for (holder, about) in [(hosts[0], "n1"), (hosts[1], "n0")] {
-        let told = world
-            .observer()
-            .first(holder, |event| matches!(event, Event::Joined(it) if &*it.member.name == about));
-        assert!(told.is_some(), "{holder:?} did not learn that {about} joined");
+        let told = world.observer().first(
+            holder,
+            |event| matches!(event, Event::Joined(it) if &*it.member.name == about),
+        );
+        assert!(
+            told.is_some(),
+            "{holder:?} did not learn that {about} joined"
+        );
     }
 }
 
@@ -93,8 +121,17 @@ fn a_healthy_cluster_accuses_nobody_for_ten_minutes() {
     let (mut world, hosts) = cluster(2, 5, Quality::good());
     world.run_for(600 * SECOND);
     assert!(all_alive(&world, &hosts));
-    let bad = |event: &Event| matches!(event, Event::Suspected(_) | Event::Failed(_) | Event::Left(_));
-    assert_eq!(world.observer().count(bad), 0, "a member was accused in a healthy cluster");
+    let bad = |event: &Event| {
+        matches!(
+            event,
+            Event::Suspected(_) | Event::Failed(_) | Event::Left(_)
+        )
+    };
+    assert_eq!(
+        world.observer().count(bad),
+        0,
+        "a member was accused in a healthy cluster"
+    );
 }
 
 #[test]
@@ -105,10 +142,15 @@ fn a_crash_is_found_by_all_within_the_longest_suspicion() {
         let config = world.node(hosts[0]).unwrap().config();
         let at_most = config.probe_interval * 6 + suspicion_max(config, 5);
         let found = world.run_until(at_most, |world| {
-            hosts[..4].iter().all(|host| sees(world, *host, hosts[4], Status::Failed))
+            hosts[..4]
+                .iter()
+                .all(|host| sees(world, *host, hosts[4], Status::Failed))
         });
         assert!(found, "{crash:?} was not detected within {at_most:?}");
-        assert!(all_alive(&world, &hosts[..4]), "no other member may be affected");
+        assert!(
+            all_alive(&world, &hosts[..4]),
+            "no other member may be affected"
+        );
     }
 }
 
@@ -116,25 +158,50 @@ fn a_crash_is_found_by_all_within_the_longest_suspicion() {
 fn a_crashed_process_comes_back_under_its_name() {
     let (mut world, hosts) = cluster(4, 4, Quality::good());
     world.crash(hosts[1], Crash::Process);
-    assert!(world.run_until(60 * SECOND, |world| sees(world, hosts[0], hosts[1], Status::Failed)));
+    assert!(world.run_until(60 * SECOND, |world| sees(
+        world,
+        hosts[0],
+        hosts[1],
+        Status::Failed
+    )));
     world.start(hosts[1]);
     let first = world.addr(hosts[0]);
-    world.command(hosts[1], |node, now| node.join(now, &[first], Replay::Ignore).unwrap());
-    assert!(world.run_until(60 * SECOND, |world| all_alive(world, &hosts)), "the member did not come back");
+    world.command(hosts[1], |node, now| {
+        node.join(now, &[first], Replay::Ignore).unwrap()
+    });
+    assert!(
+        world.run_until(60 * SECOND, |world| all_alive(world, &hosts)),
+        "the member did not come back"
+    );
 }
 
 #[test]
 fn a_graceful_leave_is_left_everywhere_and_never_failed() {
     let (mut world, hosts) = cluster(5, 5, Quality::good());
     world.leave(hosts[2]).unwrap().unwrap();
-    let rest: Vec<HostId> = hosts.iter().copied().filter(|host| *host != hosts[2]).collect();
+    let rest: Vec<HostId> = hosts
+        .iter()
+        .copied()
+        .filter(|host| *host != hosts[2])
+        .collect();
     let left = |world: &World<Diary>| {
-        world.node(hosts[2]).is_none() && rest.iter().all(|host| sees(world, *host, hosts[2], Status::Left))
+        world.node(hosts[2]).is_none()
+            && rest
+                .iter()
+                .all(|host| sees(world, *host, hosts[2], Status::Left))
     };
-    assert!(world.run_until(30 * SECOND, left), "the leave did not reach every member");
+    assert!(
+        world.run_until(30 * SECOND, left),
+        "the leave did not reach every member"
+    );
     world.run_for(300 * SECOND);
     assert!(left(&world), "the member is no longer listed as left");
-    assert_eq!(world.observer().count(|event| matches!(event, Event::Failed(_))), 0);
+    assert_eq!(
+        world
+            .observer()
+            .count(|event| matches!(event, Event::Failed(_))),
+        0
+    );
     assert_eq!(world.tally().leaves, 1);
 }
 
@@ -145,17 +212,32 @@ fn a_short_pause_fails_nobody() {
     world.pause(hosts[3], 3 * SECOND);
     world.run_for(120 * SECOND);
     assert!(all_alive(&world, &hosts));
-    assert_eq!(world.observer().count(|event| matches!(event, Event::Failed(_))), 0);
+    assert_eq!(
+        world
+            .observer()
+            .count(|event| matches!(event, Event::Failed(_))),
+        0
+    );
 }
 
 #[test]
 fn a_node_that_was_paused_for_long_accuses_nobody() {
     let (mut world, hosts) = cluster(7, 5, Quality::good());
     world.pause(hosts[3], 60 * SECOND);
-    assert!(world.run_until(60 * SECOND, |world| sees(world, hosts[0], hosts[3], Status::Failed)));
+    assert!(world.run_until(60 * SECOND, |world| sees(
+        world,
+        hosts[0],
+        hosts[3],
+        Status::Failed
+    )));
     let within = bound(&world, &hosts);
-    assert!(world.run_until(within, |world| all_alive(world, &hosts)), "the member did not come back");
-    let wrong = world.observer().first(hosts[3], |event| matches!(event, Event::Failed(_)));
+    assert!(
+        world.run_until(within, |world| all_alive(world, &hosts)),
+        "the member did not come back"
+    );
+    let wrong = world
+        .observer()
+        .first(hosts[3], |event| matches!(event, Event::Failed(_)));
     assert_eq!(wrong, None, "the paused node declared other members failed");
 }
 
@@ -170,7 +252,10 @@ fn a_long_partition_heals_by_itself() {
                 .all(|b| sees(world, *a, *b, Status::Failed) && sees(world, *b, *a, Status::Failed))
         })
     };
-    assert!(world.run_until(120 * SECOND, split), "the two sides did not declare each other failed");
+    assert!(
+        world.run_until(120 * SECOND, split),
+        "the two sides did not declare each other failed"
+    );
     // Wait until the dead members no longer receive gossip.
     world.run_for(300 * SECOND);
     world.network_mut().heal();
@@ -189,7 +274,12 @@ fn a_one_way_cut_between_two_harms_nobody_because_others_relay() {
     world.run_for(120 * SECOND);
     assert!(all_alive(&world, &hosts));
     assert!(world.tally().packets_cut > 0);
-    assert_eq!(world.observer().count(|event| matches!(event, Event::Failed(_))), 0);
+    assert_eq!(
+        world
+            .observer()
+            .count(|event| matches!(event, Event::Failed(_))),
+        0
+    );
 }
 
 #[test]
@@ -205,23 +295,47 @@ fn user_events_and_tags_reach_everybody_once_over_a_bad_network() {
     world.network_mut().quality = quality;
     for number in 0..5_u8 {
         let payload = Bytes::from(vec![number; 20]);
-        world.command(hosts[2], |node, now| node.user_event(now, "deploy", &payload, false).unwrap());
+        world.command(hosts[2], |node, now| {
+            node.user_event(now, "deploy", &payload, false).unwrap()
+        });
     }
     let mut tags = Tags::new();
     tags.insert("role".into(), "web".into());
-    world.command(hosts[4], |node, now| node.set_tags(now, tags.clone()).unwrap());
+    world.command(hosts[4], |node, now| {
+        node.set_tags(now, tags.clone()).unwrap()
+    });
     let within = bound(&world, &hosts);
     let told = |world: &World<Diary>, host: HostId| {
         let here = |process: &ProcessId| process.host == host;
-        world.observer().0.iter().filter(|(_, at, event)| here(at) && matches!(event, Event::User(_))).count()
+        world
+            .observer()
+            .0
+            .iter()
+            .filter(|(_, at, event)| here(at) && matches!(event, Event::User(_)))
+            .count()
     };
-    assert!(world.run_until(within, |world| hosts.iter().all(|host| told(world, *host) == 5)));
+    assert!(world.run_until(within, |world| {
+        hosts.iter().all(|host| told(world, *host) == 5)
+    }));
     let tagged = |world: &World<Diary>| {
-        hosts.iter().all(|host| world.node(*host).and_then(|node| node.member("n4")).unwrap().tags() == tags)
+        hosts.iter().all(|host| {
+            world
+                .node(*host)
+                .and_then(|node| node.member("n4"))
+                .unwrap()
+                .tags()
+                == tags
+        })
     };
-    assert!(world.run_until(within, tagged), "the tags did not reach every member");
+    assert!(
+        world.run_until(within, tagged),
+        "the tags did not reach every member"
+    );
     world.run_for(60 * SECOND);
-    assert!(hosts.iter().all(|host| told(&world, *host) == 5), "an event was delivered twice");
+    assert!(
+        hosts.iter().all(|host| told(&world, *host) == 5),
+        "an event was delivered twice"
+    );
     let tally = world.tally();
     for (what, count) in [
         ("lost", tally.packets_lost),
@@ -246,7 +360,13 @@ fn dialing_a_closed_port_is_refused_and_dialing_a_dead_machine_times_out() {
     let to = [world.addr(b), world.addr(c)];
     world.command(a, |node, now| node.join(now, &to, Replay::Ignore).unwrap());
     world.run_for(60 * SECOND);
-    assert_eq!((world.tally().streams_refused, world.tally().streams_timed_out), (1, 1));
+    assert_eq!(
+        (
+            world.tally().streams_refused,
+            world.tally().streams_timed_out
+        ),
+        (1, 1)
+    );
 }
 
 #[test]
@@ -270,7 +390,11 @@ struct OneFamily(&'static str);
 
 impl Delegate for OneFamily {
     fn admit_member(&self, member: &Candidate<'_>) -> Result<(), Veto> {
-        if member.name.starts_with(self.0) { Ok(()) } else { Err(Veto::new("a stranger")) }
+        if member.name.starts_with(self.0) {
+            Ok(())
+        } else {
+            Err(Veto::new("a stranger"))
+        }
     }
 
     fn forget_after(&self, _: &Member, _: Duration) -> Duration {
@@ -288,25 +412,39 @@ fn two_clusters_whose_applications_admit_no_strangers_stay_apart() {
             let family: &'static str = if name.starts_with('a') { "a" } else { "b" };
             let delegate: Arc<dyn Delegate> = Arc::new(OneFamily(family));
             let config = Config::lan(name, world.next_addr());
-            hosts.push(world.add_host(Config { delegate: Some(delegate), ..config }));
+            hosts.push(world.add_host(Config {
+                delegate: Some(delegate),
+                ..config
+            }));
         }
         let addrs: Vec<_> = hosts.iter().map(|host| world.addr(*host)).collect();
         for &host in &hosts {
             world.start(host);
             // By mistake, every member joins every other member.
-            world.command(host, |node, now| node.join(now, &addrs, Replay::Ignore).unwrap()).unwrap();
+            world
+                .command(host, |node, now| {
+                    node.join(now, &addrs, Replay::Ignore).unwrap()
+                })
+                .unwrap();
             world.run_for(SECOND);
         }
         let (a, b) = hosts.split_at(3);
         world.run_for(120 * SECOND);
         assert!(all_alive(&world, a) && all_alive(&world, b));
         let sees_three = |world: &World<Diary>| {
-            hosts.iter().all(|host| world.node(*host).is_none_or(|node| node.stats().members == 3))
+            hosts.iter().all(|host| {
+                world
+                    .node(*host)
+                    .is_none_or(|node| node.stats().members == 3)
+            })
         };
         assert!(sees_three(&world), "strangers were admitted");
         world.crash(a[2], Crash::Process);
         assert!(world.run_until(60 * SECOND, |world| sees(world, a[0], a[2], Status::Failed)));
-        assert!(world.run_until(120 * SECOND, |world| world.node(a[0]).unwrap().stats().members == 2));
+        assert!(world.run_until(
+            120 * SECOND,
+            |world| world.node(a[0]).unwrap().stats().members == 2
+        ));
         world.trace_hash().value()
     };
     assert_eq!(run(), run());
@@ -315,20 +453,49 @@ fn two_clusters_whose_applications_admit_no_strangers_stay_apart() {
 #[test]
 fn a_clock_that_is_fast_or_slow_shows_in_how_often_a_node_acts() {
     let mut world = World::new(18, Quality::good());
-    let hosts: Vec<HostId> = ["fast", "slow", "right"].iter().map(|name| world.add_lan_host(name)).collect();
-    world.set_clock(hosts[0], Clock { offset: 1000 * SECOND, drift_ppm: 500_000 });
-    world.set_clock(hosts[1], Clock { offset: Duration::ZERO, drift_ppm: -500_000 });
+    let hosts: Vec<HostId> = ["fast", "slow", "right"]
+        .iter()
+        .map(|name| world.add_lan_host(name))
+        .collect();
+    world.set_clock(
+        hosts[0],
+        Clock {
+            offset: 1000 * SECOND,
+            drift_ppm: 500_000,
+        },
+    );
+    world.set_clock(
+        hosts[1],
+        Clock {
+            offset: Duration::ZERO,
+            drift_ppm: -500_000,
+        },
+    );
     for &host in &hosts {
         world.start(host);
         let first = world.addr(hosts[0]);
-        world.command(host, |node, now| node.join(now, &[first], Replay::Ignore).unwrap());
+        world.command(host, |node, now| {
+            node.join(now, &[first], Replay::Ignore).unwrap()
+        });
     }
     world.run_for(100 * SECOND);
     let probes = |host: HostId| world.node(host).unwrap().counters().probes as f64;
     let right = probes(hosts[2]);
-    assert!((1.35..1.65).contains(&(probes(hosts[0]) / right)), "{} to {right}", probes(hosts[0]));
-    assert!((0.4..0.6).contains(&(probes(hosts[1]) / right)), "{} to {right}", probes(hosts[1]));
-    assert!(hosts.iter().all(|host| world.node(*host).unwrap().stats().live == 3));
+    assert!(
+        (1.35..1.65).contains(&(probes(hosts[0]) / right)),
+        "{} to {right}",
+        probes(hosts[0])
+    );
+    assert!(
+        (0.4..0.6).contains(&(probes(hosts[1]) / right)),
+        "{} to {right}",
+        probes(hosts[1])
+    );
+    assert!(
+        hosts
+            .iter()
+            .all(|host| world.node(*host).unwrap().stats().live == 3)
+    );
     assert!((1148..=1150).contains(&world.node(hosts[0]).unwrap().now().since_start().as_secs()));
     assert_eq!(world.tally().skewed_starts, 2);
 }
@@ -348,7 +515,10 @@ fn a_slow_process_handles_inputs_in_order_and_drops_on_overflow() {
     world.run_for(60 * SECOND);
     assert!(delivered(&world) > before);
     let accused = |event: &Event| matches!(event, Event::Suspected(it) if &*it.member.name == "n1");
-    assert!(world.observer().count(accused) > 0, "no member suspected the slow node");
+    assert!(
+        world.observer().count(accused) > 0,
+        "no member suspected the slow node"
+    );
     // It recovers fully once its speed is restored.
     let within = bound(&world, &hosts);
     assert!(world.run_until(within, |world| all_alive(world, &hosts)));
@@ -357,10 +527,15 @@ fn a_slow_process_handles_inputs_in_order_and_drops_on_overflow() {
 #[test]
 fn the_cluster_survives_a_bandwidth_limit() {
     let (mut world, hosts) = cluster(20, 6, Quality::good());
-    world.network_mut().quality.bandwidth = Some(Bandwidth { bytes_per_second: 3000, queue_bytes: 3000 });
+    world.network_mut().quality.bandwidth = Some(Bandwidth {
+        bytes_per_second: 3000,
+        queue_bytes: 3000,
+    });
     for number in 0..40_u8 {
         let payload = Bytes::from(vec![number; 400]);
-        world.command(hosts[2], |node, now| node.user_event(now, "deploy", &payload, false).unwrap());
+        world.command(hosts[2], |node, now| {
+            node.user_event(now, "deploy", &payload, false).unwrap()
+        });
     }
     world.run_for(20 * SECOND);
     assert!(world.tally().packets_overflowed > 0, "nothing was dropped");
@@ -377,34 +552,54 @@ fn streams_deliver_updates_whose_packets_exceed_the_mtu() {
         // An incompressible payload.
         let mut rng = SimRng::new(number, "payload", 0);
         let payload: Vec<u8> = (0..400).map(|_| rng.below(256) as u8).collect();
-        world.command(hosts[2], |node, now| node.user_event(now, "deploy", &payload, false).unwrap());
+        world.command(hosts[2], |node, now| {
+            node.user_event(now, "deploy", &payload, false).unwrap()
+        });
     }
     let within = bound(&world, &hosts);
     let told = |world: &World<Diary>, host: HostId| {
-        let user =
-            |(_, at, event): &&(Time, ProcessId, Event)| at.host == host && matches!(event, Event::User(_));
+        let user = |(_, at, event): &&(Time, ProcessId, Event)| {
+            at.host == host && matches!(event, Event::User(_))
+        };
         world.observer().0.iter().filter(user).count()
     };
-    assert!(world.run_until(within, |world| hosts.iter().all(|host| told(world, *host) == 5)));
-    assert!(world.tally().packets_oversized > 0, "no packet exceeded the MTU");
+    assert!(world.run_until(within, |world| {
+        hosts.iter().all(|host| told(world, *host) == 5)
+    }));
+    assert!(
+        world.tally().packets_oversized > 0,
+        "no packet exceeded the MTU"
+    );
 }
 
 #[test]
 fn events_cross_a_partition_through_a_bridging_host() {
     let (mut world, hosts) = cluster(22, 7, Quality::good());
-    world.fault_for(LinkFault::partition(hosts[..3].to_vec(), hosts[3..6].to_vec()), 50 * SECOND);
+    world.fault_for(
+        LinkFault::partition(hosts[..3].to_vec(), hosts[3..6].to_vec()),
+        50 * SECOND,
+    );
     world.run_for(SECOND);
     // Send several events, because each has few retransmissions, and the bridge sends half of them back toward the
     // source.
     for number in 0..5_u8 {
-        world.command(hosts[0], |node, now| node.user_event(now, "deploy", &[number], false).unwrap());
+        world.command(hosts[0], |node, now| {
+            node.user_event(now, "deploy", &[number], false).unwrap()
+        });
         world.run_for(SECOND);
     }
     let heard = |world: &World<Diary>| {
-        let heard = |host: &HostId| world.observer().first(*host, |event| matches!(event, Event::User(_)));
+        let heard = |host: &HostId| {
+            world
+                .observer()
+                .first(*host, |event| matches!(event, Event::User(_)))
+        };
         hosts.iter().all(|host| heard(host).is_some())
     };
-    assert!(world.run_until(40 * SECOND, heard), "the events did not cross the bridge");
+    assert!(
+        world.run_until(40 * SECOND, heard),
+        "the events did not cross the bridge"
+    );
     assert!(world.tally().packets_cut > 0);
     world.run_for(60 * SECOND);
     let within = bound(&world, &hosts);
@@ -417,7 +612,11 @@ fn a_member_recovers_after_a_flapping_inbound_fault() {
     let deaf = LinkFault::between(Hosts::All, Hosts::Only(vec![hosts[5]]), Effect::Cut);
     world.fault_for(deaf.flapping(20 * SECOND, 20 * SECOND), 130 * SECOND);
     world.run_for(131 * SECOND);
-    assert_eq!(world.tally().flaps, 3, "the fault turns on at 0, 40, 80 and 120 seconds");
+    assert_eq!(
+        world.tally().flaps,
+        3,
+        "the fault turns on at 0, 40, 80 and 120 seconds"
+    );
     assert_eq!(world.network().faults().count(), 0, "the fault has ended");
     let within = bound(&world, &hosts);
     assert!(world.run_until(within, |world| all_alive(world, &hosts)));

@@ -19,8 +19,12 @@ impl Observer for Log {
     fn output(&mut self, _: Time, process: ProcessId, output: &Output) {
         match output {
             Output::Event(Event::User(_)) => _ = self.informed.insert(process.host),
-            Output::Event(Event::Suspected(_) | Event::Unreachable(_) | Event::Failed(_)) => self.alarms += 1,
-            Output::Notice(notice) if matches!(notice.kind, "message_dropped" | "stream_failed") => {
+            Output::Event(Event::Suspected(_) | Event::Unreachable(_) | Event::Failed(_)) => {
+                self.alarms += 1
+            }
+            Output::Notice(notice)
+                if matches!(notice.kind, "message_dropped" | "stream_failed") =>
+            {
                 self.warnings.push(notice.text.clone());
             }
             _ => {}
@@ -30,7 +34,10 @@ impl Observer for Log {
 
 /// Drops every datagram, and leaves streams alone.
 fn block_udp(from: Hosts, to: Hosts, both_ways: bool) -> LinkFault {
-    LinkFault { both_ways, ..LinkFault::between(from, to, Effect::Mtu(0)) }
+    LinkFault {
+        both_ways,
+        ..LinkFault::between(from, to, Effect::Mtu(0))
+    }
 }
 
 fn cluster(seed: u64, size: usize) -> (World<Log>, Vec<HostId>) {
@@ -52,13 +59,24 @@ fn cluster(seed: u64, size: usize) -> (World<Log>, Vec<HostId>) {
 #[track_caller]
 fn assert_event_spreads(world: &mut World<Log>, from: HostId) {
     world.observer_mut().informed.clear();
-    world.command(from, |node, now| node.user_event(now, "deploy", b"", false).unwrap());
+    world.command(from, |node, now| {
+        node.user_event(now, "deploy", b"", false).unwrap()
+    });
     world.run_for(SECOND);
-    assert_eq!(world.observer().informed.len(), world.hosts().count(), "seed {}", world.seed());
+    assert_eq!(
+        world.observer().informed.len(),
+        world.hosts().count(),
+        "seed {}",
+        world.seed()
+    );
 }
 
 fn tunneled(world: &World<Log>) -> u64 {
-    world.hosts().filter_map(|host| world.node(host)).map(|node| node.counters().packets_tunneled).sum()
+    world
+        .hosts()
+        .filter_map(|host| world.node(host))
+        .map(|node| node.counters().packets_tunneled)
+        .sum()
 }
 
 #[test]
@@ -90,10 +108,17 @@ fn gossip_reaches_and_leaves_a_member_without_udp() {
 #[test]
 fn one_blocked_pair_uses_a_tunnel() {
     let (mut world, hosts) = cluster(0, 4);
-    world.begin_fault(block_udp(Hosts::Only(vec![hosts[0]]), Hosts::Only(vec![hosts[1]]), true));
+    world.begin_fault(block_udp(
+        Hosts::Only(vec![hosts[0]]),
+        Hosts::Only(vec![hosts[1]]),
+        true,
+    ));
     world.run_for(SECOND * 30);
     let uses_tunnel = |host: &HostId| world.node(*host).unwrap().counters().packets_tunneled > 0;
-    assert_eq!(hosts.iter().map(uses_tunnel).collect::<Vec<_>>(), [true, true, false, false]);
+    assert_eq!(
+        hosts.iter().map(uses_tunnel).collect::<Vec<_>>(),
+        [true, true, false, false]
+    );
 }
 
 #[test]
@@ -110,12 +135,20 @@ fn a_cluster_without_udp_spreads_changes_and_detects_failures() {
 
         world.crash(hosts[0], Crash::Machine);
         world.run_for(SECOND * 2);
-        assert!(hosts[1..].iter().all(|host| world.node(*host).unwrap().is_unreachable("n0")), "seed {seed}");
+        assert!(
+            hosts[1..]
+                .iter()
+                .all(|host| world.node(*host).unwrap().is_unreachable("n0")),
+            "seed {seed}"
+        );
         world.crash(hosts[1], Crash::Process);
         world.run_for(SECOND * 60);
         for host in &hosts[2..] {
             let members = world.node(*host).unwrap().members();
-            let failed: Vec<_> = members.filter(|it| it.status == Status::Failed).map(|it| it.name).collect();
+            let failed: Vec<_> = members
+                .filter(|it| it.status == Status::Failed)
+                .map(|it| it.name)
+                .collect();
             assert_eq!(failed, ["n0".into(), "n1".into()], "seed {seed}");
         }
     }

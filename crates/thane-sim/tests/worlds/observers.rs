@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use thane_core::identity::{Grant, JoinToken, Mode, Role};
 use thane_core::operator::SigningKey;
-use thane_core::{Capabilities, Cause, Config, Detector, Event, Key, Keyring, Level, Output, Replay, Time};
+use thane_core::{
+    Capabilities, Cause, Config, Detector, Event, Key, Keyring, Level, Output, Replay, Time,
+};
 use thane_sim::{Carried, Crash, HostId, HostIdentity, Loss, Observer, ProcessId, Quality, World};
 
 const SEEDS: u64 = 5;
@@ -45,13 +47,21 @@ impl Observer for Log {
             Output::Event(Event::Reachable(change)) => (Sign::Reachable, change),
             Output::Event(Event::Failed(change)) => (Sign::Failed, change),
             Output::Dial { .. } | Output::DialSecure { .. } => return self.dials += 1,
-            Output::Notice(notice) if notice.kind == "message_dropped" || notice.level == Level::Error => {
+            Output::Notice(notice)
+                if notice.kind == "message_dropped" || notice.level == Level::Error =>
+            {
                 return self.warnings.push(notice.text.clone());
             }
             _ => return,
         };
         let about = change.member.name.to_string();
-        self.seen.push(Seen { at, by: process.host, about, sign, cause: change.cause.clone() });
+        self.seen.push(Seen {
+            at,
+            by: process.host,
+            about,
+            sign,
+            cause: change.cause.clone(),
+        });
     }
 
     fn carries(&mut self, _: HostId, _: HostId, what: Carried) {
@@ -75,8 +85,10 @@ fn host(number: usize) -> HostId {
 fn add_hosts(seed: u64, size: usize, configure: impl Fn(usize, &mut Config)) -> Cluster {
     let mut world = World::observed(seed, Quality::good(), Log::default());
     for number in 0..size {
-        let mut config =
-            Config { compression: false, ..Config::lan(format!("n{number}"), world.next_addr()) };
+        let mut config = Config {
+            compression: false,
+            ..Config::lan(format!("n{number}"), world.next_addr())
+        };
         configure(number, &mut config);
         world.add_host(config);
     }
@@ -103,13 +115,26 @@ fn cluster(seed: u64, size: usize) -> Cluster {
 fn cluster_with_identities(seed: u64, size: usize) -> Cluster {
     let mut world = add_hosts(seed, size, |_, _| {});
     let operator = SigningKey::from_seed(&[0; 32]).unwrap();
-    let token = JoinToken::new(&operator, [200; 32], &Grant::new("n*", Role::Member).unwrap(), 1).unwrap();
+    let token = JoinToken::new(
+        &operator,
+        [200; 32],
+        &Grant::new("n*", Role::Member).unwrap(),
+        1,
+    )
+    .unwrap();
     for number in 0..size {
-        let identity = token.admit(&format!("n{number}"), [number as u8; 32]).unwrap();
+        let identity = token
+            .admit(&format!("n{number}"), [number as u8; 32])
+            .unwrap();
         let operator_keys = vec![operator.public_key()];
         world.set_identity(
             host(number),
-            Some(HostIdentity { identity, mode: Mode::Required, operator_keys, bug: None }),
+            Some(HostIdentity {
+                identity,
+                mode: Mode::Required,
+                operator_keys,
+                bug: None,
+            }),
         );
         start(&mut world, number);
         world.run_for(ms(100));
@@ -123,12 +148,19 @@ fn start(world: &mut Cluster, number: usize) {
     world.start(host(number));
     let seed = world.addr(host(0));
     if number > 0 {
-        world.command(host(number), |node, now| node.join(now, &[seed], Replay::Ignore).unwrap());
+        world.command(host(number), |node, now| {
+            node.join(now, &[seed], Replay::Ignore).unwrap()
+        });
     }
 }
 
 fn count(world: &Cluster, sign: Sign) -> usize {
-    world.observer().seen.iter().filter(|seen| seen.sign == sign).count()
+    world
+        .observer()
+        .seen
+        .iter()
+        .filter(|seen| seen.sign == sign)
+        .count()
 }
 
 /// Runs until all other members have shown the sign of the victim, and returns how long the last one took.
@@ -137,11 +169,17 @@ fn time_until_all_show(world: &mut Cluster, sign: Sign) -> Duration {
     let others = world.hosts().count() - 1;
     let first_times = |world: &Cluster| -> BTreeMap<HostId, Time> {
         let seen = world.observer().seen.iter().rev();
-        let about_victim = seen.filter(|seen| seen.sign == sign && seen.about == format!("n{VICTIM}"));
+        let about_victim =
+            seen.filter(|seen| seen.sign == sign && seen.about == format!("n{VICTIM}"));
         about_victim.map(|seen| (seen.by, seen.at)).collect()
     };
     let is_known = world.run_until(ms(60_000), |world| first_times(world).len() == others);
-    assert!(is_known, "seed {}: only {} of {others} show {sign:?}", world.seed(), first_times(world).len());
+    assert!(
+        is_known,
+        "seed {}: only {} of {others} show {sign:?}",
+        world.seed(),
+        first_times(world).len()
+    );
     first_times(world).into_values().max().unwrap().since(begun)
 }
 
@@ -152,11 +190,18 @@ fn assert_no_alarm(world: &Cluster, fault: &str) {
 }
 
 fn has_no_marks(world: &Cluster) -> bool {
-    world.hosts().filter_map(|host| world.node(host)).all(|node| node.unreachable_members().is_empty())
+    world
+        .hosts()
+        .filter_map(|host| world.node(host))
+        .all(|node| node.unreachable_members().is_empty())
 }
 
 fn observer_counts(world: &Cluster) -> Vec<usize> {
-    world.hosts().filter_map(|host| world.node(host)).map(|node| node.observers().len()).collect()
+    world
+        .hosts()
+        .filter_map(|host| world.node(host))
+        .map(|node| node.observers().len())
+        .collect()
 }
 
 fn blackout(world: &mut Cluster, hosts: &[HostId], span: Duration) {
@@ -170,7 +215,10 @@ fn blackout(world: &mut Cluster, hosts: &[HostId], span: Duration) {
 #[test]
 fn every_member_has_three_observers_after_joins_and_crashes() {
     for size in [2, 3, 4, 12] {
-        assert_eq!(observer_counts(&cluster(1, size)), vec![(size - 1).min(3); size]);
+        assert_eq!(
+            observer_counts(&cluster(1, size)),
+            vec![(size - 1).min(3); size]
+        );
     }
 
     let mut world = cluster(2, 8);
@@ -188,12 +236,17 @@ fn every_member_has_three_observers_after_joins_and_crashes() {
 
 #[test]
 fn an_idle_member_sends_two_heartbeats_a_second_and_keeps_its_connections() {
-    let mut world = cluster_with(1, 12, |_, config| config.push_pull_interval = Duration::ZERO);
+    let mut world = cluster_with(1, 12, |_, config| {
+        config.push_pull_interval = Duration::ZERO
+    });
     world.run_for(ms(30_000));
 
     let log = world.observer();
     let per_second = log.packets as f64 / 12.0 / 30.0;
-    assert!((3.9..4.1).contains(&per_second), "a ping, an ack and two heartbeats, but {per_second} packets");
+    assert!(
+        (3.9..4.1).contains(&per_second),
+        "a ping, an ack and two heartbeats, but {per_second} packets"
+    );
     assert_eq!(log.dials, 0);
     assert_eq!(world.node(host(0)).unwrap().counters().heartbeats_missed, 0);
 }
@@ -214,7 +267,8 @@ fn observers_reconnect_after_a_firewall_forgets_their_connections() {
 #[test]
 fn a_crash_is_proven_to_all_within_50_ms() {
     for seed in 0..SEEDS {
-        let with_key = |_, config: &mut Config| config.keyring = Keyring::new([Key::new(&[7; 16]).unwrap()]);
+        let with_key =
+            |_, config: &mut Config| config.keyring = Keyring::new([Key::new(&[7; 16]).unwrap()]);
         let worlds = [
             cluster(seed, 2),
             cluster(seed, 3),
@@ -229,8 +283,16 @@ fn a_crash_is_proven_to_all_within_50_ms() {
 
             let took = time_until_all_show(&mut world, Sign::Failed);
             assert!(took < ms(50), "seed {seed}, variant {variant}: {took:?}");
-            let mut failures = world.observer().seen.iter().filter(|seen| seen.sign == Sign::Failed);
-            assert!(failures.all(|seen| seen.cause.is_proof()), "{:?}", world.observer().seen);
+            let mut failures = world
+                .observer()
+                .seen
+                .iter()
+                .filter(|seen| seen.sign == Sign::Failed);
+            assert!(
+                failures.all(|seen| seen.cause.is_proof()),
+                "{:?}",
+                world.observer().seen
+            );
         }
     }
 }
@@ -280,7 +342,10 @@ fn mass_crashes_are_not_all_trusted_at_once() {
     }
     let failed_at_last_host = world.node(host(11)).unwrap().stats().failed;
     assert_eq!(failed_at_last_host, 4, "a third of the members");
-    assert!(world.run_until(ms(40_000), |world| world.node(host(11)).unwrap().stats().failed == 8));
+    assert!(world.run_until(
+        ms(40_000),
+        |world| world.node(host(11)).unwrap().stats().failed == 8
+    ));
 }
 
 #[test]
@@ -291,11 +356,15 @@ fn a_member_that_all_others_refuse_has_no_proof() {
             let cut_at = world.now();
             world.kernel_mut(host(VICTIM)).rejects = true;
             world.partition(&[host(VICTIM)]);
-            assert!(
-                world.run_until(ms(300_000), |world| world.node(host(VICTIM)).unwrap().stats().live == 1)
-            );
+            assert!(world.run_until(ms(300_000), |world| {
+                world.node(host(VICTIM)).unwrap().stats().live == 1
+            }));
 
-            let own = world.observer().seen.iter().filter(|seen| seen.by == host(VICTIM));
+            let own = world
+                .observer()
+                .seen
+                .iter()
+                .filter(|seen| seen.by == host(VICTIM));
             for seen in own.filter(|seen| seen.sign != Sign::Suspected) {
                 let is_timeout = matches!(seen.cause, Cause::SuspicionExpired { .. });
                 assert!(
@@ -318,7 +387,11 @@ fn a_firewall_that_rejects_traffic_proves_no_crash() {
             }
             blackout(&mut world, &behind, ms(2_000));
             world.run_for(ms(10_000));
-            assert_eq!(count(&world, Sign::Failed), 0, "{side} of {size}, seed {seed}");
+            assert_eq!(
+                count(&world, Sign::Failed),
+                0,
+                "{side} of {size}, seed {seed}"
+            );
 
             // The firewall also resets the idle connections, at their next keepalive.
             for host in &behind {
@@ -326,7 +399,11 @@ fn a_firewall_that_rejects_traffic_proves_no_crash() {
             }
             blackout(&mut world, &behind, ms(60_000));
             assert!(count(&world, Sign::Failed) > 0);
-            let proof = world.observer().seen.iter().find(|seen| seen.cause.is_proof());
+            let proof = world
+                .observer()
+                .seen
+                .iter()
+                .find(|seen| seen.cause.is_proof());
             assert!(proof.is_none(), "{side} of {size}, seed {seed}: {proof:?}");
         }
     }
@@ -338,7 +415,12 @@ fn a_process_that_stays_down_after_a_shutdown_notice_fails_by_its_refusals() {
         let mut world = cluster(seed, 30);
         world.terminate(host(VICTIM));
         time_until_all_show(&mut world, Sign::Failed);
-        let first = world.observer().seen.iter().find(|seen| seen.sign == Sign::Failed).unwrap();
+        let first = world
+            .observer()
+            .seen
+            .iter()
+            .find(|seen| seen.sign == Sign::Failed)
+            .unwrap();
         assert!(first.cause.is_proof(), "seed {seed}: {first:?}");
     }
 }
@@ -348,10 +430,17 @@ fn a_process_that_stays_down_after_a_shutdown_notice_fails_by_its_refusals() {
 #[test]
 fn a_silent_host_is_marked_within_two_seconds_and_fails_on_serfs_schedule() {
     for seed in 0..SEEDS {
-        for mut world in [cluster(seed, 3), cluster(seed, 16), cluster_with_identities(seed, 5)] {
+        for mut world in [
+            cluster(seed, 3),
+            cluster(seed, 16),
+            cluster_with_identities(seed, 5),
+        ] {
             world.crash(host(VICTIM), Crash::Machine);
             let marked = time_until_all_show(&mut world, Sign::Unreachable);
-            assert!((ms(1_000)..ms(1_800)).contains(&marked), "seed {seed}: {marked:?}");
+            assert!(
+                (ms(1_000)..ms(1_800)).contains(&marked),
+                "seed {seed}: {marked:?}"
+            );
             assert!(world.node(host(0)).unwrap().is_unreachable("n1"));
 
             world.run_for(ms(2_500));
@@ -367,12 +456,19 @@ fn a_silent_host_is_marked_within_two_seconds_and_fails_on_serfs_schedule() {
 fn a_silent_host_is_marked_although_its_observers_are_down_too() {
     let mut world = cluster(1, 16);
     let observers = world.node(host(VICTIM)).unwrap().observers();
-    let down: Vec<_> = world.hosts().filter(|it| observers.contains(&world.name(*it).into())).collect();
+    let down: Vec<_> = world
+        .hosts()
+        .filter(|it| observers.contains(&world.name(*it).into()))
+        .collect();
     for it in down.into_iter().chain([host(VICTIM)]) {
         world.crash(it, Crash::Machine);
     }
-    let is_marked =
-        |world: &Cluster| world.hosts().filter_map(|it| world.node(it)).all(|node| node.is_unreachable("n1"));
+    let is_marked = |world: &Cluster| {
+        world
+            .hosts()
+            .filter_map(|it| world.node(it))
+            .all(|node| node.is_unreachable("n1"))
+    };
     assert!(world.run_until(ms(8_000), is_marked));
 }
 
@@ -386,8 +482,15 @@ fn a_mark_is_lifted_as_soon_as_the_host_returns() {
         } else {
             blackout(&mut world, &[host(VICTIM)], ms(2_000));
         }
-        assert_eq!(count(&world, Sign::Unreachable), 11, "seed {seed}: the isolated member marks no other");
-        assert!(time_until_all_show(&mut world, Sign::Reachable) < ms(600), "seed {seed}");
+        assert_eq!(
+            count(&world, Sign::Unreachable),
+            11,
+            "seed {seed}: the isolated member marks no other"
+        );
+        assert!(
+            time_until_all_show(&mut world, Sign::Reachable) < ms(600),
+            "seed {seed}"
+        );
         world.run_for(ms(3_000));
         assert_eq!(count(&world, Sign::Unreachable), 11, "seed {seed}");
     }
@@ -418,10 +521,16 @@ fn no_suspicion_outlives_a_blackout() {
     for seed in 0..SEEDS {
         let mut world = cluster(seed, 16);
         blackout(&mut world, &[host(VICTIM)], ms(3_000));
-        assert!(world.node(host(VICTIM)).unwrap().stats().suspect > 0, "seed {seed}");
+        assert!(
+            world.node(host(VICTIM)).unwrap().stats().suspect > 0,
+            "seed {seed}"
+        );
         world.run_for(ms(1_500));
-        let suspects: usize =
-            world.hosts().filter_map(|it| world.node(it)).map(|node| node.stats().suspect).sum();
+        let suspects: usize = world
+            .hosts()
+            .filter_map(|it| world.node(it))
+            .map(|node| node.stats().suspect)
+            .sum();
         assert_eq!(suspects, 0, "seed {seed}");
     }
 }
@@ -430,7 +539,10 @@ fn no_suspicion_outlives_a_blackout() {
 fn a_member_that_only_its_observers_cannot_reach_is_not_marked() {
     let mut world = cluster(1, 8);
     let observers = world.node(host(VICTIM)).unwrap().observers();
-    let cut: Vec<_> = world.hosts().filter(|it| observers.contains(&world.name(*it).into())).collect();
+    let cut: Vec<_> = world
+        .hosts()
+        .filter(|it| observers.contains(&world.name(*it).into()))
+        .collect();
     for observer in cut {
         world.cut_one_way(host(VICTIM), observer);
     }
@@ -458,7 +570,10 @@ fn eager_fails_a_silent_host_but_spares_a_paused_process() {
         assert_no_alarm(&world, "a pause");
 
         world.crash(host(VICTIM), Crash::Machine);
-        assert!(time_until_all_show(&mut world, Sign::Failed) < ms(1_800), "seed {seed}");
+        assert!(
+            time_until_all_show(&mut world, Sign::Failed) < ms(1_800),
+            "seed {seed}"
+        );
     }
 }
 
@@ -473,8 +588,17 @@ fn members_without_the_capability_get_death_notices_but_no_marks() {
     let mut world = cluster_with(1, 12, mixed);
     assert_eq!(observer_counts(&world), [0, 3].repeat(6));
     blackout(&mut world, &[host(VICTIM)], ms(2_000));
-    let marks = world.observer().seen.iter().filter(|seen| seen.sign == Sign::Unreachable);
-    assert_eq!(marks.map(|seen| is_old(seen.by.index())).collect::<Vec<_>>(), [false; 5]);
+    let marks = world
+        .observer()
+        .seen
+        .iter()
+        .filter(|seen| seen.sign == Sign::Unreachable);
+    assert_eq!(
+        marks
+            .map(|seen| is_old(seen.by.index()))
+            .collect::<Vec<_>>(),
+        [false; 5]
+    );
 
     settle(&mut world);
     world.crash(host(VICTIM), Crash::Process);
@@ -506,16 +630,25 @@ fn a_partition_of_a_thousand_members_heals_without_a_storm() {
     let mut world = cluster(1, 1_000);
     let half: Vec<_> = world.hosts().take(500).collect();
     blackout(&mut world, &half, ms(3_000));
-    assert!(count(&world, Sign::Unreachable) > 250_000, "most members are marked by the other half");
+    assert!(
+        count(&world, Sign::Unreachable) > 250_000,
+        "most members are marked by the other half"
+    );
 
     assert!(world.run_until(ms(5_000), has_no_marks), "marks remain");
     let is_quiet = |world: &Cluster| {
-        let mut stats = world.hosts().filter_map(|it| world.node(it)).map(thane_core::Node::stats);
+        let mut stats = world
+            .hosts()
+            .filter_map(|it| world.node(it))
+            .map(thane_core::Node::stats);
         stats.all(|stats| stats.suspect == 0 && stats.membership_queue == 0)
     };
     assert!(world.run_until(ms(20_000), is_quiet), "gossip does not end");
     let packets = world.observer().packets / 1_000;
-    println!("quiet at {}, after {packets} packets from each member", world.now());
+    println!(
+        "quiet at {}, after {packets} packets from each member",
+        world.now()
+    );
     assert!(packets < 2_000);
     assert_eq!(count(&world, Sign::Failed), 0);
 }

@@ -35,7 +35,10 @@ impl Cluster {
         let hosts: Vec<HostId> = (0..MEMBERS)
             .map(|at: usize| {
                 let config: Config = Config::lan(format!("n{at}"), world.next_addr());
-                world.add_host(Config { topics: true, ..config })
+                world.add_host(Config {
+                    topics: true,
+                    ..config
+                })
             })
             .collect();
         let first: SocketAddr = world.addr(hosts[0]);
@@ -45,45 +48,83 @@ impl Cluster {
                 world.command(*host, |node, now| node.join(now, &[first], Replay::Ignore));
             }
         }
-        let mut cluster: Self = Self { world, hosts, topic: 0, next: 1, wanted: Vec::new() };
+        let mut cluster: Self = Self {
+            world,
+            hosts,
+            topic: 0,
+            next: 1,
+            wanted: Vec::new(),
+        };
         let all_know_all = |world: &World, hosts: &[HostId]| {
             hosts.iter().all(|host: &HostId| {
-                world.node(*host).is_some_and(|node: &Node| node.members().count() == MEMBERS)
+                world
+                    .node(*host)
+                    .is_some_and(|node: &Node| node.members().count() == MEMBERS)
             })
         };
         let mut attempts = 0;
-        while !cluster.world.run_until(Duration::from_secs(60), |world| all_know_all(world, &cluster.hosts)) {
+        while !cluster.world.run_until(Duration::from_secs(60), |world| {
+            all_know_all(world, &cluster.hosts)
+        }) {
             attempts += 1;
             assert!(attempts < 5, "seed {seed}: the cluster did not form");
             // Packet loss can make a join fail.
             for host in &cluster.hosts[1..] {
-                cluster.world.command(*host, |node, now| node.join(now, &[first], Replay::Ignore));
+                cluster
+                    .world
+                    .command(*host, |node, now| node.join(now, &[first], Replay::Ignore));
             }
         }
         for at in 0..MEMBERS {
-            cluster.ask(at, TopicCommand::Key { seed: [at as u8; 32], made: 1, renews: false });
+            cluster.ask(
+                at,
+                TopicCommand::Key {
+                    seed: [at as u8; 32],
+                    made: 1,
+                    renews: false,
+                },
+            );
         }
         let settings = [("order", "total")].iter().chain(settings);
-        let settings = settings.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        cluster.ask(0, TopicCommand::Create { name: TOPIC.to_owned(), settings });
+        let settings = settings
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect();
+        cluster.ask(
+            0,
+            TopicCommand::Create {
+                name: TOPIC.to_owned(),
+                settings,
+            },
+        );
         let voters: Vec<String> = (0..VOTERS).map(|at: usize| format!("n{at}")).collect();
         cluster.tell(0, Request::Announce(Card { voters, groups: 1 }));
         for voter in 0..VOTERS {
-            cluster.tell(voter, Request::Keys { group: 0, keys: vec![([99; 32], 1)] });
+            cluster.tell(
+                voter,
+                Request::Keys {
+                    group: 0,
+                    keys: vec![([99; 32], 1)],
+                },
+            );
         }
         cluster.world.run_for(Duration::from_secs(5));
-        let Reply::Routes { routes, card, .. } = cluster.tell(7, Request::Routes(vec![TOPIC.to_owned()]))
+        let Reply::Routes { routes, card, .. } =
+            cluster.tell(7, Request::Routes(vec![TOPIC.to_owned()]))
         else {
             panic!("unexpected reply to a request for routes")
         };
         assert_eq!(card.map(|card: Card| card.voters.len()), Some(VOTERS));
-        let topics::authority::Route::Ordered { topic, .. } = routes[0] else { panic!("{routes:?}") };
+        let topics::authority::Route::Ordered { topic, .. } = routes[0] else {
+            panic!("{routes:?}")
+        };
         cluster.topic = topic;
         cluster
     }
 
     fn ask(&mut self, at: usize, command: TopicCommand) -> TopicAnswer {
-        let answer = self.world.command(self.hosts[at], |node, now| node.command_topics(now, command));
+        let answer = self.world.command(self.hosts[at], |node, now| {
+            node.command_topics(now, command)
+        });
         answer.expect("the process is running").unwrap()
     }
 
@@ -98,12 +139,20 @@ impl Cluster {
     /// them.
     fn publish(&mut self, at: usize, messages: usize, bytes: usize, leader: Option<usize>) {
         let filler: String = " ".repeat(bytes);
-        let texts: Vec<String> =
-            (0..messages).map(|index: usize| format!("{} {index} {at}{filler}", self.next)).collect();
-        let payloads: Vec<Bytes> = texts.iter().map(|text: &String| Bytes::from(text.clone())).collect();
-        let Reply::Ahead(ahead) =
-            self.tell(at, Request::Ahead { topic: self.topic, payloads: payloads.clone() })
-        else {
+        let texts: Vec<String> = (0..messages)
+            .map(|index: usize| format!("{} {index} {at}{filler}", self.next))
+            .collect();
+        let payloads: Vec<Bytes> = texts
+            .iter()
+            .map(|text: &String| Bytes::from(text.clone()))
+            .collect();
+        let Reply::Ahead(ahead) = self.tell(
+            at,
+            Request::Ahead {
+                topic: self.topic,
+                payloads: payloads.clone(),
+            },
+        ) else {
             panic!("expected the sequence number of the messages sent early")
         };
         let sender: Sender = match self.tell(at, Request::Routes(Vec::new())) {
@@ -117,15 +166,29 @@ impl Cluster {
             topic: self.topic,
             first: self.next,
             time: self.next,
-            origins: vec![Origin { sender, count: messages as u32, ahead }],
+            origins: vec![Origin {
+                sender,
+                count: messages as u32,
+                ahead,
+            }],
             payloads,
         };
         for voter in 0..VOTERS {
             let spreads: bool = leader == Some(voter);
-            self.tell(voter, Request::Release { batches: vec![batch.clone()], spreads });
+            self.tell(
+                voter,
+                Request::Release {
+                    batches: vec![batch.clone()],
+                    spreads,
+                },
+            );
         }
         for text in texts {
-            self.wanted.push(Wanted { text, since: now, acknowledged: Some((now + 1, self.next)) });
+            self.wanted.push(Wanted {
+                text,
+                since: now,
+                acknowledged: Some((now + 1, self.next)),
+            });
             self.next += 1;
         }
     }
@@ -149,7 +212,11 @@ impl Cluster {
                     payload,
                     placed: SequencedBy::ByAuthority { group: 0 },
                     ..
-                } => Heard { number, time, text: String::from_utf8(payload.to_vec()).unwrap() },
+                } => Heard {
+                    number,
+                    time,
+                    text: String::from_utf8(payload.to_vec()).unwrap(),
+                },
                 other => panic!("seed {}: {other:?}", self.world.seed()),
             });
             told.insert(format!("n{at}"), heard.collect());
@@ -169,7 +236,11 @@ fn all_members_deliver_messages_in_the_decided_order() {
             latency: Latency::Constant(Duration::from_millis(2)),
             ..Quality::good()
         };
-        let start: &str = if seed % 3 == 0 { "optimistic" } else { "committed" };
+        let start: &str = if seed % 3 == 0 {
+            "optimistic"
+        } else {
+            "committed"
+        };
         let mut cluster: Cluster = Cluster::new(seed, quality, &[("start", start)]);
         for _ in 0..30 {
             // Sometimes the leader dies after the commit, before it has spread the messages.
@@ -178,13 +249,19 @@ fn all_members_deliver_messages_in_the_decided_order() {
             let messages: usize = rng.between(1, 5);
             let bytes: usize = if rng.chance(0.2) { 20_000 } else { 10 };
             cluster.publish(at, messages, bytes, leader);
-            cluster.world.run_for(Duration::from_millis(rng.below(200) as u64));
+            cluster
+                .world
+                .run_for(Duration::from_millis(rng.below(200) as u64));
         }
         cluster.world.run_for(Duration::from_secs(20));
         let told: BTreeMap<String, Vec<Heard>> = cluster.told();
         assert_eq!(one_order(&cluster.wanted, &told), [""; 0], "seed {seed}");
         for (member, heard) in told {
-            assert_eq!(heard.len() as u64 + 1, cluster.next, "seed {seed}: {member} is missing messages");
+            assert_eq!(
+                heard.len() as u64 + 1,
+                cluster.next,
+                "seed {seed}: {member} is missing messages"
+            );
         }
     }
 }
@@ -196,7 +273,10 @@ fn a_large_message_that_is_sent_early_is_sent_only_once() {
         let mut cluster: Cluster = Cluster::new(3, Quality::good(), &[("start", start)]);
         let bytes = |cluster: &Cluster| {
             let of_host = |host: &HostId| {
-                cluster.world.node(*host).map_or(0, |node: &Node| node.counters().stream_bytes_sent)
+                cluster
+                    .world
+                    .node(*host)
+                    .map_or(0, |node: &Node| node.counters().stream_bytes_sent)
             };
             cluster.hosts.iter().map(of_host).sum::<u64>()
         };
@@ -207,11 +287,19 @@ fn a_large_message_that_is_sent_early_is_sent_only_once() {
             cluster.world.run_for(Duration::from_secs(2));
         }
         let each: u64 = (bytes(&cluster) - before) / 5;
-        assert!(cluster.told().values().all(|heard: &Vec<Heard>| heard.len() == 5));
+        assert!(
+            cluster
+                .told()
+                .values()
+                .all(|heard: &Vec<Heard>| heard.len() == 5)
+        );
         each
     };
     let committed: u64 = sent("committed");
     let optimistic: u64 = sent("optimistic");
     // Voters get the payload from each other. Resending it to members that got it in advance would double the traffic.
-    assert!(committed < 11 * 200_000 && optimistic < 14 * 200_000, "{committed} {optimistic}");
+    assert!(
+        committed < 11 * 200_000 && optimistic < 14 * 200_000,
+        "{committed} {optimistic}"
+    );
 }

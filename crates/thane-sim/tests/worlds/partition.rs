@@ -38,7 +38,11 @@ impl Divided {
         for host in &hosts {
             world.start(*host);
             if host != &hosts[0] {
-                world.command(*host, |node, now| node.join(now, &[first], Replay::Ignore).unwrap()).unwrap();
+                world
+                    .command(*host, |node, now| {
+                        node.join(now, &[first], Replay::Ignore).unwrap()
+                    })
+                    .unwrap();
             }
             world.run_for(Duration::from_millis(500));
         }
@@ -52,7 +56,12 @@ impl Divided {
     }
 
     fn bound(&self) -> Duration {
-        let config = self.hosts.iter().find_map(|host| self.world.node(*host)).unwrap().config();
+        let config = self
+            .hosts
+            .iter()
+            .find_map(|host| self.world.node(*host))
+            .unwrap()
+            .config();
         convergence_bound(config, self.hosts.len())
     }
 
@@ -76,8 +85,14 @@ impl Divided {
         let (one, other) = self.hosts.split_at(at);
         for (ours, theirs) in [(one, other), (other, one)] {
             for (holder, about) in ours.iter().flat_map(|a| theirs.iter().map(move |b| (a, b))) {
-                let Some(node) = self.world.node(*holder) else { continue };
-                assert_eq!(node.member(self.world.name(*about)), None, "{holder:?} lists {about:?}");
+                let Some(node) = self.world.node(*holder) else {
+                    continue;
+                };
+                assert_eq!(
+                    node.member(self.world.name(*about)),
+                    None,
+                    "{holder:?} lists {about:?}"
+                );
             }
         }
     }
@@ -85,26 +100,43 @@ impl Divided {
     fn heals(&mut self) {
         self.world.network_mut().heal();
         let healed = self.world.now();
-        let running = self.hosts.iter().filter(|host| self.world.node(**host).is_some()).count();
+        let running = self
+            .hosts
+            .iter()
+            .filter(|host| self.world.node(**host).is_some())
+            .count();
         // Each side retries reaped members about every fourth interval, and may first pick some that are really gone.
-        let within = self.world.node(*self.hosts.last().unwrap()).unwrap().config().reconnect_interval * 40
+        let within = self
+            .world
+            .node(*self.hosts.last().unwrap())
+            .unwrap()
+            .config()
+            .reconnect_interval
+            * 40
             + self.bound();
         assert!(
             self.until(within, |cluster| cluster.all_see(running)),
             "the cluster did not heal within {within:?}"
         );
         let took = self.world.now().since(healed);
-        println!("{} hosts, partitioned at {}: healed after {took:?}", self.hosts.len(), self.at);
+        println!(
+            "{} hosts, partitioned at {}: healed after {took:?}",
+            self.hosts.len(),
+            self.at
+        );
     }
 
     /// Whether every running node lists exactly `count` members as alive.
     fn all_see(&self, count: usize) -> bool {
-        self.hosts.iter().filter_map(|host| self.world.node(*host)).all(|node| {
-            let alive = node
-                .members()
-                .filter(|member| member.status == Status::Alive && member.state == State::Alive);
-            alive.count() == count
-        })
+        self.hosts
+            .iter()
+            .filter_map(|host| self.world.node(*host))
+            .all(|node| {
+                let alive = node.members().filter(|member| {
+                    member.status == Status::Alive && member.state == State::Alive
+                });
+                alive.count() == count
+            })
     }
 }
 

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::{
-    Config, Event, Key, Node, Output, QueryReply, Replay, Seed, State, Status, StopReason, Tags, Time,
+    Config, Event, Key, Node, Output, QueryReply, Replay, Seed, State, Status, StopReason, Tags,
+    Time,
 };
 use thane_sim::check::Watch;
 use thane_sim::{
-    Action, Crash, FailureCause, HostId, Parameters, Planned, ProcessId, Profile, Quality, Rules, Saboteur,
-    Scenario, World,
+    Action, Crash, FailureCause, HostId, Parameters, Planned, ProcessId, Profile, Quality, Rules,
+    Saboteur, Scenario, World,
 };
 use thane_wire::gossip::{Alive, Dead, encode_user};
 use thane_wire::packet::{Checksum, Codec, CodecConfig};
@@ -40,9 +41,17 @@ fn addr(number: usize) -> SocketAddr {
 /// leaves permanently.
 fn scenario() -> Scenario {
     let mut world = World::new(0, Quality::good());
-    let hosts: Vec<HostId> = (0..5).map(|number| world.add_lan_host(&name(number))).collect();
-    let planned = |seconds, action| Planned { at: at(seconds), action };
-    let mut plan: Vec<Planned> = hosts.iter().map(|host| planned(0, Action::Start(*host))).collect();
+    let hosts: Vec<HostId> = (0..5)
+        .map(|number| world.add_lan_host(&name(number)))
+        .collect();
+    let planned = |seconds, action| Planned {
+        at: at(seconds),
+        action,
+    };
+    let mut plan: Vec<Planned> = hosts
+        .iter()
+        .map(|host| planned(0, Action::Start(*host)))
+        .collect();
     plan.push(planned(25, Action::UserEvent(hosts[0])));
     plan.push(planned(25, Action::SetTags(hosts[BROKEN])));
     plan.push(planned(30, Action::Crash(hosts[2], Crash::Process)));
@@ -70,7 +79,9 @@ fn found(scenario: &Scenario, prepare: impl Fn(&mut World<Watch>)) -> Result<(),
         Ok(_) => Ok(()),
         Err(failure) => Err(match failure.cause {
             FailureCause::Violation(violation) => violation.rule.to_owned(),
-            FailureCause::Disagreement { about, differences, .. } => {
+            FailureCause::Disagreement {
+                about, differences, ..
+            } => {
                 format!("{about}: {}", differences.join("; "))
             }
             FailureCause::Panic(message) => panic!("{message}"),
@@ -147,7 +158,10 @@ fn an_event_that_is_swallowed_is_found() {
         Output::Event(Event::User(_)) => Vec::new(),
         _ => vec![output],
     }));
-    assert!(text.starts_with("user events: host 1 life 1 missed"), "{text}");
+    assert!(
+        text.starts_with("user events: host 1 life 1 missed"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -183,7 +197,10 @@ fn a_node_whose_incarnation_falls_is_found() {
         },
         0,
     ));
-    assert_eq!(rule, "a member's incarnation never decreases at a node that still remembers the member");
+    assert_eq!(
+        rule,
+        "a member's incarnation never decreases at a node that still remembers the member"
+    );
 }
 
 #[test]
@@ -217,7 +234,9 @@ fn forge(node: &mut Node, now: Time, from: usize, message: &[u8]) {
         padded_envelopes: false,
         skip_inbound_label_check: false,
     });
-    let packet = codec.unwrap().seal_packet(&[message], Checksum::Omit, [0; 12]);
+    let packet = codec
+        .unwrap()
+        .seal_packet(&[message], Checksum::Omit, [0; 12]);
     node.handle_packet(now, addr(from), packet.into());
 }
 
@@ -225,7 +244,9 @@ fn forge(node: &mut Node, now: Time, from: usize, message: &[u8]) {
 fn a_departed_member_revived_by_stale_gossip_is_caught() {
     let rule = broken_by(&Meddles(
         |done, now, node| {
-            let gone = node.member(&name(LEAVER)).is_some_and(|member| member.status == Status::Left);
+            let gone = node
+                .member(&name(LEAVER))
+                .is_some_and(|member| member.status == Status::Left);
             if *done == 0 && gone && now > at(75) {
                 *done = 1;
                 let mut message = Vec::new();
@@ -244,7 +265,10 @@ fn a_departed_member_revived_by_stale_gossip_is_caught() {
         },
         0,
     ));
-    assert_eq!(rule, "a member that left gracefully does not become alive again unless it restarts");
+    assert_eq!(
+        rule,
+        "a member that left gracefully does not become alive again unless it restarts"
+    );
 }
 
 /// The node keeps accusing a member, however often that member refutes it.
@@ -253,17 +277,25 @@ fn a_departed_member_revived_by_stale_gossip_is_caught() {
 fn a_node_that_never_believes_a_refutation_is_found() {
     let text = broken_by(&Meddles(
         |_, now, node| {
-            let victim = node.member(&name(4)).filter(|member| member.state == State::Alive && now > at(40));
+            let victim = node
+                .member(&name(4))
+                .filter(|member| member.state == State::Alive && now > at(40));
             if let Some(victim) = victim {
                 let mut message = Vec::new();
-                Dead { incarnation: victim.incarnation, node: &name(4), from: &name(0) }.encode(&mut message);
+                Dead {
+                    incarnation: victim.incarnation,
+                    node: &name(4),
+                    from: &name(0),
+                }
+                .encode(&mut message);
                 forge(node, now, 0, &message);
             }
         },
         0,
     ));
     assert!(
-        text.starts_with("members: ") && text.contains("n1 is wrong about n4, which is running: failed"),
+        text.starts_with("members: ")
+            && text.contains("n1 is wrong about n4, which is running: failed"),
         "{text}"
     );
 }
@@ -272,7 +304,10 @@ fn a_node_that_never_believes_a_refutation_is_found() {
 fn a_node_that_stops_without_reason_is_found() {
     let rule = broken_by(&Outputs(|now, output| {
         if now > at(40) {
-            vec![Output::Stop(StopReason::NameConflict { matching: 0, responses: 3 })]
+            vec![Output::Stop(StopReason::NameConflict {
+                matching: 0,
+                responses: 3,
+            })]
         } else {
             vec![output]
         }
@@ -299,7 +334,10 @@ impl Saboteur for Deaf {
 
 #[test]
 fn a_node_that_accuses_members_without_a_fault_is_caught() {
-    assert_eq!(broken_by(&Deaf), "without a fault, no running member is suspected or declared failed");
+    assert_eq!(
+        broken_by(&Deaf),
+        "without a fault, no running member is suspected or declared failed"
+    );
 }
 
 /// Plants the bug in all hosts, because the final query comes from a random host.
@@ -317,17 +355,26 @@ fn query_broken_by(bug: fn(Time, Output) -> Vec<Output>) -> String {
 fn duplicate_replies_and_unfinished_or_unanswered_queries_are_caught() {
     let rule = "a query receives each member's reply at most once, and ends by its deadline";
     let twice = query_broken_by(|_, output| match output {
-        Output::Reply { reply: QueryReply::Response { .. }, .. } => vec![output.clone(), output],
+        Output::Reply {
+            reply: QueryReply::Response { .. },
+            ..
+        } => vec![output.clone(), output],
         _ => vec![output],
     });
     assert_eq!(twice, rule);
     let after_the_end = query_broken_by(|_, output| match output {
-        Output::Reply { reply: QueryReply::Done, .. } => vec![output.clone(), output],
+        Output::Reply {
+            reply: QueryReply::Done,
+            ..
+        } => vec![output.clone(), output],
         _ => vec![output],
     });
     assert_eq!(after_the_end, rule);
     let endless = query_broken_by(|_, output| match output {
-        Output::Reply { reply: QueryReply::Done, .. } => Vec::new(),
+        Output::Reply {
+            reply: QueryReply::Done,
+            ..
+        } => Vec::new(),
         _ => vec![output],
     });
     assert_eq!(endless, rule);
@@ -344,12 +391,17 @@ fn a_key_that_stays_in_one_ring_is_found() {
     let text = broken_by(&Meddles(
         |_, now, node| {
             let first = Key::new(&[7; 32]).unwrap();
-            let [only] = node.keyring().keys() else { return };
+            let [only] = node.keyring().keys() else {
+                return;
+            };
             if *only == first {
                 return;
             }
             let mut payload = Vec::new();
-            SerfMessage::KeyRequest(KeyRequest { key: first.as_bytes() }).encode(&mut payload);
+            SerfMessage::KeyRequest(KeyRequest {
+                key: first.as_bytes(),
+            })
+            .encode(&mut payload);
             let query = Query {
                 ltime: node.stats().query_time,
                 id: 1,
@@ -385,13 +437,17 @@ fn a_queue_that_grows_without_limit_is_found() {
             // Do this immediately, before it knows any peers.
             if node.config().max_queue_depth == 4096 {
                 // An event buffer this large disables rate limiting.
-                let config =
-                    Config { max_queue_depth: 1 << 20, event_buffer_size: 1 << 20, ..node.config().clone() };
+                let config = Config {
+                    max_queue_depth: 1 << 20,
+                    event_buffer_size: 1 << 20,
+                    ..node.config().clone()
+                };
                 *node = Node::new(config, Seed([9; 32]), now).unwrap();
             }
             if now > at(15) {
                 for number in 0..9000 {
-                    node.user_event(now, &format!("flood-{number}"), b"", false).unwrap();
+                    node.user_event(now, &format!("flood-{number}"), b"", false)
+                        .unwrap();
                 }
             }
         }
@@ -403,5 +459,8 @@ fn a_queue_that_grows_without_limit_is_found() {
             }
         }
     }
-    assert_eq!(broken_by(&Unlimited), "queues and tables stay within their limits");
+    assert_eq!(
+        broken_by(&Unlimited),
+        "queues and tables stay within their limits"
+    );
 }

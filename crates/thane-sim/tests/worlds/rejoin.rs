@@ -41,7 +41,11 @@ impl Disk {
     }
 
     fn length_at(&self, at: Time) -> usize {
-        self.lengths.iter().take_while(|(then, _)| *then <= at).last().map_or(0, |(_, length)| *length)
+        self.lengths
+            .iter()
+            .take_while(|(then, _)| *then <= at)
+            .last()
+            .map_or(0, |(_, length)| *length)
     }
 }
 
@@ -57,7 +61,11 @@ struct Watch {
 
 impl Observer for Watch {
     fn output(&mut self, at: Time, process: ProcessId, output: &Output) {
-        if let Output::Done { outcome: Outcome::Join { contacted, .. }, .. } = output {
+        if let Output::Done {
+            outcome: Outcome::Join { contacted, .. },
+            ..
+        } = output
+        {
             self.joined.entry(process).or_insert(*contacted > 0);
         }
         let Output::Event(event) = output else { return };
@@ -85,7 +93,10 @@ impl Observer for Watch {
 
 /// The kinds of faults that a run may contain.
 #[derive(Debug, Clone, Copy)]
-#[allow(clippy::struct_excessive_bools, reason = "each field enables an independent kind of fault")]
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "each field enables an independent kind of fault"
+)]
 struct Story {
     /// Running and restarted members join their peers without replay.
     joins: bool,
@@ -114,14 +125,20 @@ struct Run {
 impl Run {
     fn begin(seed: u64, story: Story) -> Self {
         let mut world = World::observed(seed, Quality::good(), Watch::default());
-        let hosts: Vec<HostId> = (0..HOSTS).map(|number| world.add_lan_host(&format!("n{number}"))).collect();
+        let hosts: Vec<HostId> = (0..HOSTS)
+            .map(|number| world.add_lan_host(&format!("n{number}")))
+            .collect();
         for &host in &hosts[..=LEAVER] {
             world.observer_mut().disks.insert(host, Disk::default());
         }
         let first = world.addr(hosts[0]);
         for &host in &hosts {
             world.start(host);
-            world.command(host, |node, now| node.join(now, &[first], Replay::Ignore).unwrap()).unwrap();
+            world
+                .command(host, |node, now| {
+                    node.join(now, &[first], Replay::Ignore).unwrap()
+                })
+                .unwrap();
         }
         let mut run = Self {
             world,
@@ -134,11 +151,15 @@ impl Run {
             returns: BTreeMap::new(),
             heals: None,
         };
-        assert!(run.world.run_until(90 * SECOND, all_alive), "seed {seed}: the cluster did not form");
+        assert!(
+            run.world.run_until(90 * SECOND, all_alive),
+            "seed {seed}: the cluster did not form"
+        );
         // A member that crashes before its first lines are written restarts as if it had never joined.
         run.world.run_for(2 * UNWRITTEN);
         for &host in &run.hosts {
-            run.follows_from.insert(run.world.process(host).unwrap(), run.world.now());
+            run.follows_from
+                .insert(run.world.process(host).unwrap(), run.world.now());
         }
         let quality = &mut run.world.network_mut().quality;
         quality.loss = Loss::Uniform(0.05);
@@ -150,7 +171,11 @@ impl Run {
     }
 
     fn running(&self) -> Vec<HostId> {
-        self.hosts.iter().copied().filter(|host| self.world.node(*host).is_some()).collect()
+        self.hosts
+            .iter()
+            .copied()
+            .filter(|host| self.world.node(*host).is_some())
+            .collect()
     }
 
     /// Runs random actions for `span`, then ends all faults and waits until nothing can be in flight.
@@ -183,7 +208,8 @@ impl Run {
             5 | 6 if running.len() > 3 => self.take_down(at),
             7 if self.story.joins => {
                 let to = self.world.addr(*self.rng.pick(&running).unwrap());
-                self.world.command(at, |node, now| _ = node.join(now, &[to], Replay::Ignore));
+                self.world
+                    .command(at, |node, now| _ = node.join(now, &[to], Replay::Ignore));
             }
             8 if self.story.partitions && self.heals.is_none() => {
                 let cut = self.rng.between(1, 3);
@@ -198,14 +224,19 @@ impl Run {
     fn burst(&mut self, running: &[HostId]) {
         for _ in 0..self.rng.between(1, 5) {
             let host = *self.rng.pick(running).unwrap();
-            let follows = self.world.process(host).is_some_and(|life| self.follows_from.contains_key(&life));
+            let follows = self
+                .world
+                .process(host)
+                .is_some_and(|life| self.follows_from.contains_key(&life));
             if !follows {
                 continue;
             }
             self.sent += 1;
             let name = format!("event-{}", self.sent);
             self.sent_at.insert(name.clone(), self.world.now());
-            self.world.command(host, |node, now| _ = node.user_event(now, &name, b"", false));
+            self.world.command(host, |node, now| {
+                _ = node.user_event(now, &name, b"", false)
+            });
         }
     }
 
@@ -213,7 +244,13 @@ impl Run {
         let back = self.world.now() + self.rng.span(SECOND, 60 * SECOND);
         if host == self.hosts[LEAVER] {
             if self.story.others && self.returns.is_empty() {
-                self.world.observer_mut().disks.get_mut(&host).unwrap().log.record(Record::Leave);
+                self.world
+                    .observer_mut()
+                    .disks
+                    .get_mut(&host)
+                    .unwrap()
+                    .log
+                    .record(Record::Leave);
                 self.world.leave(host);
                 self.returns.insert(host, back + 15 * SECOND);
             }
@@ -228,8 +265,12 @@ impl Run {
     fn tear(&mut self, host: HostId) {
         let now = self.world.now();
         let cut = self.rng.unit();
-        let Some(disk) = self.world.observer_mut().disks.get_mut(&host) else { return };
-        let sure = disk.length_at(Time::from_start(now.since_start().saturating_sub(UNWRITTEN)));
+        let Some(disk) = self.world.observer_mut().disks.get_mut(&host) else {
+            return;
+        };
+        let sure = disk.length_at(Time::from_start(
+            now.since_start().saturating_sub(UNWRITTEN),
+        ));
         let kept = sure + ((disk.file.len() - sure) as f64 * cut) as usize;
         disk.file.truncate(kept);
     }
@@ -239,8 +280,12 @@ impl Run {
             self.world.network_mut().heal();
             self.heals = None;
         }
-        let due: Vec<HostId> =
-            self.returns.iter().filter(|(_, at)| **at <= now).map(|(host, _)| *host).collect();
+        let due: Vec<HostId> = self
+            .returns
+            .iter()
+            .filter(|(_, at)| **at <= now)
+            .map(|(host, _)| *host)
+            .collect();
         for host in due {
             if self.world.node(host).is_none() {
                 self.returns.remove(&host);
@@ -259,21 +304,30 @@ impl Run {
             disk.log = found.log;
             disk.lengths = Vec::new();
             let restored = disk.log.restored(&name);
-            if as_serf { as_serf_would(restored) } else { restored }
+            if as_serf {
+                as_serf_would(restored)
+            } else {
+                restored
+            }
         });
         self.world.start(host);
         if let Some(restored) = restored {
-            self.world.command(host, |node, now| node.restore(now, restored));
+            self.world
+                .command(host, |node, now| node.restore(now, restored));
         }
         let faithful = host.index() < FAITHFUL;
         if !faithful || (self.story.joins && self.rng.chance(0.5)) {
             let to = self.world.addr(*self.rng.pick(&running).unwrap());
-            self.world.command(host, |node, now| _ = node.join(now, &[to], Replay::Ignore));
+            self.world
+                .command(host, |node, now| _ = node.join(now, &[to], Replay::Ignore));
         }
         self.world.run_for(5 * SECOND);
         if let Some(life) = self.world.process(host) {
             // If the join failed, peers find the member later, and it starts following then. Nothing is required of it.
-            let has_company = self.world.node(host).is_some_and(|node| node.stats().live > 1);
+            let has_company = self
+                .world
+                .node(host)
+                .is_some_and(|node| node.stats().live > 1);
             if has_company {
                 self.follows_from.insert(life, self.world.now());
             }
@@ -286,10 +340,16 @@ impl Run {
         let mut wrong = Vec::new();
         let mut by_host: BTreeMap<HostId, BTreeMap<&str, (Time, ProcessId)>> = BTreeMap::new();
         for (at, process, event) in &watch.delivered {
-            let before = by_host.entry(process.host).or_default().insert(event, (*at, *process));
+            let before = by_host
+                .entry(process.host)
+                .or_default()
+                .insert(event, (*at, *process));
             let Some((then, life)) = before else { continue };
             let keeps_a_file = process.host.index() != FORGETFUL;
-            let unwritten = watch.crashed.get(&life).is_some_and(|crash| then + UNWRITTEN >= *crash);
+            let unwritten = watch
+                .crashed
+                .get(&life)
+                .is_some_and(|crash| then + UNWRITTEN >= *crash);
             if life == *process || (keeps_a_file && !unwritten) {
                 wrong.push(format!(
                     "{process} delivered {event} again, although {life} had delivered it at {then}"
@@ -297,9 +357,15 @@ impl Run {
             }
         }
         // Running processes spread every event that they have delivered since they started.
-        let current: BTreeSet<ProcessId> =
-            self.hosts.iter().filter_map(|host| self.world.process(*host)).collect();
-        let told = watch.delivered.iter().filter(|(_, process, _)| current.contains(process));
+        let current: BTreeSet<ProcessId> = self
+            .hosts
+            .iter()
+            .filter_map(|host| self.world.process(*host))
+            .collect();
+        let told = watch
+            .delivered
+            .iter()
+            .filter(|(_, process, _)| current.contains(process));
         let told: BTreeSet<&str> = told.map(|(_, _, event)| event.as_str()).collect();
         for (number, host) in self.hosts.iter().enumerate() {
             let had = by_host.get(host);
@@ -312,7 +378,10 @@ impl Run {
             for event in &told {
                 let missing = !had.is_some_and(|had| had.contains_key(event));
                 if missing && self.sent_at[*event] > from {
-                    wrong.push(format!("{life} never delivered {event}, sent at {}", self.sent_at[*event]));
+                    wrong.push(format!(
+                        "{life} never delivered {event}, sent at {}",
+                        self.sent_at[*event]
+                    ));
                 }
             }
         }
@@ -321,10 +390,15 @@ impl Run {
         }
         for (_, life, event) in &watch.delivered {
             // A member whose join failed has declined nothing. Peers find it and send it all events.
-            let has_declined = life.host.index() == FORGETFUL && watch.joined.get(life) == Some(&true);
-            let Some(from) = self.follows_from.get(life).filter(|_| has_declined) else { continue };
+            let has_declined =
+                life.host.index() == FORGETFUL && watch.joined.get(life) == Some(&true);
+            let Some(from) = self.follows_from.get(life).filter(|_| has_declined) else {
+                continue;
+            };
             if self.sent_at[event] + 60 * SECOND < *from {
-                wrong.push(format!("{life} has no snapshot, but delivered the old event {event}"));
+                wrong.push(format!(
+                    "{life} has no snapshot, but delivered the old event {event}"
+                ));
             }
         }
         wrong
@@ -333,14 +407,24 @@ impl Run {
 
 /// Reduces the state to what a Serf snapshot holds: the latest event time, up to which all events are declined.
 fn as_serf_would(restored: Restored) -> Restored {
-    let marks = Marks { declined: restored.marks.event, ..restored.marks };
-    Restored { marks, seen: Vec::new(), ..restored }
+    let marks = Marks {
+        declined: restored.marks.event,
+        ..restored.marks
+    };
+    Restored {
+        marks,
+        seen: Vec::new(),
+        ..restored
+    }
 }
 
 fn all_alive(world: &World<Watch>) -> bool {
     world.hosts().all(|holder| {
         world.node(holder).is_some_and(|node| {
-            node.members().filter(|member| member.status == Status::Alive).count() == HOSTS
+            node.members()
+                .filter(|member| member.status == Status::Alive)
+                .count()
+                == HOSTS
         })
     })
 }
@@ -354,21 +438,38 @@ fn faults_of(story: Story, seeds: std::ops::Range<u64>) -> Vec<String> {
     for seed in seeds {
         let mut run = Run::begin(seed, story);
         run.play(240 * SECOND);
-        wrong.extend(run.faults().into_iter().map(|fault| format!("seed {seed}: {fault}")));
+        wrong.extend(
+            run.faults()
+                .into_iter()
+                .map(|fault| format!("seed {seed}: {fault}")),
+        );
         sent += run.sent;
         crashes += run.world.tally().crashes;
         starts += run.world.tally().starts;
     }
-    assert!(sent > 1000 && crashes > 50 && starts > crashes, "{sent} events, {crashes} crashes");
+    assert!(
+        sent > 1000 && crashes > 50 && starts > crashes,
+        "{sent} events, {crashes} crashes"
+    );
     wrong
 }
 
 fn holds(story: Story, seeds: std::ops::Range<u64>) {
     let wrong = faults_of(story, seeds);
-    assert!(wrong.is_empty(), "{} faults:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} faults:\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
 }
 
-const CRASHES: Story = Story { joins: false, partitions: false, others: false, as_serf: false };
+const CRASHES: Story = Story {
+    joins: false,
+    partitions: false,
+    others: false,
+    as_serf: false,
+};
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
@@ -379,19 +480,42 @@ fn sf_448_bursts_of_events_survive_crashes_without_loss_or_repetition() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn sf_465_joins_without_replay_and_partitions_cost_no_member_an_event() {
-    holds(Story { joins: true, partitions: true, ..CRASHES }, 101..121);
+    holds(
+        Story {
+            joins: true,
+            partitions: true,
+            ..CRASHES
+        },
+        101..121,
+    );
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn sf_692_a_returning_member_gets_missed_events_and_a_new_member_gets_no_history() {
-    holds(Story { joins: true, others: true, ..CRASHES }, 201..221);
+    holds(
+        Story {
+            joins: true,
+            others: true,
+            ..CRASHES
+        },
+        201..221,
+    );
 }
 
 /// Validates the checker: it must catch the effects of a snapshot that has only the latest time.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_snapshot_that_knows_only_the_newest_time_is_caught() {
-    let wrong = faults_of(Story { as_serf: true, ..CRASHES }, 1..16);
-    assert!(wrong.iter().any(|fault| fault.contains("never delivered")), "{wrong:?}");
+    let wrong = faults_of(
+        Story {
+            as_serf: true,
+            ..CRASHES
+        },
+        1..16,
+    );
+    assert!(
+        wrong.iter().any(|fault| fault.contains("never delivered")),
+        "{wrong:?}"
+    );
 }

@@ -11,7 +11,16 @@ const MEMBERS: usize = 1000;
 
 fn measured(name: &str, loss: f64) -> Figures {
     let rule: &dyn Rule = named(name).unwrap_or(SERF);
-    let figures: Figures = measure(rule, &Cluster { members: MEMBERS, loss }, &seeds(1, RUNS), 2, |_done| {});
+    let figures: Figures = measure(
+        rule,
+        &Cluster {
+            members: MEMBERS,
+            loss,
+        },
+        &seeds(1, RUNS),
+        2,
+        |_done| {},
+    );
     assert_eq!(figures.rule, name);
     figures
 }
@@ -36,14 +45,24 @@ fn coverage_and_cost_match_the_reference_figures() {
         let figures: Figures = measured(name, loss);
         // The error is at least one member across all runs.
         let one_member: f64 = 1.0 / (MEMBERS * RUNS) as f64;
-        let error: f64 = figures.missed.error.max(one_member).hypot(missed_error / 100.0);
-        let ours: Estimate = Estimate { error, ..figures.missed };
+        let error: f64 = figures
+            .missed
+            .error
+            .max(one_member)
+            .hypot(missed_error / 100.0);
+        let ours: Estimate = Estimate {
+            error,
+            ..figures.missed
+        };
         assert!(
             ours.agrees_with(missed / 100.0, 0.0),
             "{name}, loss {loss}: missed {ours:?}, reference {missed} %"
         );
         let ours: Estimate = figures.copies;
-        assert!(ours.agrees_with(copies, 0.05), "{name}, loss {loss}: copies {ours:?}, reference {copies}");
+        assert!(
+            ours.agrees_with(copies, 0.05),
+            "{name}, loss {loss}: copies {ours:?}, reference {copies}"
+        );
     }
 }
 
@@ -68,17 +87,31 @@ fn anti_entropy_reaches_the_remaining_members() {
         let (Some(min), Some(max)) = (figures.periods_min, figures.periods_max) else {
             panic!("{name}, loss {loss}: anti-entropy never finished");
         };
-        assert!(at_least <= min && max <= at_most, "{name}, loss {loss}: {min} to {max} periods");
+        assert!(
+            at_least <= min && max <= at_most,
+            "{name}, loss {loss}: {min} to {max} periods"
+        );
         println!("{name}, loss {loss}: {min} to {max} periods");
     }
 }
 
 #[test]
 fn small_clusters_and_dead_networks_come_to_an_end() {
-    for name in ["serf", "saturation", "hops", "decay", "push-pull", "anti-entropy"] {
+    for name in [
+        "serf",
+        "saturation",
+        "hops",
+        "decay",
+        "push-pull",
+        "anti-entropy",
+    ] {
         let rule: &dyn Rule = named(name).unwrap_or(SERF);
         let of = |members: usize, loss: f64| spread(rule, &Cluster { members, loss }, 7);
-        assert_eq!((of(0, 0.0).missed, of(1, 0.0).missed, of(1, 0.0).periods), (0, 0, Some(0)), "{name}");
+        assert_eq!(
+            (of(0, 0.0).missed, of(1, 0.0).missed, of(1, 0.0).periods),
+            (0, 0, Some(0)),
+            "{name}"
+        );
         assert!(of(2, 0.0).periods.is_some(), "{name}");
         let dead: Run = of(3, 1.0);
         assert_eq!((dead.missed, dead.periods), (2, None), "{name}");
@@ -87,7 +120,10 @@ fn small_clusters_and_dead_networks_come_to_an_end() {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    let cluster: Cluster = Cluster { members: 100, loss: 0.1 };
+    let cluster: Cluster = Cluster {
+        members: 100,
+        loss: 0.1,
+    };
     assert_eq!(spread(SERF, &cluster, 3), spread(SERF, &cluster, 3));
     assert_ne!(spread(SERF, &cluster, 3), spread(SERF, &cluster, 4));
 }

@@ -32,18 +32,24 @@ struct Site {
 
 impl Site {
     fn new(seed: u64) -> Self {
-        Self { world: World::observed(seed, Quality::good(), Lookups::default()), lists: BTreeMap::new() }
+        Self {
+            world: World::observed(seed, Quality::good(), Lookups::default()),
+            lists: BTreeMap::new(),
+        }
     }
 
     fn add(&mut self, name: &str, count: usize) -> Vec<HostId> {
         let world = &mut self.world;
         (0..count)
-            .map(|number| world.add_host(Config::lan(format!("{name}-{number}"), world.next_addr())))
+            .map(|number| {
+                world.add_host(Config::lan(format!("{name}-{number}"), world.next_addr()))
+            })
             .collect()
     }
 
     fn set_seeds(&mut self, hosts: &[HostId], seeds: &[HostId]) {
-        self.lists.extend(hosts.iter().map(|host| (*host, seeds.to_vec())));
+        self.lists
+            .extend(hosts.iter().map(|host| (*host, seeds.to_vec())));
     }
 
     fn start(&mut self, hosts: &[HostId], seeds: &[HostId]) {
@@ -52,15 +58,20 @@ impl Site {
             self.world.start(*host);
         }
         for host in hosts {
-            self.world.command(*host, |node, now| node.seeds_changed(now, seeds.len()));
+            self.world
+                .command(*host, |node, now| node.seeds_changed(now, seeds.len()));
         }
     }
 
     fn run(&mut self, seconds: u32) {
         for _ in 0..seconds * 10 {
             for host in std::mem::take(&mut self.world.observer_mut().waiting) {
-                let addrs: Vec<_> = self.lists[&host].iter().map(|seed| self.world.addr(*seed)).collect();
-                self.world.command(host, |node, now| node.handle_seeds_looked_up(now, &addrs));
+                let addrs: Vec<_> = self.lists[&host]
+                    .iter()
+                    .map(|seed| self.world.addr(*seed))
+                    .collect();
+                self.world
+                    .command(host, |node, now| node.handle_seeds_looked_up(now, &addrs));
             }
             self.world.run_for(SECOND / 10);
         }
@@ -70,7 +81,13 @@ impl Site {
     fn assert_cluster(&self, hosts: &[HostId]) {
         for host in hosts {
             let live = self.world.node(*host).unwrap().stats().live;
-            assert_eq!(live, hosts.len(), "seed {}: at {}", self.world.seed(), self.world.name(*host));
+            assert_eq!(
+                live,
+                hosts.len(),
+                "seed {}: at {}",
+                self.world.seed(),
+                self.world.name(*host)
+            );
         }
     }
 
@@ -78,7 +95,13 @@ impl Site {
     fn foreign_seeds(&mut self, host: HostId) -> Vec<String> {
         self.world.command(host, thane_core::Node::visit_seeds);
         self.run(2);
-        self.world.node(host).unwrap().foreign_seeds().into_iter().map(|(_, reason)| reason).collect()
+        self.world
+            .node(host)
+            .unwrap()
+            .foreign_seeds()
+            .into_iter()
+            .map(|(_, reason)| reason)
+            .collect()
     }
 }
 
@@ -152,7 +175,11 @@ fn a_seed_address_that_another_cluster_has_taken_is_reported_and_not_merged() {
         site.world.reuse_address(production[0], staging[0]);
         site.set_seeds(&production, &[staging[0], production[1]]);
         // The other cluster's seeds may include the reused address, and its first member may have none.
-        let theirs = if seed & 2 == 0 { &staging[..2] } else { &staging[1..] };
+        let theirs = if seed & 2 == 0 {
+            &staging[..2]
+        } else {
+            &staging[1..]
+        };
         site.start(&staging[1..], theirs);
         site.start(&staging[..1], theirs);
         site.run(600);
@@ -194,7 +221,15 @@ fn a_seed_that_has_left_is_not_pulled_back() {
     site.start(&hosts[..1], &[]);
     site.run(600);
     site.assert_cluster(&hosts[..1]);
-    assert_eq!(site.world.node(hosts[2]).unwrap().member("n-0").unwrap().status, Status::Left);
+    assert_eq!(
+        site.world
+            .node(hosts[2])
+            .unwrap()
+            .member("n-0")
+            .unwrap()
+            .status,
+        Status::Left
+    );
     assert!(site.foreign_seeds(hosts[2])[0].contains("has left"));
 }
 

@@ -38,7 +38,9 @@ impl Catalog {
     fn apply(&mut self, changes: Vec<Change>) {
         for change in changes {
             match change {
-                Change::Member(member) => _ = self.members.insert(Arc::clone(&member.name), member.status),
+                Change::Member(member) => {
+                    _ = self.members.insert(Arc::clone(&member.name), member.status)
+                }
                 Change::MemberGone(name) => {
                     self.members.remove(&name);
                     self.records.remove(&name);
@@ -75,8 +77,15 @@ struct Cluster {
 }
 
 fn own(id: &str, record: Option<Bytes>) -> OwnRecord {
-    let private = record.clone().map(|bytes| bytes.slice(..bytes.len().min(3))).unwrap_or_default();
-    OwnRecord { id: id.into(), record, private }
+    let private = record
+        .clone()
+        .map(|bytes| bytes.slice(..bytes.len().min(3)))
+        .unwrap_or_default();
+    OwnRecord {
+        id: id.into(),
+        record,
+        private,
+    }
 }
 
 impl Cluster {
@@ -115,7 +124,11 @@ impl Cluster {
 
     fn join(&mut self, at: usize) {
         let host = self.hosts[at];
-        let is_alone = |world: &World| world.node(host).is_none_or(|node| node.members().count() < 2);
+        let is_alone = |world: &World| {
+            world
+                .node(host)
+                .is_none_or(|node| node.members().count() < 2)
+        };
         let others: Vec<SocketAddr> = self
             .hosts
             .iter()
@@ -126,8 +139,10 @@ impl Cluster {
             if others.is_empty() || !is_alone(&self.world) {
                 return;
             }
-            self.world.command(host, |node, now| node.join(now, &others, Replay::Ignore));
-            self.world.run_until(Duration::from_secs(12), |world| !is_alone(world));
+            self.world
+                .command(host, |node, now| node.join(now, &others, Replay::Ignore));
+            self.world
+                .run_until(Duration::from_secs(12), |world| !is_alone(world));
         }
     }
 
@@ -136,8 +151,13 @@ impl Cluster {
     }
 
     fn write(&mut self, at: usize, id: &str, record: Option<Bytes>) {
-        let answer = self.world.write_services(self.hosts[at], vec![own(id, record.clone())]);
-        assert!(matches!(answer, Some(Ok(ServicesAnswer::Written { .. }))), "{answer:?}");
+        let answer = self
+            .world
+            .write_services(self.hosts[at], vec![own(id, record.clone())]);
+        assert!(
+            matches!(answer, Some(Ok(ServicesAnswer::Written { .. }))),
+            "{answer:?}"
+        );
         let (said, changed) = &mut self.said[at];
         match record {
             Some(record) => _ = said.insert(id.into(), record),
@@ -191,7 +211,9 @@ impl Cluster {
 
     fn own(&self, at: usize) -> Records {
         let own = self.world.services(self.hosts[at]).view().own();
-        own.into_iter().map(|own| (own.id, own.record.unwrap())).collect()
+        own.into_iter()
+            .map(|own| (own.id, own.record.unwrap()))
+            .collect()
     }
 
     fn leave(&mut self, at: usize) {
@@ -199,7 +221,8 @@ impl Cluster {
             let host = self.hosts[at];
             self.is_kept[at] = self.world.now().since(self.said[at].1) > UNWRITTEN;
             self.world.leave(host);
-            self.world.run_until(Duration::from_secs(30), |world| world.node(host).is_none());
+            self.world
+                .run_until(Duration::from_secs(30), |world| world.node(host).is_none());
             self.catalogs[at] = Catalog::default();
         }
     }
@@ -211,8 +234,13 @@ impl Cluster {
 
     /// The records of all owners that have any.
     fn all_said(&self) -> BTreeMap<Arc<str>, Records> {
-        let said = self.said.iter().enumerate().filter(|(_, (records, _))| !records.is_empty());
-        said.map(|(at, (records, _))| (format!("n{at}").into(), records.clone())).collect()
+        let said = self
+            .said
+            .iter()
+            .enumerate()
+            .filter(|(_, (records, _))| !records.is_empty());
+        said.map(|(at, (records, _))| (format!("n{at}").into(), records.clone()))
+            .collect()
     }
 
     fn is_settled(&mut self) -> bool {
@@ -240,21 +268,33 @@ impl Cluster {
     }
 
     fn counters(&self, count: impl Fn(&Node) -> u64) -> u64 {
-        self.hosts.iter().filter_map(|host| self.world.node(*host)).map(count).sum()
+        self.hosts
+            .iter()
+            .filter_map(|host| self.world.node(*host))
+            .map(count)
+            .sum()
     }
 }
 
 /// A prefix of each record, for readable failure messages.
 fn short(catalog: &Catalog) -> Vec<String> {
-    let records =
-        catalog.records.iter().flat_map(|(owner, records)| records.iter().map(move |record| (owner, record)));
-    let text = |record: &Bytes| String::from_utf8_lossy(&record[..record.len().min(12)]).into_owned();
-    records.map(|(owner, (id, record))| format!("{owner}/{id}={}", text(record))).collect()
+    let records = catalog
+        .records
+        .iter()
+        .flat_map(|(owner, records)| records.iter().map(move |record| (owner, record)));
+    let text =
+        |record: &Bytes| String::from_utf8_lossy(&record[..record.len().min(12)]).into_owned();
+    records
+        .map(|(owner, (id, record))| format!("{owner}/{id}={}", text(record)))
+        .collect()
 }
 
 fn lossy() -> Quality {
     Quality {
-        latency: Latency::Uniform { from: Duration::from_millis(1), to: Duration::from_millis(80) },
+        latency: Latency::Uniform {
+            from: Duration::from_millis(1),
+            to: Duration::from_millis(80),
+        },
         loss: Loss::Uniform(0.25),
         duplication: 0.05,
         ..Quality::good()
@@ -266,7 +306,11 @@ fn trouble(seed: u64, steps: usize, plant: fn(&mut Services)) -> Cluster {
     let mut rng = SimRng::new(seed, "services", 0);
     let members = rng.between(3, 7);
     let has_disk: Vec<_> = (0..members).map(|_| rng.chance(0.6)).collect();
-    let quality = if rng.chance(0.7) { lossy() } else { Quality::good() };
+    let quality = if rng.chance(0.7) {
+        lossy()
+    } else {
+        Quality::good()
+    };
     let mut cluster = Cluster::new(seed, quality, &has_disk);
     let mut backups: Vec<Option<Rows>> = vec![None; members];
     let mut memories: Vec<Option<(Memory, Records)>> = vec![None; members];
@@ -279,14 +323,26 @@ fn trouble(seed: u64, steps: usize, plant: fn(&mut Services)) -> Cluster {
         match rng.below(100) {
             0..=54 => cluster.change(at, &mut rng),
             55..=58 => {
-                let some: Vec<_> = cluster.hosts.iter().filter(|_| rng.chance(0.5)).copied().collect();
+                let some: Vec<_> = cluster
+                    .hosts
+                    .iter()
+                    .filter(|_| rng.chance(0.5))
+                    .copied()
+                    .collect();
                 cluster.world.partition(&some);
             }
             59..=64 => {
                 cluster.world.network_mut().heal();
                 cluster.world.run_for(Duration::from_secs(3));
             }
-            65..=69 => cluster.crash(at, if rng.chance(0.5) { Crash::Process } else { Crash::Machine }),
+            65..=69 => cluster.crash(
+                at,
+                if rng.chance(0.5) {
+                    Crash::Process
+                } else {
+                    Crash::Machine
+                },
+            ),
             70..=76 => cluster.restart(at),
             77 => cluster.leave(at),
             // Back up a disk, to restore it later.
@@ -313,10 +369,15 @@ fn trouble(seed: u64, steps: usize, plant: fn(&mut Services)) -> Cluster {
             84..=85 if cluster.is_up(at) => {
                 let other = format!("n{}", rng.below(members));
                 if other != format!("n{at}") {
-                    cluster.world.services(host).claim(&other, "web-1", "wrong".into());
+                    cluster
+                        .world
+                        .services(host)
+                        .claim(&other, "web-1", "wrong".into());
                 }
             }
-            _ => cluster.world.run_for(rng.span(Duration::from_millis(5), Duration::from_secs(2))),
+            _ => cluster
+                .world
+                .run_for(rng.span(Duration::from_millis(5), Duration::from_secs(2))),
         }
         (0..members)
             .filter(|at| cluster.is_up(*at))
@@ -370,7 +431,10 @@ fn nobody_but_the_owner_can_change_a_record() {
         cluster.write(0, "web", Some("blue".into()));
         cluster.settle(Duration::from_secs(2));
         for wrong in ["web", "db"] {
-            cluster.world.services(cluster.hosts[1]).claim("n0", wrong, "red".into());
+            cluster
+                .world
+                .services(cluster.hosts[1])
+                .claim("n0", wrong, "red".into());
             // Its next update triggers a comparison.
             cluster.write(1, "other", Some(wrong.into()));
             cluster.settle(Duration::from_secs(10));
@@ -383,8 +447,16 @@ fn nobody_but_the_owner_can_change_a_record() {
 fn a_change_reaches_every_member_quickly() {
     let mut cluster = Cluster::new(1, Quality::good(), &[false; 20]);
     cluster.world.run_for(Duration::from_secs(5));
-    for (id, size) in [("short", 1000), ("long", 2500), ("longest", RECORD_BYTES_MAX)] {
-        for record in [Some(vec![b'a'; size].into()), Some(vec![b'b'; size].into()), None] {
+    for (id, size) in [
+        ("short", 1000),
+        ("long", 2500),
+        ("longest", RECORD_BYTES_MAX),
+    ] {
+        for record in [
+            Some(vec![b'a'; size].into()),
+            Some(vec![b'b'; size].into()),
+            None,
+        ] {
             let is_removal = record.is_none();
             cluster.write(7, id, record);
             let since = cluster.world.now();
@@ -393,7 +465,10 @@ fn a_change_reaches_every_member_quickly() {
             }
             let took = cluster.world.now().since(since);
             let most = if size > 1000 && !is_removal { 500 } else { 150 };
-            assert!(took < Duration::from_millis(most), "{id} of {size} bytes took {took:?}");
+            assert!(
+                took < Duration::from_millis(most),
+                "{id} of {size} bytes took {took:?}"
+            );
         }
     }
 }
@@ -402,8 +477,11 @@ fn a_change_reaches_every_member_quickly() {
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn new_and_returning_members_catch_up_immediately() {
     for seed in seeds(5) {
-        let mut cluster =
-            Cluster::new(seed, Quality::good(), &[true, false, true, false, true, false, true, false]);
+        let mut cluster = Cluster::new(
+            seed,
+            Quality::good(),
+            &[true, false, true, false, true, false, true, false],
+        );
         for at in 0..8 {
             for id in 0..5 {
                 cluster.write(at, &format!("web-{id}"), Some(format!("{at} {id}").into()));
@@ -416,15 +494,23 @@ fn new_and_returning_members_catch_up_immediately() {
             cluster.look(7);
             let name = format!("n{at}");
             let is_known = cluster.catalogs[7].records.contains_key(&*name);
-            assert_eq!(is_known, away < REMEMBERED.as_secs(), "{name} after {away} s");
+            assert_eq!(
+                is_known,
+                away < REMEMBERED.as_secs(),
+                "{name} after {away} s"
+            );
             cluster.restart(at);
             let took = cluster.settle(Duration::from_secs(10));
-            assert!(took <= Duration::from_secs(2), "seed {seed}: {name} took {took:?} after {away} s");
+            assert!(
+                took <= Duration::from_secs(2),
+                "seed {seed}: {name} took {took:?} after {away} s"
+            );
         }
         for at in [6, 7] {
             cluster.leave(at);
             let said = std::mem::take(&mut cluster.said[at].0);
-            let is_gone = |cluster: &Cluster| !cluster.catalogs[0].records.contains_key(&*format!("n{at}"));
+            let is_gone =
+                |cluster: &Cluster| !cluster.catalogs[0].records.contains_key(&*format!("n{at}"));
             let since = cluster.world.now();
             while !is_gone(&cluster) {
                 assert!(cluster.world.now().since(since) < Duration::from_secs(1));
@@ -434,7 +520,10 @@ fn new_and_returning_members_catch_up_immediately() {
             cluster.said[at].0 = said;
             cluster.restart(at);
             let took = cluster.settle(Duration::from_secs(10));
-            assert!(took <= Duration::from_secs(2), "seed {seed}: n{at} took {took:?} after it had left");
+            assert!(
+                took <= Duration::from_secs(2),
+                "seed {seed}: n{at} took {took:?} after it had left"
+            );
         }
     }
 }
@@ -452,7 +541,10 @@ fn a_quickly_restarted_member_without_records_catches_up_immediately() {
             cluster.world.run_for(Duration::from_millis(20));
             cluster.restart(at);
             let took = cluster.settle(Duration::from_secs(60));
-            assert!(took <= Duration::from_secs(1), "seed {seed}: n{at} took {took:?}");
+            assert!(
+                took <= Duration::from_secs(1),
+                "seed {seed}: n{at} took {took:?}"
+            );
         }
     }
 }
@@ -480,7 +572,10 @@ fn a_member_restarted_without_services_loses_its_records() {
         cluster.world.run_for(Duration::from_secs(1));
     }
     cluster.world.run_for(Duration::from_secs(60));
-    assert!(!is_known(&mut cluster), "a forgotten record came back through a peer");
+    assert!(
+        !is_known(&mut cluster),
+        "a forgotten record came back through a peer"
+    );
 }
 
 #[test]
@@ -492,14 +587,19 @@ fn a_failure_is_reported_immediately_and_the_records_are_kept() {
     cluster.crash(1, Crash::Machine);
     let has_failed = |world: &World| {
         world.node(host).is_some_and(|node| {
-            node.members().any(|member| &*member.name == "n1" && member.status == Status::Failed)
+            node.members()
+                .any(|member| &*member.name == "n1" && member.status == Status::Failed)
         })
     };
     assert!(cluster.world.run_until(Duration::from_secs(60), has_failed));
     cluster.look(0);
     assert_eq!(cluster.catalogs[0].members["n1"], Status::Failed);
     assert_eq!(cluster.catalogs[0].records["n1"]["web"], "blue");
-    assert_eq!(cluster.catalogs[0].members["n0"], Status::Alive, "the catalog lists the local member too");
+    assert_eq!(
+        cluster.catalogs[0].members["n0"],
+        Status::Alive,
+        "the catalog lists the local member too"
+    );
 }
 
 /// The bytes that a cluster of 10 sends while one check changes state 1,000 times in 100 seconds.
@@ -510,7 +610,11 @@ fn flap(plant: fn(&mut Services)) -> u64 {
     let sent = |cluster: &Cluster| cluster.counters(|node| node.counters().packet_bytes_sent);
     let before = sent(&cluster);
     for state in 0..1000 {
-        cluster.write(0, "web", Some(format!("{state} {}", "x".repeat(500)).into()));
+        cluster.write(
+            0,
+            "web",
+            Some(format!("{state} {}", "x".repeat(500)).into()),
+        );
         cluster.world.run_for(Duration::from_millis(100));
     }
     let bytes = sent(&cluster) - before;
@@ -547,7 +651,8 @@ impl Layer for Overheard {
 
     fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
         let said = self.0.exchange(cx, heard);
-        self.1.fetch_add(said.as_ref().map_or(0, Vec::len), Ordering::Relaxed);
+        self.1
+            .fetch_add(said.as_ref().map_or(0, Vec::len), Ordering::Relaxed);
         said
     }
 
@@ -576,10 +681,14 @@ fn a_cluster_without_records_says_nothing() {
     let hosts: Vec<_> = (0..6)
         .map(|at| {
             let config = Config::lan(format!("n{at}"), world.next_addr());
-            let host = world.add_host(Config { services: true, ..config });
+            let host = world.add_host(Config {
+                services: true,
+                ..config
+            });
             let said = Arc::clone(&said);
-            world
-                .set_layers(host, move |_| vec![Box::new(Overheard(Services::default(), Arc::clone(&said)))]);
+            world.set_layers(host, move |_| {
+                vec![Box::new(Overheard(Services::default(), Arc::clone(&said)))]
+            });
             host
         })
         .collect();
@@ -589,11 +698,17 @@ fn a_cluster_without_records_says_nothing() {
         world.command(*host, |node, now| node.join(now, &[seed], Replay::Ignore));
         world.run_for(Duration::from_secs(20));
     }
-    assert!(said.swap(0, Ordering::Relaxed) < 1000, "a newcomer queries its peers only once");
+    assert!(
+        said.swap(0, Ordering::Relaxed) < 1000,
+        "a newcomer queries its peers only once"
+    );
     world.crash(hosts[3], Crash::Machine);
     world.run_for(Duration::from_secs(200));
     assert_eq!(said.load(Ordering::Relaxed), 0);
-    world.write_services(hosts[1], vec![own("web", Some("blue".into()))]).unwrap().unwrap();
+    world
+        .write_services(hosts[1], vec![own("web", Some("blue".into()))])
+        .unwrap()
+        .unwrap();
     world.run_for(Duration::from_secs(1));
     assert!(said.load(Ordering::Relaxed) > 0);
 }
@@ -604,13 +719,18 @@ fn a_large_cluster_at_rest_sends_next_to_nothing() {
     let mut cluster = Cluster::new(1, Quality::good(), &[false; 200]);
     for at in 0..200 {
         for id in 0..5 {
-            cluster.write(at, &format!("web-{id}"), Some(format!("{at} {id} {}", "x".repeat(150)).into()));
+            cluster.write(
+                at,
+                &format!("web-{id}"),
+                Some(format!("{at} {id} {}", "x".repeat(150)).into()),
+            );
         }
     }
     cluster.settle(Duration::from_secs(20));
     cluster.world.run_for(Duration::from_secs(60));
     let sent = |cluster: &Cluster| {
-        cluster.counters(|node| node.counters().packet_bytes_sent + node.counters().stream_bytes_sent)
+        cluster
+            .counters(|node| node.counters().packet_bytes_sent + node.counters().stream_bytes_sent)
     };
     let before = sent(&cluster);
     cluster.world.run_for(Duration::from_secs(120));
@@ -621,14 +741,28 @@ fn a_large_cluster_at_rest_sends_next_to_nothing() {
 #[test]
 fn oversized_writes_are_rejected_with_advice() {
     let mut cluster = Cluster::new(1, Quality::good(), &[false]);
-    let mut write = |records| cluster.world.write_services(cluster.hosts[0], records).unwrap();
-    let many = |count: usize| (0..count).map(|index| own(&index.to_string(), Some("x".into()))).collect();
+    let mut write = |records| {
+        cluster
+            .world
+            .write_services(cluster.hosts[0], records)
+            .unwrap()
+    };
+    let many = |count: usize| {
+        (0..count)
+            .map(|index| own(&index.to_string(), Some("x".into())))
+            .collect()
+    };
     let long = |count: usize| {
-        (0..count).map(|index| own(&index.to_string(), Some(vec![0; RECORD_BYTES_MAX].into()))).collect()
+        (0..count)
+            .map(|index| own(&index.to_string(), Some(vec![0; RECORD_BYTES_MAX].into())))
+            .collect()
     };
     for (records, expected) in [
         (vec![own(&"n".repeat(2000), None)], "shorten it"),
-        (vec![own("web", Some(vec![0; RECORD_BYTES_MAX + 1].into()))], "shorten it"),
+        (
+            vec![own("web", Some(vec![0; RECORD_BYTES_MAX + 1].into()))],
+            "shorten it",
+        ),
         (many(RECORDS_MAX + 1), "deregister some"),
         (long(2000), "deregister some"),
     ] {
@@ -637,5 +771,9 @@ fn oversized_writes_are_rejected_with_advice() {
     }
     write(many(RECORDS_MAX)).unwrap();
     write(many(10)).unwrap();
-    assert!(write(vec![own("one more", Some("x".into()))]).unwrap_err().contains("deregister some"));
+    assert!(
+        write(vec![own("one more", Some("x".into()))])
+            .unwrap_err()
+            .contains("deregister some")
+    );
 }

@@ -56,22 +56,38 @@ fn a_planted_bug_in_a_large_mix_shrinks_to_a_few_hosts_and_steps() {
     let shrunk = shrink(large_failure(), &prepare);
     println!("{shrunk}");
     let small = &shrunk.smallest.scenario;
-    assert!(small.parameters.hosts <= 4, "{} hosts", small.parameters.hosts);
+    assert!(
+        small.parameters.hosts <= 4,
+        "{} hosts",
+        small.parameters.hosts
+    );
     assert!(small.plan.len() <= 8, "{:#?}", small.plan);
     // Removing hosts and steps takes priority, so the result may last as long as the original, but never longer.
     assert!(small.parameters.faults_until <= shrunk.original.scenario.parameters.faults_until);
     let FailureCause::Violation(violation) = &shrunk.smallest.cause else {
         panic!("{:?}", shrunk.smallest.cause)
     };
-    assert_eq!(violation.rule, "each process delivers each user event at most once");
+    assert_eq!(
+        violation.rule,
+        "each process delivers each user event at most once"
+    );
 
     // The printed plan must reproduce the failure, and the report must contain everything needed to do so.
-    let again = Scenario::from_json(&small.to_json()).unwrap().run_with(&prepare).unwrap_err();
+    let again = Scenario::from_json(&small.to_json())
+        .unwrap()
+        .run_with(&prepare)
+        .unwrap_err();
     assert_eq!(again, shrunk.smallest);
     let shown = shrunk.to_string();
-    assert!(shown.contains(&small.to_json()) && shown.contains("thane sim sweep -plan"), "{shown}");
+    assert!(
+        shown.contains(&small.to_json()) && shown.contains("thane sim sweep -plan"),
+        "{shown}"
+    );
     let seed = shrunk.original.scenario.parameters.seed;
-    assert!(shown.ends_with(&format!("thane sim sweep -seed {seed}")), "{shown}");
+    assert!(
+        shown.ends_with(&format!("thane sim sweep -seed {seed}")),
+        "{shown}"
+    );
 }
 
 #[test]
@@ -89,12 +105,20 @@ fn a_sweep_reports_a_failure_before_shrinking_it() {
             News::Failed(failure) => format!("{} failed", failure.scenario.parameters.seed),
             News::Done(done) => format!("{done} done"),
         };
-        told.lock().unwrap().push((what, runs.load(Ordering::Relaxed)));
+        told.lock()
+            .unwrap()
+            .push((what, runs.load(Ordering::Relaxed)));
     });
     let told = told.into_inner().unwrap();
     let shrinking = summary.failures[0].runs;
     assert!(shrinking > 1, "the scenario was shrunk");
-    assert_eq!(told, [(format!("{seed} failed"), 1), ("1 done".to_owned(), 1 + shrinking)]);
+    assert_eq!(
+        told,
+        [
+            (format!("{seed} failed"), 1),
+            ("1 done".to_owned(), 1 + shrinking)
+        ]
+    );
 }
 
 #[test]

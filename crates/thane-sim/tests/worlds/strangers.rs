@@ -17,7 +17,9 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Fresh random seeds, unless `THANE_SIM_BASE` is set.
 fn some_seeds(count: usize) -> Vec<u64> {
-    let given = std::env::var("THANE_SIM_BASE").ok().map(|text| text.parse().unwrap());
+    let given = std::env::var("THANE_SIM_BASE")
+        .ok()
+        .map(|text| text.parse().unwrap());
     let base = given.unwrap_or_else(|| RandomState::new().build_hasher().finish() >> 24);
     println!("seeds from THANE_SIM_BASE={base}");
     seeds(base, count)
@@ -36,14 +38,20 @@ fn cluster(world: &mut World<Watch>, name: &str, size: usize) -> Vec<HostId> {
         world.start(*host);
         join(world, *host, hosts[0]);
     }
-    assert!(world.run_until(SECOND * 60, |world| hosts.iter().all(|host| live(world, *host) == size)));
+    assert!(world.run_until(SECOND * 60, |world| {
+        hosts.iter().all(|host| live(world, *host) == size)
+    }));
     hosts
 }
 
 fn join(world: &mut World<Watch>, host: HostId, seed: HostId) {
     if host != seed {
         let to = world.addr(seed);
-        world.command(host, |node, now| node.join(now, &[to], Replay::Ignore).unwrap()).unwrap();
+        world
+            .command(host, |node, now| {
+                node.join(now, &[to], Replay::Ignore).unwrap()
+            })
+            .unwrap();
     }
 }
 
@@ -62,14 +70,23 @@ fn reuse(seed: u64, bug: Option<JoinsWhoeverIsThere>) -> Option<String> {
     world.run_for(SECOND * 10);
     let gone = shop[1];
     let free = world.addr(gone);
-    let crash = if seed & 8 == 0 { Crash::Process } else { Crash::Machine };
+    let crash = if seed & 8 == 0 {
+        Crash::Process
+    } else {
+        Crash::Machine
+    };
     world.crash(gone, crash);
     world.run_for(SECOND * 5 + SECOND * (seed as u32 % 120));
     // Gossip is sent to the address until the crash is detected. A new owner of the address could not tell
     // that gossip from its own cluster's.
-    let is_noticed =
-        |world: &World<Watch>| shop.iter().all(|host| *host == gone || live(world, *host) == shop.len() - 1);
-    assert!(world.run_until(SECOND * 60, is_noticed), "seed {seed}: the crash was not detected");
+    let is_noticed = |world: &World<Watch>| {
+        shop.iter()
+            .all(|host| *host == gone || live(world, *host) == shop.len() - 1)
+    };
+    assert!(
+        world.run_until(SECOND * 60, is_noticed),
+        "seed {seed}: the crash was not detected"
+    );
     world.move_host(gone);
     let heir = world.add_host(Config::lan("blog/heir", free));
     world.start(heir);
@@ -123,7 +140,9 @@ impl Saboteur for JoinsWhoeverIsThere {
             return;
         }
         self.next = now + SECOND * 30;
-        let failed = node.members().find(|member| member.status == Status::Failed);
+        let failed = node
+            .members()
+            .find(|member| member.status == Status::Failed);
         if let Some(member) = failed {
             node.join(now, &[member.addr], Replay::Old).unwrap();
         }
@@ -134,6 +153,10 @@ impl Saboteur for JoinsWhoeverIsThere {
 fn skipping_the_name_check_is_caught() {
     for seed in 0..5 {
         let broken = reuse(seed, Some(JoinsWhoeverIsThere::default()));
-        assert_eq!(broken.as_deref(), Some("clusters never merge without a join"), "seed {seed}");
+        assert_eq!(
+            broken.as_deref(),
+            Some("clusters never merge without a join"),
+            "seed {seed}"
+        );
     }
 }

@@ -12,7 +12,10 @@ use thane_sim::sweep::{News, Summary, seeds, sweep};
 
 fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name} is {text:?}, but it must be a number")))
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name} is {text:?}, but it must be a number")),
+    )
 }
 
 /// A fresh random number, taken from the standard library's hash seed.
@@ -48,17 +51,27 @@ fn keeps_every_rule(count: usize) {
         if let News::Failed(failure) = news {
             // Bypass the test's output capture, so that the seed is visible even if shrinking never finishes.
             let seed = failure.scenario.parameters.seed;
-            let told = format!("seed {seed} FAILED at {}: thane sim sweep -seed {seed}", failure.at);
+            let told = format!(
+                "seed {seed} FAILED at {}: thane sim sweep -seed {seed}",
+                failure.at
+            );
             _ = writeln!(std::io::stderr().lock(), "{told}\n{}", failure.cause);
         }
     });
     println!("base {base}, {count} seeds\n{summary}");
     let failures: Vec<String> = summary.failures.iter().map(ToString::to_string).collect();
-    assert!(failures.is_empty(), "base {base}:\n{}\n{summary}", failures.join("\n\n"));
+    assert!(
+        failures.is_empty(),
+        "base {base}:\n{}\n{summary}",
+        failures.join("\n\n")
+    );
     if count >= 300 {
         each_fault_fired(&summary);
         let typical = summary.healed_as_typical as f64 / summary.passed as f64;
-        assert!(typical > 0.5, "only {typical:.2} of the runs healed within the typical time");
+        assert!(
+            typical > 0.5,
+            "only {typical:.2} of the runs healed within the typical time"
+        );
     }
 }
 
@@ -67,7 +80,12 @@ fn each_fault_fired(summary: &Summary) {
     for (what, count) in summary.tally.iter() {
         assert!(count > 0, "no {what} in the whole sweep");
     }
-    assert_eq!(summary.by_rules.len(), 5, "some rules were never used: {:?}", summary.by_rules);
+    assert_eq!(
+        summary.by_rules.len(),
+        5,
+        "some rules were never used: {:?}",
+        summary.by_rules
+    );
     assert!(summary.events_sent > 0 && summary.queries_asked > 0 && summary.keys_rotated > 0);
 }
 

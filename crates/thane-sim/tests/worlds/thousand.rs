@@ -23,7 +23,11 @@ fn bootstrap(seed: u64) -> (u64, Duration) {
     for &host in &hosts {
         world.start(host);
         if host != hosts[0] {
-            world.command(host, |node, now| node.join(now, &[first], Replay::Ignore).unwrap()).unwrap();
+            world
+                .command(host, |node, now| {
+                    node.join(now, &[first], Replay::Ignore).unwrap()
+                })
+                .unwrap();
         }
         world.run_for(Duration::from_millis(10));
     }
@@ -38,8 +42,15 @@ fn bootstrap(seed: u64) -> (u64, Duration) {
         })
     };
     let converged = world.run_until(at_most, knows_all);
-    let least = hosts.iter().filter_map(|host| world.node(*host)).map(|node| node.stats().live).min();
-    assert!(converged, "after {at_most:?} some node knows only {least:?} of {NODES} members");
+    let least = hosts
+        .iter()
+        .filter_map(|host| world.node(*host))
+        .map(|node| node.stats().live)
+        .min();
+    assert!(
+        converged,
+        "after {at_most:?} some node knows only {least:?} of {NODES} members"
+    );
     // The cluster stays converged, with no accusations.
     let took = world.now().since_start();
     world.run_for(Duration::from_secs(10));

@@ -20,7 +20,11 @@ use self::cluster::{Cluster, Reader, TOPIC, ids, lossy, payloads, read_all, rest
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn every_order_holds_where_packets_are_lost_and_members_crash() {
     for seed in 0..12 {
-        for (order, token) in [(Order::None, "hash"), (Order::Sender, "ed25519"), (Order::Causal, "hmac")] {
+        for (order, token) in [
+            (Order::None, "hash"),
+            (Order::Sender, "ed25519"),
+            (Order::Causal, "hmac"),
+        ] {
             let mut cluster = Cluster::new(seed, lossy(), 7);
             let mut rng = SimRng::new(seed, "topics", 0);
             cluster.create(&[("order", &order.to_string()), ("token", token)]);
@@ -29,7 +33,9 @@ fn every_order_holds_where_packets_are_lost_and_members_crash() {
                 let at = rng.below(cluster.hosts.len());
                 let long = if number % 20 == 9 { 5000 } else { 1 };
                 cluster.publish(at, &[format!("{number}"), "x".repeat(long)]);
-                cluster.world.run_for(Duration::from_millis(rng.below(60) as u64));
+                cluster
+                    .world
+                    .run_for(Duration::from_millis(rng.below(60) as u64));
                 if number == 30 {
                     // Let its latest messages spread before it crashes.
                     cluster.world.run_for(Duration::from_secs(1));
@@ -65,16 +71,50 @@ fn topics_keep_working_on_a_full_disk_and_are_persisted_afterwards() {
             }
         };
         publish(&mut cluster, &mut readers);
-        cluster.world.break_disk(cluster.hosts[1], DiskFault::Full, Duration::from_secs(15));
+        cluster
+            .world
+            .break_disk(cluster.hosts[1], DiskFault::Full, Duration::from_secs(15));
         publish(&mut cluster, &mut readers);
-        assert!(readers[1].told.len() >= 38, "seed {seed}: {} messages delivered", readers[1].told.len());
+        assert!(
+            readers[1].told.len() >= 38,
+            "seed {seed}: {} messages delivered",
+            readers[1].told.len()
+        );
         let topic = "new".to_owned();
         let payloads = vec!["here".into()];
-        cluster.ask(1, TopicCommand::Create { name: topic.clone(), settings: Words::new() }).unwrap();
-        cluster.ask(1, TopicCommand::Publish { topic: topic.clone(), time: 1, payloads }).unwrap();
-        let read = TopicCommand::Read { topic, from: StartAt::Oldest, count: 9, bytes: 999 };
-        let Ok(TopicAnswer::Read { items, .. }) = cluster.ask(1, read) else { panic!("seed {seed}") };
-        assert_eq!(items.len(), 1, "seed {seed}: a topic created in the meantime is readable immediately");
+        cluster
+            .ask(
+                1,
+                TopicCommand::Create {
+                    name: topic.clone(),
+                    settings: Words::new(),
+                },
+            )
+            .unwrap();
+        cluster
+            .ask(
+                1,
+                TopicCommand::Publish {
+                    topic: topic.clone(),
+                    time: 1,
+                    payloads,
+                },
+            )
+            .unwrap();
+        let read = TopicCommand::Read {
+            topic,
+            from: StartAt::Oldest,
+            count: 9,
+            bytes: 999,
+        };
+        let Ok(TopicAnswer::Read { items, .. }) = cluster.ask(1, read) else {
+            panic!("seed {seed}")
+        };
+        assert_eq!(
+            items.len(),
+            1,
+            "seed {seed}: a topic created in the meantime is readable immediately"
+        );
         cluster.world.run_for(Duration::from_secs(30));
         publish(&mut cluster, &mut readers);
         cluster.world.crash(cluster.hosts[1], Crash::Machine);
@@ -84,7 +124,12 @@ fn topics_keep_working_on_a_full_disk_and_are_persisted_afterwards() {
         let told = rest_of(&mut cluster, readers);
         let wrong = topic_kept_its_promises(Order::Sender, &cluster.published, &told, true);
         assert_eq!(wrong, [""; 0], "seed {seed}");
-        let errors = cluster.world.node(cluster.hosts[1]).unwrap().counters().topic_writes_failed;
+        let errors = cluster
+            .world
+            .node(cluster.hosts[1])
+            .unwrap()
+            .counters()
+            .topic_writes_failed;
         assert_eq!(errors, 0, "seed {seed}: the last process had write errors");
     }
 }
@@ -102,7 +147,9 @@ fn a_late_joiner_gets_the_history_and_fetches_large_messages_once() {
     let before = stream_bytes(&cluster);
     // An incompressible payload.
     let mut rng = SimRng::new(3, "long", 0);
-    let long = (0..1 << 20).map(|_| char::from(rng.below(94) as u8 + 33)).collect();
+    let long = (0..1 << 20)
+        .map(|_| char::from(rng.below(94) as u8 + 33))
+        .collect();
     cluster.publish(1, std::slice::from_ref(&long));
     cluster.world.run_for(Duration::from_secs(5));
     let copies = (stream_bytes(&cluster) - before) as f64 / long.len() as f64;
@@ -112,7 +159,10 @@ fn a_late_joiner_gets_the_history_and_fetches_large_messages_once() {
     let told = cluster.told(7);
     let before = cluster.told(0);
     assert_eq!(ids(&told).len(), 30);
-    assert!(told.iter().all(|item: &Delivery| before.contains(item)), "history begins without a gap");
+    assert!(
+        told.iter().all(|item: &Delivery| before.contains(item)),
+        "history begins without a gap"
+    );
 }
 
 /// In an unordered topic, the only sign of a missing message is that other members have it.
@@ -137,15 +187,24 @@ fn a_partitioned_member_catches_up_while_others_keep_publishing() {
         assert_eq!(cluster.told(5), [], "seed {seed}");
         publish(&mut cluster, 150);
         let told = ids(&cluster.told(5));
-        let missing =
-            cluster.published[..20].iter().filter(|message: &&Published| !told.contains(&message.id)).count();
-        assert_eq!(missing, 0, "seed {seed}: messages sent in the meantime are missing");
+        let missing = cluster.published[..20]
+            .iter()
+            .filter(|message: &&Published| !told.contains(&message.id))
+            .count();
+        assert_eq!(
+            missing, 0,
+            "seed {seed}: messages sent in the meantime are missing"
+        );
     }
 }
 
 fn stream_bytes(cluster: &Cluster) -> u64 {
-    let of_host =
-        |host: &HostId| cluster.world.node(*host).map_or(0, |node: &Node| node.counters().stream_bytes_sent);
+    let of_host = |host: &HostId| {
+        cluster
+            .world
+            .node(*host)
+            .map_or(0, |node: &Node| node.counters().stream_bytes_sent)
+    };
     cluster.hosts.iter().map(of_host).sum()
 }
 
@@ -167,9 +226,15 @@ fn the_checker_catches_each_broken_promise() {
         topic_kept_its_promises(Order::Causal, &cluster.published, &told, true).join("; ")
     };
     for (plant, complaint) in [
-        ((|told: &mut Vec<Delivery>| told.push(told[4].clone())) as fn(&mut Vec<Delivery>), "twice"),
+        (
+            (|told: &mut Vec<Delivery>| told.push(told[4].clone())) as fn(&mut Vec<Delivery>),
+            "twice",
+        ),
         (|told: &mut Vec<Delivery>| told.swap(4, 5), "before message"),
-        (|told: &mut Vec<Delivery>| drop(told.pop()), "never received"),
+        (
+            |told: &mut Vec<Delivery>| drop(told.pop()),
+            "never received",
+        ),
         (
             |told: &mut Vec<Delivery>| {
                 if let Delivery::Message { payload, .. } = &mut told[2] {
@@ -220,11 +285,17 @@ fn messages_expire_even_in_an_idle_topic() {
     cluster.publish(0, &lines);
     cluster.world.run_for(Duration::from_secs(5));
     let mut from = StartAt::Oldest;
-    assert_eq!(payloads(&read_all(&mut cluster, 1, &mut from, 99)), ["48", "49"]);
+    assert_eq!(
+        payloads(&read_all(&mut cluster, 1, &mut from, 99)),
+        ["48", "49"]
+    );
     cluster.world.run_for(Duration::from_secs(60));
     assert!(cluster.all_told().values().all(Vec::is_empty));
     let rows = cluster.world.rows(cluster.hosts[1]).of(topics::NUMBER);
-    assert!(rows.keys().all(|key| key[0] != b'e'), "no messages remain on disk either");
+    assert!(
+        rows.keys().all(|key| key[0] != b'e'),
+        "no messages remain on disk either"
+    );
     // A reader at this cursor gets the messages that are published after a restart.
     cluster.world.crash(cluster.hosts[1], Crash::Machine);
     cluster.restart(1);
@@ -244,10 +315,17 @@ fn a_comparison_that_brings_nothing_writes_no_record() {
     cluster.publish(0, &["old".to_owned()]);
     cluster.world.run_for(Duration::from_secs(10));
     // Every record includes the time, so any write would change the rows.
-    let before = cluster.world.rows(cluster.hosts[0]).of(topics::NUMBER).clone();
+    let before = cluster
+        .world
+        .rows(cluster.hosts[0])
+        .of(topics::NUMBER)
+        .clone();
     cluster.start(2);
     cluster.world.run_for(Duration::from_secs(10));
-    assert_eq!(payloads(&read_all(&mut cluster, 2, &mut StartAt::Oldest, 9)), ["old"]);
+    assert_eq!(
+        payloads(&read_all(&mut cluster, 2, &mut StartAt::Oldest, 9)),
+        ["old"]
+    );
     assert!(*cluster.world.rows(cluster.hosts[0]).of(topics::NUMBER) == before);
 }
 
@@ -267,7 +345,10 @@ fn a_rolled_back_member_loses_nothing_that_it_publishes() {
                 let settings = Words::new();
                 for command in [
                     TopicCommand::Begin { epoch: 0 },
-                    TopicCommand::Create { name: TOPIC.to_owned(), settings },
+                    TopicCommand::Create {
+                        name: TOPIC.to_owned(),
+                        settings,
+                    },
                     TopicCommand::Publish {
                         topic: TOPIC.to_owned(),
                         time: 1,
@@ -299,7 +380,10 @@ fn a_rolled_back_member_loses_nothing_that_it_publishes() {
             let told = payloads(&cluster.told(at));
             for number in 0..5 {
                 let wanted = format!("after{number}");
-                assert!(told.contains(&wanted), "seed {seed}: n{at} is missing {wanted}: {told:?}");
+                assert!(
+                    told.contains(&wanted),
+                    "seed {seed}: n{at} is missing {wanted}: {told:?}"
+                );
             }
         }
     }
@@ -316,11 +400,24 @@ fn a_publisher_learns_that_its_key_is_not_trusted() {
     cluster.start(1);
     cluster.wait_until(|cluster| !cluster.told(1).is_empty());
     let settings = Words::new();
-    cluster.ask(0, TopicCommand::Create { name: "unsigned".to_owned(), settings }).unwrap();
-    let doubters = |cluster: &mut Cluster, topic: &str| match cluster
-        .ask(1, TopicCommand::Doubters { topic: Some(topic.to_owned()) })
-    {
-        Ok(TopicAnswer::Doubters { members, are_all, .. }) => (members.join(" "), are_all),
+    cluster
+        .ask(
+            0,
+            TopicCommand::Create {
+                name: "unsigned".to_owned(),
+                settings,
+            },
+        )
+        .unwrap();
+    let doubters = |cluster: &mut Cluster, topic: &str| match cluster.ask(
+        1,
+        TopicCommand::Doubters {
+            topic: Some(topic.to_owned()),
+        },
+    ) {
+        Ok(TopicAnswer::Doubters {
+            members, are_all, ..
+        }) => (members.join(" "), are_all),
         other => panic!("{other:?}"),
     };
     cluster.wait_until(|cluster| doubters(cluster, TOPIC) == ("n0 n2".to_owned(), true));
@@ -329,7 +426,15 @@ fn a_publisher_learns_that_its_key_is_not_trusted() {
         (String::new(), false),
         "an unsigned topic does not depend on trust"
     );
-    cluster.ask(2, TopicCommand::Trust { member: "n1".to_owned(), key: None }).unwrap();
+    cluster
+        .ask(
+            2,
+            TopicCommand::Trust {
+                member: "n1".to_owned(),
+                key: None,
+            },
+        )
+        .unwrap();
     cluster.wait_until(|cluster| doubters(cluster, TOPIC) == ("n0".to_owned(), false));
     cluster.wait_until(|cluster| cluster.trusts_all_keys(1, 2));
     cluster.wait_until(|cluster| doubters(cluster, TOPIC).0.is_empty());
@@ -342,12 +447,17 @@ fn the_first_publish_with_a_new_key_lists_the_members_that_drop_it() {
     cluster.world.run_for(Duration::from_secs(2));
     cluster.publish(1, &["before".to_owned()]);
     cluster.world.run_for(Duration::from_secs(2));
-    let ask = |cluster: &mut Cluster| match cluster
-        .ask(1, TopicCommand::Doubters { topic: Some(TOPIC.to_owned()) })
-    {
-        Ok(TopicAnswer::Doubters { members, are_all, awaits_more }) => {
-            (members.join(" "), are_all, awaits_more)
-        }
+    let ask = |cluster: &mut Cluster| match cluster.ask(
+        1,
+        TopicCommand::Doubters {
+            topic: Some(TOPIC.to_owned()),
+        },
+    ) {
+        Ok(TopicAnswer::Doubters {
+            members,
+            are_all,
+            awaits_more,
+        }) => (members.join(" "), are_all, awaits_more),
         other => panic!("{other:?}"),
     };
     let settled = |cluster: &mut Cluster| {
@@ -361,11 +471,18 @@ fn the_first_publish_with_a_new_key_lists_the_members_that_drop_it() {
         }
     };
     let (members, _, took) = settled(&mut cluster);
-    assert!(members.is_empty() && took < Duration::from_millis(500), "{members:?} after {took:?}");
+    assert!(
+        members.is_empty() && took < Duration::from_millis(500),
+        "{members:?} after {took:?}"
+    );
 
     cluster.world.crash(cluster.hosts[1], Crash::Process);
     cluster.start(1);
     cluster.wait_until(|cluster| !cluster.told(1).is_empty());
     let (members, are_all, _) = settled(&mut cluster);
-    assert_eq!((members.as_str(), are_all), ("n0 n2", true), "nothing was published since the restart");
+    assert_eq!(
+        (members.as_str(), are_all),
+        ("n0 n2", true),
+        "nothing was published since the restart"
+    );
 }

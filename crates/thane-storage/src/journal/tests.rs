@@ -13,7 +13,9 @@ const ROWS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("rows");
 fn put(transaction: &WriteTransaction, records: &[&[u8]]) -> Result<(), redb::Error> {
     for record in records {
         let (key, value) = record.split_first_chunk().unwrap();
-        transaction.open_table(ROWS)?.insert(u64::from_le_bytes(*key), value)?;
+        transaction
+            .open_table(ROWS)?
+            .insert(u64::from_le_bytes(*key), value)?;
     }
     Ok(())
 }
@@ -22,7 +24,8 @@ struct Scratch(PathBuf);
 
 impl Scratch {
     fn new(test: &str) -> Self {
-        let scratch = std::env::temp_dir().join(format!("thane-journal-{test}-{}", std::process::id()));
+        let scratch =
+            std::env::temp_dir().join(format!("thane-journal-{test}-{}", std::process::id()));
         fs::create_dir_all(&scratch).unwrap();
         Self(scratch)
     }
@@ -46,7 +49,10 @@ impl Scratch {
     }
 
     fn files(&self) -> [Vec<u8>; 2] {
-        [fs::read(self.0.join("test.redb")).unwrap(), fs::read(self.journal()).unwrap()]
+        [
+            fs::read(self.0.join("test.redb")).unwrap(),
+            fs::read(self.journal()).unwrap(),
+        ]
     }
 
     fn put_back(&self, [database, journal]: &[Vec<u8>; 2]) {
@@ -80,7 +86,12 @@ fn commit(journal: &mut Journal, row: u64, bytes: usize) {
 fn rows(journal: &mut Journal) -> Vec<(u64, usize)> {
     let transaction = journal.database().unwrap().begin_read().unwrap();
     let table = transaction.open_table(ROWS).unwrap();
-    table.iter().unwrap().map(Result::unwrap).map(|(key, value)| (key.value(), value.value().len())).collect()
+    table
+        .iter()
+        .unwrap()
+        .map(Result::unwrap)
+        .map(|(key, value)| (key.value(), value.value().len()))
+        .collect()
 }
 
 #[test]
@@ -116,7 +127,10 @@ fn later_commits_are_durable_while_a_background_commit_runs() {
     drop(journal);
     for (crashed, first, second) in [(during, 10, 20), (after, 2 * HALF, 3 * HALF)] {
         scratch.put_back(&crashed);
-        assert_eq!(rows(&mut scratch.open().unwrap()), [(1, first), (2, second), (3, 30)]);
+        assert_eq!(
+            rows(&mut scratch.open().unwrap()),
+            [(1, first), (2, second), (3, 30)]
+        );
     }
 }
 
@@ -129,7 +143,10 @@ fn a_delayed_checkpoint_loses_nothing_and_never_holds_up_commits() {
     let expected = |count: u64| (0..count).map(|row| (row, 10)).collect::<Vec<_>>();
     let first = (HALF / BLOCK) as u64 + 2;
     (0..first).for_each(|row| commit(&mut journal, row, 10));
-    assert_eq!(known(&journal.shared.database).unwrap(), Some((journal.shared.id, 0)));
+    assert_eq!(
+        known(&journal.shared.database).unwrap(),
+        Some((journal.shared.id, 0))
+    );
     crashed.put_back(&scratch.files());
     assert_eq!(rows(&mut crashed.open().unwrap()), expected(first));
     (first..5 * first).for_each(|row| commit(&mut journal, row, 10));
@@ -180,14 +197,21 @@ fn a_journal_that_is_damaged_or_not_its_own_is_refused() {
     let mut damaged = good.clone();
     damaged[1][2 * BLOCK + 40] ^= 1;
     scratch.put_back(&damaged);
-    assert_eq!(scratch.refused(), "its journal is damaged: record 5 is missing");
+    assert_eq!(
+        scratch.refused(),
+        "its journal is damaged: record 5 is missing"
+    );
 
     scratch.put_back(&[early[0].clone(), good[1].clone()]);
     assert!(scratch.refused().contains("it is older than its journal"));
 
     let other = Scratch::new("other");
     scratch.put_back(&[good[0].clone(), other.crash_after(1..=1)[1].clone()]);
-    assert!(scratch.refused().contains("belongs to a different database"));
+    assert!(
+        scratch
+            .refused()
+            .contains("belongs to a different database")
+    );
 
     let mut later = good.clone();
     later[1][8] += 1;
@@ -208,7 +232,10 @@ fn a_journal_that_is_damaged_or_not_its_own_is_refused() {
     );
 
     scratch.put_back(&good);
-    assert_eq!(rows(&mut scratch.open().unwrap()), (1..=6).map(|row| (row, 10)).collect::<Vec<_>>());
+    assert_eq!(
+        rows(&mut scratch.open().unwrap()),
+        (1..=6).map(|row| (row, 10)).collect::<Vec<_>>()
+    );
 }
 
 #[test]

@@ -44,16 +44,18 @@ impl fmt::Display for GoDuration {
 /// # Errors
 /// Go's message, such as `time: missing unit in duration "5"`.
 pub fn parse_duration(text: &str) -> anyhow::Result<GoDuration> {
-    duration::nanoseconds(text).map(GoDuration).map_err(|error| {
-        let text = go_quote(text);
-        match error {
-            DurationError::Invalid => anyhow!("time: invalid duration {text}"),
-            DurationError::NoUnit => anyhow!("time: missing unit in duration {text}"),
-            DurationError::UnknownUnit(unit) => {
-                anyhow!("time: unknown unit {} in duration {text}", go_quote(&unit))
+    duration::nanoseconds(text)
+        .map(GoDuration)
+        .map_err(|error| {
+            let text = go_quote(text);
+            match error {
+                DurationError::Invalid => anyhow!("time: invalid duration {text}"),
+                DurationError::NoUnit => anyhow!("time: missing unit in duration {text}"),
+                DurationError::UnknownUnit(unit) => {
+                    anyhow!("time: unknown unit {} in duration {text}", go_quote(&unit))
+                }
             }
-        }
-    })
+        })
 }
 
 #[cfg(test)]
@@ -79,7 +81,11 @@ mod tests {
             ("9223372036854775807ns", i64::MAX),
             ("-9223372036854775808ns", i64::MIN),
         ] {
-            assert_eq!(parse_duration(text).unwrap(), GoDuration(nanos), "reading {text:?}");
+            assert_eq!(
+                parse_duration(text).unwrap(),
+                GoDuration(nanos),
+                "reading {text:?}"
+            );
         }
     }
 
@@ -95,11 +101,21 @@ mod tests {
             ("x", "time: invalid duration \"x\""),
             (".s", "time: invalid duration \".s\""),
             ("1s-2s", "time: unknown unit \"s-\" in duration \"1s-2s\""),
-            ("9223372036854775808ns", "time: invalid duration \"9223372036854775808ns\""),
-            ("99999999999999999999h", "time: invalid duration \"99999999999999999999h\""),
+            (
+                "9223372036854775808ns",
+                "time: invalid duration \"9223372036854775808ns\"",
+            ),
+            (
+                "99999999999999999999h",
+                "time: invalid duration \"99999999999999999999h\"",
+            ),
             ("3000000h", "time: invalid duration \"3000000h\""),
         ] {
-            assert_eq!(parse_duration(text).unwrap_err().to_string(), message, "reading {text:?}");
+            assert_eq!(
+                parse_duration(text).unwrap_err().to_string(),
+                message,
+                "reading {text:?}"
+            );
         }
     }
 

@@ -20,17 +20,28 @@ fn parse(arguments: &[&str]) -> Result<Parsed, FlagError> {
 #[test]
 fn defaults_hold_until_a_flag_is_given() {
     let parsed = parse(&[]).unwrap();
-    assert_eq!((parsed.string("name"), parsed.string("format")), ("", "text"));
-    assert_eq!((parsed.bool("coalesce"), parsed.bool("replay")), (true, false));
+    assert_eq!(
+        (parsed.string("name"), parsed.string("format")),
+        ("", "text")
+    );
+    assert_eq!(
+        (parsed.bool("coalesce"), parsed.bool("replay")),
+        (true, false)
+    );
     assert_eq!((parsed.list("tag").len(), parsed.int("count")), (0, 3));
     assert!(!parsed.is_set("format") && parse(&["-format=text"]).unwrap().is_set("format"));
 }
 
 #[test]
 fn flags_may_follow_arguments_only_where_allowed() {
-    let arguments: Vec<String> = ["a", "-name", "x", "b", "--", "-count"].map(String::from).to_vec();
+    let arguments: Vec<String> = ["a", "-name", "x", "b", "--", "-count"]
+        .map(String::from)
+        .to_vec();
     let mixed = flags().mixed().parse(&arguments).unwrap();
-    assert_eq!((mixed.string("name"), mixed.args()), ("x", &["a", "b", "-count"].map(String::from)[..]));
+    assert_eq!(
+        (mixed.string("name"), mixed.args()),
+        ("x", &["a", "b", "-count"].map(String::from)[..])
+    );
     let strict = flags().parse(&arguments).unwrap();
     assert!(strict.args() == arguments && !strict.is_set("name"));
     assert!(strict.without_args().is_empty() && !mixed.without_args().is_empty());
@@ -38,12 +49,23 @@ fn flags_may_follow_arguments_only_where_allowed() {
 
 #[test]
 fn every_spelling_of_a_flag_is_understood() {
-    for arguments in
-        [&["-name", "x"][..], &["-name=x"], &["--name", "x"], &["--name=x"], &["-name=y", "-name=x"]]
-    {
-        assert_eq!(parse(arguments).unwrap().string("name"), "x", "{arguments:?}");
+    for arguments in [
+        &["-name", "x"][..],
+        &["-name=x"],
+        &["--name", "x"],
+        &["--name=x"],
+        &["-name=y", "-name=x"],
+    ] {
+        assert_eq!(
+            parse(arguments).unwrap().string("name"),
+            "x",
+            "{arguments:?}"
+        );
     }
-    assert_eq!(parse(&["-name", "-replay"]).unwrap().string("name"), "-replay");
+    assert_eq!(
+        parse(&["-name", "-replay"]).unwrap().string("name"),
+        "-replay"
+    );
     assert_eq!(parse(&["-name="]).unwrap().string("name"), "");
     assert_eq!(parse(&["-name=a=b"]).unwrap().string("name"), "a=b");
 }
@@ -51,7 +73,10 @@ fn every_spelling_of_a_flag_is_understood() {
 #[test]
 fn reading_stops_where_go_stops() {
     for (arguments, rest) in [
-        (&["deploy", "-coalesce=false"][..], &["deploy", "-coalesce=false"][..]),
+        (
+            &["deploy", "-coalesce=false"][..],
+            &["deploy", "-coalesce=false"][..],
+        ),
         (&["-replay", "deploy", "-replay"], &["deploy", "-replay"]),
         (&["-", "-replay"], &["-", "-replay"]),
         (&["--", "-replay"], &["-replay"]),
@@ -67,10 +92,18 @@ fn reading_stops_where_go_stops() {
 #[test]
 fn switches_take_gos_spellings_after_an_equals_sign() {
     for yes in ["1", "t", "T", "true", "TRUE", "True"] {
-        assert!(parse(&[&format!("-replay={yes}")]).unwrap().bool("replay"), "{yes}");
+        assert!(
+            parse(&[&format!("-replay={yes}")]).unwrap().bool("replay"),
+            "{yes}"
+        );
     }
     for no in ["0", "f", "F", "false", "FALSE", "False"] {
-        assert!(!parse(&[&format!("-coalesce={no}")]).unwrap().bool("coalesce"), "{no}");
+        assert!(
+            !parse(&[&format!("-coalesce={no}")])
+                .unwrap()
+                .bool("coalesce"),
+            "{no}"
+        );
     }
 }
 
@@ -93,7 +126,11 @@ fn numbers_have_gos_prefixes_and_underscores() {
         ("9223372036854775807", i64::MAX),
         ("-9223372036854775808", i64::MIN),
     ] {
-        assert_eq!(parse(&["-count", text]).unwrap().int("count"), number, "{text}");
+        assert_eq!(
+            parse(&["-count", text]).unwrap().int("count"),
+            number,
+            "{text}"
+        );
     }
 }
 
@@ -107,8 +144,14 @@ fn lists_grow_and_keep_their_order() {
 fn spans_of_time_have_units() {
     let nanos = |arguments: &[&str]| parse(arguments).unwrap().duration("timeout");
     assert_eq!(nanos(&[]), GoDuration::ZERO);
-    assert_eq!(nanos(&["-timeout=1m30s"]), GoDuration::from_nanos(90_000_000_000));
-    assert_eq!(nanos(&["-timeout", "-1s"]), GoDuration::from_nanos(-1_000_000_000));
+    assert_eq!(
+        nanos(&["-timeout=1m30s"]),
+        GoDuration::from_nanos(90_000_000_000)
+    );
+    assert_eq!(
+        nanos(&["-timeout", "-1s"]),
+        GoDuration::from_nanos(-1_000_000_000)
+    );
 }
 
 #[test]
@@ -117,15 +160,42 @@ fn errors_have_gos_words() {
         (&["-bogus"][..], "flag provided but not defined: -bogus"),
         (&["--bogus=1"], "flag provided but not defined: -bogus"),
         (&["-name"], "flag needs an argument: -name"),
-        (&["-coalesce=maybe", "x"], "invalid boolean value \"maybe\" for -coalesce: parse error"),
-        (&["-coalesce="], "invalid boolean value \"\" for -coalesce: parse error"),
-        (&["-count=x"], "invalid value \"x\" for flag -count: parse error"),
-        (&["-count="], "invalid value \"\" for flag -count: parse error"),
-        (&["-count=1__0"], "invalid value \"1__0\" for flag -count: parse error"),
-        (&["-count=_1"], "invalid value \"_1\" for flag -count: parse error"),
-        (&["-count=1_"], "invalid value \"1_\" for flag -count: parse error"),
-        (&["-count=0x"], "invalid value \"0x\" for flag -count: parse error"),
-        (&["-count=08"], "invalid value \"08\" for flag -count: parse error"),
+        (
+            &["-coalesce=maybe", "x"],
+            "invalid boolean value \"maybe\" for -coalesce: parse error",
+        ),
+        (
+            &["-coalesce="],
+            "invalid boolean value \"\" for -coalesce: parse error",
+        ),
+        (
+            &["-count=x"],
+            "invalid value \"x\" for flag -count: parse error",
+        ),
+        (
+            &["-count="],
+            "invalid value \"\" for flag -count: parse error",
+        ),
+        (
+            &["-count=1__0"],
+            "invalid value \"1__0\" for flag -count: parse error",
+        ),
+        (
+            &["-count=_1"],
+            "invalid value \"_1\" for flag -count: parse error",
+        ),
+        (
+            &["-count=1_"],
+            "invalid value \"1_\" for flag -count: parse error",
+        ),
+        (
+            &["-count=0x"],
+            "invalid value \"0x\" for flag -count: parse error",
+        ),
+        (
+            &["-count=08"],
+            "invalid value \"08\" for flag -count: parse error",
+        ),
         (
             &["-count=9223372036854775808"],
             "invalid value \"9223372036854775808\" for flag -count: value out of range",
@@ -134,13 +204,23 @@ fn errors_have_gos_words() {
             &["-count=99999999999999999999"],
             "invalid value \"99999999999999999999\" for flag -count: value out of range",
         ),
-        (&["-timeout=5"], "invalid value \"5\" for flag -timeout: parse error"),
-        (&["-timeout", "soon"], "invalid value \"soon\" for flag -timeout: parse error"),
+        (
+            &["-timeout=5"],
+            "invalid value \"5\" for flag -timeout: parse error",
+        ),
+        (
+            &["-timeout", "soon"],
+            "invalid value \"soon\" for flag -timeout: parse error",
+        ),
         (&["-=x"], "bad flag syntax: -=x"),
         (&["---name=x"], "bad flag syntax: ---name=x"),
         (&["--=x"], "bad flag syntax: --=x"),
     ] {
-        assert_eq!(parse(arguments).unwrap_err().to_string(), message, "{arguments:?}");
+        assert_eq!(
+            parse(arguments).unwrap_err().to_string(),
+            message,
+            "{arguments:?}"
+        );
     }
 }
 
@@ -205,17 +285,33 @@ Logs:
 fn a_non_utf8_argument_keeps_its_bytes() {
     use std::os::unix::ffi::OsStringExt as _;
 
-    let raw = ["-replay".into(), "-name=x".into(), "n".into(), OsString::from_vec(vec![b'a', 0xff])];
-    let lossy: Vec<String> = raw.iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
+    let raw = [
+        "-replay".into(),
+        "-name=x".into(),
+        "n".into(),
+        OsString::from_vec(vec![b'a', 0xff]),
+    ];
+    let lossy: Vec<String> = raw
+        .iter()
+        .map(|argument| argument.to_string_lossy().into_owned())
+        .collect();
     let parsed = flags().parse(&lossy[1..]).unwrap();
-    assert_eq!((parsed.args()[1].as_str(), parsed.arg_bytes(1)), ("a\u{fffd}", "a\u{fffd}".as_bytes()));
+    assert_eq!(
+        (parsed.args()[1].as_str(), parsed.arg_bytes(1)),
+        ("a\u{fffd}", "a\u{fffd}".as_bytes())
+    );
     let parsed = parsed.with_raw(&raw[1..]);
-    assert_eq!((parsed.arg_bytes(0), parsed.arg_bytes(1)), (&b"n"[..], &b"a\xff"[..]));
+    assert_eq!(
+        (parsed.arg_bytes(0), parsed.arg_bytes(1)),
+        (&b"n"[..], &b"a\xff"[..])
+    );
 }
 
 #[test]
 fn a_command_starts_at_the_second_argument_or_after_a_separator() {
-    let flags = FlagSet::new("lock [flags] NAME COMMAND", "", "").with_command().bool("quiet", false, "");
+    let flags = FlagSet::new("lock [flags] NAME COMMAND", "", "")
+        .with_command()
+        .bool("quiet", false, "");
     for (line, is_quiet, expected) in [
         ("job run -quiet", false, "job run -quiet"),
         ("job -- run -quiet", false, "job run -quiet"),
@@ -227,7 +323,13 @@ fn a_command_starts_at_the_second_argument_or_after_a_separator() {
         ("-- -job -- run", false, "-job run"),
         ("job --", false, "job"),
     ] {
-        let parsed = flags.parse(&line.split(' ').map(String::from).collect::<Vec<_>>()).unwrap();
-        assert_eq!((parsed.bool("quiet"), &*parsed.args().join(" ")), (is_quiet, expected), "{line}");
+        let parsed = flags
+            .parse(&line.split(' ').map(String::from).collect::<Vec<_>>())
+            .unwrap();
+        assert_eq!(
+            (parsed.bool("quiet"), &*parsed.args().join(" ")),
+            (is_quiet, expected),
+            "{line}"
+        );
     }
 }

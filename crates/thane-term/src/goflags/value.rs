@@ -25,7 +25,9 @@ impl Value {
             Self::List(values) => values.push(text.to_owned()),
             Self::Int(value) => *value = parse_int(text)?,
             // Go's message for an invalid duration has no details.
-            Self::Duration(value) => *value = parse_duration(text).map_err(|_message| PARSE_ERROR)?,
+            Self::Duration(value) => {
+                *value = parse_duration(text).map_err(|_message| PARSE_ERROR)?
+            }
         }
         Ok(())
     }
@@ -56,7 +58,9 @@ impl Value {
     pub(super) fn rule(&self, name: &str) -> String {
         match self {
             Self::Bool(_) => format!("Write -{name}, -{name}=true or -{name}=false."),
-            Self::Int(_) => format!("-{name} takes an integer of at most 63 bits, as in -{name}=5."),
+            Self::Int(_) => {
+                format!("-{name} takes an integer of at most 63 bits, as in -{name}=5.")
+            }
             Self::Duration(_) => {
                 format!("-{name} takes a number with a unit, as in -{name}=500ms, 5s, 1m30s or 2h.")
             }
@@ -97,13 +101,16 @@ fn parse_int(text: &str) -> Result<i64, &'static str> {
         }
         let digit = c.to_digit(base).ok_or(PARSE_ERROR)?;
         previous_is_digit = true;
-        magnitude = magnitude.saturating_mul(base.into()).saturating_add(digit.into());
+        magnitude = magnitude
+            .saturating_mul(base.into())
+            .saturating_add(digit.into());
     }
     // A lone `0` was consumed as the octal prefix, so it has no other digits.
     if !previous_is_digit || (digits.is_empty() && unsigned != "0") {
         return Err(PARSE_ERROR);
     }
-    i64::try_from(if negative { -magnitude } else { magnitude }).map_err(|_out_of_range| RANGE_ERROR)
+    i64::try_from(if negative { -magnitude } else { magnitude })
+        .map_err(|_out_of_range| RANGE_ERROR)
 }
 
 /// Splits a number into the base that its prefix selects and the remaining digits.

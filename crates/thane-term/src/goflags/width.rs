@@ -40,11 +40,13 @@ impl Width {
     pub fn prose(self, indent: &str, text: &str) -> String {
         let flows = |line: &str| line.starts_with(|first: char| !first.is_whitespace());
         let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
-        let blocks = lines.chunk_by(|a, b| flows(a) && flows(b)).map(|block| match block[0] {
-            "" => "\n".to_owned(),
-            line if flows(line) => self.fill(indent, indent, &block.join(" ")),
-            line => format!("{indent}{line}\n"),
-        });
+        let blocks = lines
+            .chunk_by(|a, b| flows(a) && flows(b))
+            .map(|block| match block[0] {
+                "" => "\n".to_owned(),
+                line if flows(line) => self.fill(indent, indent, &block.join(" ")),
+                line => format!("{indent}{line}\n"),
+            });
         blocks.collect()
     }
 
@@ -54,7 +56,11 @@ impl Width {
         if label_columns + DESCRIPTION_COLUMNS_MIN <= self.0 {
             self.fill(label, &" ".repeat(label_columns), description)
         } else {
-            format!("{}\n{}", label.trim_end(), self.fill(STACKED_INDENT, STACKED_INDENT, description))
+            format!(
+                "{}\n{}",
+                label.trim_end(),
+                self.fill(STACKED_INDENT, STACKED_INDENT, description)
+            )
         }
     }
 
@@ -82,22 +88,31 @@ mod tests {
 
     #[test]
     fn a_terminal_sets_the_width_up_to_a_maximum() {
-        assert_eq!([None, Some(72), Some(300)].map(Width::of_terminal), [Width(100), Width(72), Width(120)]);
+        assert_eq!(
+            [None, Some(72), Some(300)].map(Width::of_terminal),
+            [Width(100), Width(72), Width(120)]
+        );
     }
 
     #[test]
     fn paragraphs_are_reflowed_and_indented_lines_are_not() {
         let text = "one\ntwo three four\n\nfive\n  a   table that is wide\nunbreakable-word six";
-        let expected =
-            "  one two\n  three four\n\n  five\n    a   table that is wide\n  unbreakable-word\n  six\n";
+        let expected = "  one two\n  three four\n\n  five\n    a   table that is wide\n  unbreakable-word\n  six\n";
         assert_eq!(Width(12).prose("  ", text), expected);
     }
 
     #[test]
     fn a_description_moves_below_its_label_in_a_narrow_terminal() {
-        let entry = |columns| Width(columns).entry("  -name  ", "The name of the member to look up.");
+        let entry =
+            |columns| Width(columns).entry("  -name  ", "The name of the member to look up.");
         assert_eq!(entry(43), "  -name  The name of the member to look up.\n");
-        assert_eq!(entry(42), "  -name  The name of the member to look\n         up.\n");
-        assert_eq!(entry(30), "  -name\n        The name of the member\n        to look up.\n");
+        assert_eq!(
+            entry(42),
+            "  -name  The name of the member to look\n         up.\n"
+        );
+        assert_eq!(
+            entry(30),
+            "  -name\n        The name of the member\n        to look up.\n"
+        );
     }
 }

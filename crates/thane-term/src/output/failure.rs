@@ -31,20 +31,36 @@ pub enum Failure {
 impl Failure {
     /// Creates a failure with a message.
     pub fn new(message: impl Display) -> Self {
-        Self::Message { message: message.to_string(), hint: None, exit: Exit::Failure }
+        Self::Message {
+            message: message.to_string(),
+            hint: None,
+            exit: Exit::Failure,
+        }
     }
 
     /// Replaces the message of a failure that has one.
     pub fn map_message(self, change: impl FnOnce(String) -> String) -> Self {
         match self {
-            Self::Message { message, hint, exit } => Self::Message { message: change(message), hint, exit },
+            Self::Message {
+                message,
+                hint,
+                exit,
+            } => Self::Message {
+                message: change(message),
+                hint,
+                exit,
+            },
             other => other,
         }
     }
 
     /// Creates a failure with a message and a suggested fix.
     pub fn with_hint(message: impl Display, hint: impl Into<String>) -> Self {
-        Self::Message { message: message.to_string(), hint: Some(hint.into()), exit: Exit::Failure }
+        Self::Message {
+            message: message.to_string(),
+            hint: Some(hint.into()),
+            exit: Exit::Failure,
+        }
     }
 }
 
@@ -52,7 +68,9 @@ impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Self::OutputClosed,
-            _ => Self::Aside(format!("Cannot write to standard output: {error}. The output is incomplete.")),
+            _ => Self::Aside(format!(
+                "Cannot write to standard output: {error}. The output is incomplete."
+            )),
         }
     }
 }

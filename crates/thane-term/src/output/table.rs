@@ -21,7 +21,10 @@ pub(super) fn fitted<const COLUMNS: usize>(
 ) -> String {
     let rows: Vec<[String; COLUMNS]> = rows
         .iter()
-        .map(|row| row.each_ref().map(|cell| for_terminal(cell.trim()).replace(['\n', '\t'], " ")))
+        .map(|row| {
+            row.each_ref()
+                .map(|cell| for_terminal(cell.trim()).replace(['\n', '\t'], " "))
+        })
         .collect();
     let mut widths = column_widths(&rows);
     let others: usize = widths.iter().sum::<usize>() - widths[elastic] + 2 * (COLUMNS - 1);
@@ -34,7 +37,9 @@ pub(super) fn fitted<const COLUMNS: usize>(
     if let Placement::Broken(room) = placement {
         widths[elastic] = room;
     }
-    let lines = rows.iter().flat_map(|row| row_lines(row, elastic, &widths, placement, &paint));
+    let lines = rows
+        .iter()
+        .flat_map(|row| row_lines(row, elastic, &widths, placement, &paint));
     lines.collect::<Vec<_>>().join("\n")
 }
 
@@ -61,14 +66,22 @@ fn row_lines<const COLUMNS: usize>(
         Placement::Broken(room) => (broken(&row[elastic], room), false),
         Placement::Below(room) => (broken(&row[elastic], room), true),
     };
-    let first = if is_below || pieces.is_empty() { String::new() } else { pieces.remove(0) };
+    let first = if is_below || pieces.is_empty() {
+        String::new()
+    } else {
+        pieces.remove(0)
+    };
     let mut line = String::new();
     let mut gap = 0;
     for column in 0..COLUMNS {
         if column == elastic && is_below {
             continue;
         }
-        let cell = if column == elastic { &first } else { &row[column] };
+        let cell = if column == elastic {
+            &first
+        } else {
+            &row[column]
+        };
         if !cell.is_empty() {
             line.extend(std::iter::repeat_n(' ', gap));
             line.push_str(&paint(column, cell));
@@ -76,8 +89,14 @@ fn row_lines<const COLUMNS: usize>(
         }
         gap += widths[column] - cell.chars().count() + 2;
     }
-    let indent = if is_below { INDENT } else { widths[..elastic].iter().sum::<usize>() + 2 * elastic };
-    let rest = pieces.into_iter().map(|piece| format!("{:indent$}{}", "", paint(elastic, &piece)));
+    let indent = if is_below {
+        INDENT
+    } else {
+        widths[..elastic].iter().sum::<usize>() + 2 * elastic
+    };
+    let rest = pieces
+        .into_iter()
+        .map(|piece| format!("{:indent$}{}", "", paint(elastic, &piece)));
     std::iter::once(line).chain(rest).collect()
 }
 
@@ -86,7 +105,10 @@ fn broken(text: &str, room: usize) -> Vec<String> {
     let mut pieces = Vec::new();
     let mut rest = text;
     while !rest.is_empty() {
-        let end = rest.char_indices().nth(room).map_or(rest.len(), |(index, _)| index);
+        let end = rest
+            .char_indices()
+            .nth(room)
+            .map_or(rest.len(), |(index, _)| index);
         let end = match rest[..end].rfind([',', ' ']) {
             Some(mark) if end < rest.len() => mark + 1,
             _ => end,
@@ -102,24 +124,29 @@ mod tests {
     use super::*;
 
     const ROWS: [[&str; 4]; 2] = [
-        ["alpha", "10.0.0.1:7946", "alive", "dc=east,role=web,version=12"],
+        [
+            "alpha",
+            "10.0.0.1:7946",
+            "alive",
+            "dc=east,role=web,version=12",
+        ],
         ["b", "10.0.0.22:7946", "left", ""],
     ];
 
     fn shown(width: usize) -> String {
         let rows = ROWS.map(|row| row.map(String::from));
-        fitted(
-            &rows,
-            3,
-            width,
-            |column, cell| if column == 2 { cell.to_uppercase() } else { cell.to_owned() },
-        )
+        fitted(&rows, 3, width, |column, cell| {
+            if column == 2 {
+                cell.to_uppercase()
+            } else {
+                cell.to_owned()
+            }
+        })
     }
 
     #[test]
     fn a_table_that_fits_is_unchanged() {
-        let expected =
-            "alpha  10.0.0.1:7946   ALIVE  dc=east,role=web,version=12\nb      10.0.0.22:7946  LEFT";
+        let expected = "alpha  10.0.0.1:7946   ALIVE  dc=east,role=web,version=12\nb      10.0.0.22:7946  LEFT";
         assert_eq!(shown(80), expected);
         assert_eq!(shown(57), expected);
     }
@@ -137,7 +164,11 @@ mod tests {
         );
         for width in [0, 1, 20, 41, 50, 56] {
             let letters = |text: &str| text.split_whitespace().collect::<String>();
-            assert_eq!(letters(&shown(width)), letters(&shown(80)), "nothing is lost at {width}");
+            assert_eq!(
+                letters(&shown(width)),
+                letters(&shown(80)),
+                "nothing is lost at {width}"
+            );
         }
     }
 
@@ -160,6 +191,9 @@ mod tests {
     #[test]
     fn cells_cannot_reach_the_terminal() {
         let rows = [["a\x1b[31m\nb".to_owned(), "c".to_owned()]];
-        assert_eq!(fitted(&rows, 1, 80, |_, cell| cell.to_owned()), "a\\x1b[31m b  c");
+        assert_eq!(
+            fitted(&rows, 1, 80, |_, cell| cell.to_owned()),
+            "a\\x1b[31m b  c"
+        );
     }
 }

@@ -16,7 +16,11 @@ const DEFAULT_POLICY: &[&str] = &["acl.default_policy", "acl_default_policy"];
 const DEFAULT_TOKEN: &[&str] = &["acl.tokens.default", "acl_token"];
 const AGENT_TOKEN: &[&str] = &["acl.tokens.agent", "acl_agent_token"];
 /// The agent's recovery token is no substitute for these, because it gives no access to the cluster's data.
-const MANAGEMENT_TOKEN: &[&str] = &["acl.tokens.initial_management", "acl.tokens.master", "acl_master_token"];
+const MANAGEMENT_TOKEN: &[&str] = &[
+    "acl.tokens.initial_management",
+    "acl.tokens.master",
+    "acl_master_token",
+];
 const DNS_TOKEN: &str = "acl.tokens.dns";
 const PERSISTENCE: &str = "acl.enable_token_persistence";
 /// The name under which the operator accepts anonymous clients without certificates. `verify_incoming` will not do:
@@ -31,13 +35,19 @@ impl Translation<'_> {
     pub(super) fn has_acls(&mut self) -> Result<bool, InvalidInput> {
         let source = self.source;
         let options = self.options;
-        let is_enabled = source.bool("acl.enabled")?.unwrap_or_else(|| source.is_on("acl_datacenter"));
+        let is_enabled = source
+            .bool("acl.enabled")?
+            .unwrap_or_else(|| source.is_on("acl_datacenter"));
         if is_enabled || options.acl == Some(true) {
             return Ok(true);
         }
-        let names_policy = options.acl_anonymous_policy.is_some() || options.acl_dns_policy.is_some();
+        let names_policy =
+            options.acl_anonymous_policy.is_some() || options.acl_dns_policy.is_some();
         if !source.is_on("server") {
-            let has_tokens = DEFAULT_TOKEN.iter().chain(AGENT_TOKEN).any(|name| source.is_on(name));
+            let has_tokens = DEFAULT_TOKEN
+                .iter()
+                .chain(AGENT_TOKEN)
+                .any(|name| source.is_on(name));
             if has_tokens || names_policy && options.acl.is_none() {
                 return Ok(true);
             }
@@ -59,15 +69,19 @@ impl Translation<'_> {
         let options = self.options;
         self.set("acl", true, ACL_ENABLED);
         self.require_operator_key("An agent with ACLs", "policies and tokens");
-        if let (None, Some((name, token))) = (&options.root_token, self.first_text(MANAGEMENT_TOKEN)?) {
+        if let (None, Some((name, token))) =
+            (&options.root_token, self.first_text(MANAGEMENT_TOKEN)?)
+        {
             self.set_secret("rpc_auth", token.to_owned(), &[name]);
         }
         self.generate_root_token();
 
         let stored = self.stored_tokens()?;
         let configured = self.first_text(DEFAULT_TOKEN)?.map(|(name, _secret)| name);
-        let default_token = configured.or(stored.contains_key("default").then_some(DEFAULT_TOKEN[0]));
-        let allows = self.allows_by_default(client_certificates.is_some() || default_token.is_some())?;
+        let default_token =
+            configured.or(stored.contains_key("default").then_some(DEFAULT_TOKEN[0]));
+        let allows =
+            self.allows_by_default(client_certificates.is_some() || default_token.is_some())?;
         match (&options.acl_anonymous_policy, default_token) {
             (Some(policy), _) => {
                 if let Some(name) = client_certificates {
@@ -81,10 +95,18 @@ impl Translation<'_> {
                         "Omit that flag, and give every client a token.",
                     );
                 }
-                self.set("acl_anonymous_policy", policy.as_str(), default_token.as_slice());
+                self.set(
+                    "acl_anonymous_policy",
+                    policy.as_str(),
+                    default_token.as_slice(),
+                );
             }
             (None, Some(name)) => {
-                let place = if stored.contains_key("default") { "acl-tokens.json" } else { name };
+                let place = if stored.contains_key("default") {
+                    "acl-tokens.json"
+                } else {
+                    name
+                };
                 let consequence = format!(
                     "Consul has a default token ({place}) for requests that carry none, and Thane does not."
                 );
@@ -103,7 +125,11 @@ impl Translation<'_> {
             }
             (None, None) => {}
         }
-        self.explain(DEFAULT_POLICY, Outcome::Translated, "Whatever no policy allows is denied.");
+        self.explain(
+            DEFAULT_POLICY,
+            Outcome::Translated,
+            "Whatever no policy allows is denied.",
+        );
 
         // Without a token of its own, Consul's DNS uses the default token.
         let has_dns_token =
@@ -165,8 +191,13 @@ impl Translation<'_> {
             }
             return Ok(StoredTokens::new());
         }
-        let problem = match self.source.text("data_dir")?.map(|it| Path::new(it).join("acl-tokens.json")) {
-            None => "the files do not name its data directory. Add a file that sets data_dir.".to_owned(),
+        let problem = match self
+            .source
+            .text("data_dir")?
+            .map(|it| Path::new(it).join("acl-tokens.json"))
+        {
+            None => "the files do not name its data directory. Add a file that sets data_dir."
+                .to_owned(),
             Some(path) => match read_tokens(&path) {
                 Ok(tokens) => return Ok(tokens),
                 Err(error) => format!(
@@ -177,7 +208,11 @@ impl Translation<'_> {
             },
         };
         if !is_replaced {
-            self.lose(PERSISTENCE, &format!("Consul may have stored a default token, but {problem}"), "");
+            self.lose(
+                PERSISTENCE,
+                &format!("Consul may have stored a default token, but {problem}"),
+                "",
+            );
         }
         Ok(StoredTokens::new())
     }
@@ -189,7 +224,8 @@ fn read_tokens(path: &Path) -> std::io::Result<StoredTokens> {
         read => read?,
     };
     // The decoder's own message could quote a secret.
-    let mut tokens: StoredTokens = serde_json::from_slice(&bytes).or(Err(ErrorKind::InvalidData))?;
+    let mut tokens: StoredTokens =
+        serde_json::from_slice(&bytes).or(Err(ErrorKind::InvalidData))?;
     tokens.retain(|_, secret| !secret.is_empty());
     Ok(tokens)
 }

@@ -32,7 +32,11 @@ pub(crate) struct OutputFile {
 
 impl OutputFile {
     pub(super) fn new(name: &'static str, document: serde_json::Value, access: Access) -> Self {
-        Self { name, document, access }
+        Self {
+            name,
+            document,
+            access,
+        }
     }
 
     fn contents(&self) -> Vec<u8> {
@@ -58,13 +62,24 @@ impl Destination {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             listed => listed?,
         };
-        let read = |path: &PathBuf| Ok((path.display().to_string(), folder::contents(path, FILE_BYTES_MAX)?));
-        Ok(Self { directory, existing: paths.iter().map(read).collect::<io::Result<_>>()? })
+        let read = |path: &PathBuf| {
+            Ok((
+                path.display().to_string(),
+                folder::contents(path, FILE_BYTES_MAX)?,
+            ))
+        };
+        Ok(Self {
+            directory,
+            existing: paths.iter().map(read).collect::<io::Result<_>>()?,
+        })
     }
 
     /// A destination without files, for a dry run that names no directory.
     pub(crate) fn none() -> Self {
-        Self { directory: PathBuf::new(), existing: Vec::new() }
+        Self {
+            directory: PathBuf::new(),
+            existing: Vec::new(),
+        }
     }
 
     pub(crate) fn path_of(&self, file: &OutputFile) -> PathBuf {
@@ -74,23 +89,33 @@ impl Destination {
     /// Describes the files that cannot be written because their names are taken.
     pub(super) fn conflicts(&self, files: &[OutputFile]) -> Vec<String> {
         let paths = files.iter().map(|file| self.path_of(file));
-        let taken =
-            paths.filter(|path| !self.directory.as_os_str().is_empty() && path.symlink_metadata().is_ok());
+        let taken = paths.filter(|path| {
+            !self.directory.as_os_str().is_empty() && path.symlink_metadata().is_ok()
+        });
         taken
-            .map(|path| format!("{} already exists. Remove it, or pass a different -out.", path.display()))
+            .map(|path| {
+                format!(
+                    "{} already exists. Remove it, or pass a different -out.",
+                    path.display()
+                )
+            })
             .collect()
     }
 
     /// Validates the directory as it would be with these files, and warns about the settings that its other files add or replace.
     pub(super) fn validate_with(&self, files: &[OutputFile]) -> Findings {
-        let new = files.iter().map(|file| (self.path_of(file).display().to_string(), file.contents()));
+        let new = files
+            .iter()
+            .map(|file| (self.path_of(file).display().to_string(), file.contents()));
         let mut all: Vec<_> = self.existing.iter().cloned().chain(new).collect();
         all.sort_unstable();
         let mut findings = validate_contents(&all);
         for (name, contents) in &self.existing {
             let mut shared = keys(name, contents);
-            let opening =
-                OPENING.into_iter().filter(|key| shared.iter().any(|own| own == key)).collect::<Vec<_>>();
+            let opening = OPENING
+                .into_iter()
+                .filter(|key| shared.iter().any(|own| own == key))
+                .collect::<Vec<_>>();
             if !opening.is_empty() {
                 let opening = opening.join(", ");
                 findings.warnings.push(format!(

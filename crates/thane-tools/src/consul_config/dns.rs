@@ -15,7 +15,11 @@ impl Translation<'_> {
             self.set("domain", domain.trim_end_matches('.'), &["domain"]);
         }
         if let Some(only_passing) = self.source.bool("dns_config.only_passing")? {
-            self.set("dns_only_passing", only_passing, &["dns_config.only_passing"]);
+            self.set(
+                "dns_only_passing",
+                only_passing,
+                &["dns_config.only_passing"],
+            );
         }
         self.recursors()?;
         self.ttl()
@@ -24,7 +28,8 @@ impl Translation<'_> {
     fn recursors(&mut self) -> Result<(), InvalidInput> {
         let mut recursors = self.source.texts("recursors")?;
         recursors.extend(self.source.text("recursor")?);
-        let is_address = |text: &&str| text.parse::<IpAddr>().is_ok() || text.parse::<SocketAddr>().is_ok();
+        let is_address =
+            |text: &&str| text.parse::<IpAddr>().is_ok() || text.parse::<SocketAddr>().is_ok();
         let (addresses, names): (Vec<_>, Vec<_>) = recursors.into_iter().partition(is_address);
         if !names.is_empty() {
             let consequence = format!(
@@ -47,7 +52,11 @@ impl Translation<'_> {
         if services.is_empty() && nodes.is_none() {
             return Ok(());
         }
-        let others = if services.contains_key("*") { None } else { Some("0s") };
+        let others = if services.contains_key("*") {
+            None
+        } else {
+            Some("0s")
+        };
         let mut ttls = Vec::new();
         for text in services.into_values().chain(nodes).chain(others) {
             let ttl = duration::parse(text)

@@ -40,11 +40,23 @@ impl Translation<'_> {
                  pass -gossip-port=7946."
             ));
         }
-        let from = if source.is_on("serf_lan") { "serf_lan" } else { "bind_addr" };
+        let from = if source.is_on("serf_lan") {
+            "serf_lan"
+        } else {
+            "bind_addr"
+        };
         let bind = self.hosts(from, options.bind.as_deref(), "-bind=ADDRESS")?;
         let bind = bind.first().map_or("0.0.0.0", String::as_str);
-        self.set("bind", hostport::join(bind, port), &[from, "ports.serf_lan"]);
-        let advertise = self.hosts("advertise_addr", options.advertise.as_deref(), "-advertise=ADDRESS")?;
+        self.set(
+            "bind",
+            hostport::join(bind, port),
+            &[from, "ports.serf_lan"],
+        );
+        let advertise = self.hosts(
+            "advertise_addr",
+            options.advertise.as_deref(),
+            "-advertise=ADDRESS",
+        )?;
         if let Some(host) = advertise.first() {
             self.set("advertise", hostport::join(host, port), &["advertise_addr"]);
         } else if bind == "::" {
@@ -122,29 +134,53 @@ impl Translation<'_> {
         let dns = self.listeners("addresses.dns", "ports.dns", Some(DNS_PORT))?;
         let plain = self.listeners("addresses.http", "ports.http", Some(HTTP_PORT))?;
         let secure = self.listeners("addresses.https", "ports.https", None)?;
-        let is_exposed = plain.iter().chain(&secure).any(|address| is_exposed(address));
+        let is_exposed = plain
+            .iter()
+            .chain(&secure)
+            .any(|address| is_exposed(address));
         let http = Http {
             is_served: !plain.is_empty() || !secure.is_empty(),
             uses_tls: !secure.is_empty(),
             is_exposed,
         };
         if let Some(address) = rpc_address(if plain.is_empty() { &secure } else { &plain }) {
-            self.report.warn(format!("The thane command reaches this agent with -rpc-addr={address}."));
+            self.report.warn(format!(
+                "The thane command reaches this agent with -rpc-addr={address}."
+            ));
             self.set("rpc_addr", address, &[]);
         }
         if http.is_served {
             let secure = secure.iter().map(|address| format!("https://{address}"));
-            let addresses = plain.iter().cloned().chain(secure).collect::<Vec<_>>().join(",");
-            let from = ["client_addr", "addresses.http", "ports.http", "addresses.https", "ports.https"];
+            let addresses = plain
+                .iter()
+                .cloned()
+                .chain(secure)
+                .collect::<Vec<_>>()
+                .join(",");
+            let from = [
+                "client_addr",
+                "addresses.http",
+                "ports.http",
+                "addresses.https",
+                "ports.https",
+            ];
             self.set("http_addr", addresses, &from);
         }
         if dns.is_empty() {
             // Without HTTP and DNS, the agent would not publish its services.
             self.set("enable_services", true, &[]);
         } else {
-            self.set("dns_addr", dns.join(","), &["client_addr", "addresses.dns", "ports.dns"]);
+            self.set(
+                "dns_addr",
+                dns.join(","),
+                &["client_addr", "addresses.dns", "ports.dns"],
+            );
         }
-        self.explain(&["client_addr"], Outcome::NotNeeded, "HTTP and DNS are off.");
+        self.explain(
+            &["client_addr"],
+            Outcome::NotNeeded,
+            "HTTP and DNS are off.",
+        );
         Ok(http)
     }
 
@@ -156,17 +192,32 @@ impl Translation<'_> {
         default: Option<u16>,
     ) -> Result<Vec<String>, InvalidInput> {
         let Some(number) = self.port(port, default)? else {
-            self.explain(&[addresses, port], Outcome::NotNeeded, "This listener is off.");
+            self.explain(
+                &[addresses, port],
+                Outcome::NotNeeded,
+                "This listener is off.",
+            );
             return Ok(Vec::new());
         };
-        let from = if self.source.is_on(addresses) { addresses } else { "client_addr" };
-        let mut hosts =
-            self.hosts(from, self.options.client_addr.as_deref(), "-client-addr='ADDRESS ...'")?;
+        let from = if self.source.is_on(addresses) {
+            addresses
+        } else {
+            "client_addr"
+        };
+        let mut hosts = self.hosts(
+            from,
+            self.options.client_addr.as_deref(),
+            "-client-addr='ADDRESS ...'",
+        )?;
         if hosts.is_empty() {
             hosts.push("127.0.0.1".to_owned());
         }
         let address = |host: String| {
-            if unix_socket::path(&host).is_some() { host } else { hostport::join(&host, number) }
+            if unix_socket::path(&host).is_some() {
+                host
+            } else {
+                hostport::join(&host, number)
+            }
         };
         Ok(hosts.into_iter().map(address).collect())
     }
@@ -183,8 +234,15 @@ impl Translation<'_> {
     }
 
     /// Returns the hosts in a flag, or else in a Consul setting. `flag` shows how to write the flag.
-    fn hosts(&mut self, name: &str, given: Option<&str>, flag: &str) -> Result<Vec<String>, InvalidInput> {
-        let Some(text) = given.or(self.source.text(name)?) else { return Ok(Vec::new()) };
+    fn hosts(
+        &mut self,
+        name: &str,
+        given: Option<&str>,
+        flag: &str,
+    ) -> Result<Vec<String>, InvalidInput> {
+        let Some(text) = given.or(self.source.text(name)?) else {
+            return Ok(Vec::new());
+        };
         let hosts = match template::hosts(text) {
             Ok(hosts) => hosts,
             Err(reason) => {
@@ -196,8 +254,9 @@ impl Translation<'_> {
                 return Ok(Vec::new());
             }
         };
-        for host in
-            hosts.iter().filter(|host| unix_socket::path(host).is_none() && host.parse::<IpAddr>().is_err())
+        for host in hosts
+            .iter()
+            .filter(|host| unix_socket::path(host).is_none() && host.parse::<IpAddr>().is_err())
         {
             if host.contains(':') && !host.contains('/') {
                 self.report.require(format!(
@@ -224,10 +283,16 @@ fn is_exposed(address: &str) -> bool {
 
 /// Returns an address for the RPC if the default does not suit these HTTP addresses.
 fn rpc_address(http: &[String]) -> Option<String> {
-    let sockets: Option<Vec<&Path>> = http.iter().map(|address| unix_socket::path(address)).collect();
+    let sockets: Option<Vec<&Path>> = http
+        .iter()
+        .map(|address| unix_socket::path(address))
+        .collect();
     // A TCP port would admit the local users that the socket's permissions keep out.
     if let Some([first, ..]) = sockets.as_deref() {
-        return Some(format!("unix://{}", first.with_file_name("thane-rpc.sock").display()));
+        return Some(format!(
+            "unix://{}",
+            first.with_file_name("thane-rpc.sock").display()
+        ));
     }
     // Agents that share a machine each have their own loopback address, so the RPC uses the same one as HTTP.
     let [only] = http else { return None };

@@ -45,7 +45,10 @@ impl Translation<'_> {
         }
         // Consul's defaults make clients leave on both signals, and servers on neither.
         let is_server = source.bool("server")?.unwrap_or(false);
-        for (name, default) in [("leave_on_terminate", !is_server), ("skip_leave_on_interrupt", is_server)] {
+        for (name, default) in [
+            ("leave_on_terminate", !is_server),
+            ("skip_leave_on_interrupt", is_server),
+        ] {
             self.set(name, source.bool(name)?.unwrap_or(default), &[name]);
         }
         self.storage()?;
@@ -54,7 +57,12 @@ impl Translation<'_> {
 
     fn storage(&mut self) -> Result<(), InvalidInput> {
         let consuls = self.source.text("data_dir")?;
-        let Some(directory) = self.options.data_dir.clone().or_else(|| consuls.map(sibling)) else {
+        let Some(directory) = self
+            .options
+            .data_dir
+            .clone()
+            .or_else(|| consuls.map(sibling))
+        else {
             self.report.warn(
                 "Without a data directory, the agent loses its registered services and rotated gossip keys when it restarts. \
                  To keep them, pass -data-dir=DIR.",
@@ -72,7 +80,14 @@ impl Translation<'_> {
             ));
         }
         // Consul always remembers the other members across a restart.
-        self.set("snapshot_path", Path::new(&directory).join("members.snapshot").display().to_string(), &[]);
+        self.set(
+            "snapshot_path",
+            Path::new(&directory)
+                .join("members.snapshot")
+                .display()
+                .to_string(),
+            &[],
+        );
         self.set("data_dir", directory, &["data_dir"]);
         Ok(())
     }
@@ -80,8 +95,11 @@ impl Translation<'_> {
     fn voters(&mut self, is_server: bool) -> Result<(), InvalidInput> {
         let source = self.source;
         self.set("http_kv", "order", &[]);
-        let name = source.text("node_name")?.map_or_else(host::name, str::to_owned);
-        let is_voter = is_server && !source.is_on("read_replica") && !source.is_on("non_voting_server");
+        let name = source
+            .text("node_name")?
+            .map_or_else(host::name, str::to_owned);
+        let is_voter =
+            is_server && !source.is_on("read_replica") && !source.is_on("non_voting_server");
         let expected = source.int("bootstrap_expect")?.filter(|count| *count > 0);
         // One server of a larger cluster may have `bootstrap`, but then it also has seeds.
         let has_seeds = source.is_on("retry_join") || source.is_on("start_join");
@@ -107,12 +125,15 @@ impl Translation<'_> {
             return Ok(());
         }
         if is_voter && !voters.contains(&name) {
-            self.report
-                .require(format!("This agent is a server, but -voters does not include its name, '{name}'."));
+            self.report.require(format!(
+                "This agent is a server, but -voters does not include its name, '{name}'."
+            ));
         }
         if let Some(expected) = expected.filter(|count| *count != voters.len() as i64) {
-            self.report
-                .warn(format!("bootstrap_expect is {expected}, but there are {} voters.", voters.len()));
+            self.report.warn(format!(
+                "bootstrap_expect is {expected}, but there are {} voters.",
+                voters.len()
+            ));
         }
         if voters.contains(&name) {
             self.require_data_dir("A voter");

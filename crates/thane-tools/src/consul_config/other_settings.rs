@@ -58,7 +58,11 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
         "auto_config",
         "An agent cannot fetch its settings from the servers. Pass -acl if they enforce ACLs.",
     ),
-    (Protective, "audit", "The audit log is not translated. Set audit_log to the path of a file."),
+    (
+        Protective,
+        "audit",
+        "The audit log is not translated. Set audit_log to the path of a file.",
+    ),
     (
         Protective,
         "http_config.block_endpoints http_config.allow_write_http_from",
@@ -98,7 +102,11 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
         "encrypt_verify_incoming encrypt_verify_outgoing",
         "An agent with a gossip key always requires encryption.",
     ),
-    (NotNeeded, "disable_keyring_file", "Thane always saves key rotations in its data directory."),
+    (
+        NotNeeded,
+        "disable_keyring_file",
+        "Thane always saves key rotations in its data directory.",
+    ),
     // Network
     (
         NotNeeded,
@@ -115,15 +123,27 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
         "primary_datacenter primary_gateways_interval serf_wan retry_interval_wan retry_max_wan reconnect_timeout_wan gossip_wan",
         "Cells have no primary datacenter and no WAN pool.",
     ),
-    (NotNeeded, "advertise_addr_wan", "It matters only between datacenters. See advertise_networks."),
+    (
+        NotNeeded,
+        "advertise_addr_wan",
+        "It matters only between datacenters. See advertise_networks.",
+    ),
     (
         Unsupported,
         "translate_wan_addrs tagged_addresses advertise_addr_ipv4 advertise_addr_ipv6 advertise_addr_wan_ipv4 \
          advertise_addr_wan_ipv6",
         "Clients always get a node's advertised address. Members can use others: see advertise_networks.",
     ),
-    (Unsupported, "gossip_lan", "Choose the timing with profile and detector."),
-    (Unsupported, "advertise_reconnect_timeout", "Set reconnect_timeout on all agents."),
+    (
+        Unsupported,
+        "gossip_lan",
+        "Choose the timing with profile and detector.",
+    ),
+    (
+        Unsupported,
+        "advertise_reconnect_timeout",
+        "Set reconnect_timeout on all agents.",
+    ),
     (
         Unsupported,
         "retry_join_azure retry_join_ec2 retry_join_gce",
@@ -145,7 +165,11 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
         "non_voting_server read_replica",
         "Every agent serves reads, and only the agents in order_voters vote.",
     ),
-    (NotNeeded, "autopilot server_rejoin_age_max", "Add and remove voters with 'thane voters'."),
+    (
+        NotNeeded,
+        "autopilot server_rejoin_age_max",
+        "Add and remove voters with 'thane voters'.",
+    ),
     (
         NotNeeded,
         "performance raft_protocol raft_boltdb raft_logstore raft_prevote_disabled raft_snapshot_interval \
@@ -165,7 +189,11 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
         "Thane's limits are fixed. See Limits in the manual.",
     ),
     // DNS
-    (Unsupported, "alt_domain", "DNS serves one domain. Rewrite the other in your resolver."),
+    (
+        Unsupported,
+        "alt_domain",
+        "DNS serves one domain. Rewrite the other in your resolver.",
+    ),
     (
         Unsupported,
         "dns_config.a_record_limit dns_config.udp_answer_limit dns_config.soa dns_config.recursor_strategy \
@@ -174,8 +202,16 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
         "This part of DNS is not configurable.",
     ),
     // HTTP
-    (NotNeeded, "ui ui_config", "The web UI is always at /ui/ on the HTTP address."),
-    (Unsupported, "ui_dir ui_content_path", "The web UI is built in, and always at /ui/."),
+    (
+        NotNeeded,
+        "ui ui_config",
+        "The web UI is always at /ui/ on the HTTP address.",
+    ),
+    (
+        Unsupported,
+        "ui_dir ui_content_path",
+        "The web UI is built in, and always at /ui/.",
+    ),
     (
         Unsupported,
         "http_config.response_headers http_api_response_headers",
@@ -187,7 +223,11 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
         "Thane has no such filter, and no debug endpoints.",
     ),
     // Checks and watches
-    (NotNeeded, "enable_local_script_checks", "Script checks in configuration files always run."),
+    (
+        NotNeeded,
+        "enable_local_script_checks",
+        "Script checks in configuration files always run.",
+    ),
     (
         Unsupported,
         "enable_script_checks enable_remote_script_checks",
@@ -214,8 +254,16 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
         "log_file log_json log_rotate_bytes log_rotate_duration log_rotate_max_files",
         "The agent logs text to standard output, or to syslog with enable_syslog.",
     ),
-    (Unsupported, "pid_file", "Let the service manager track the process."),
-    (Unsupported, "auto_reload_config", "Run 'thane reload' after a change."),
+    (
+        Unsupported,
+        "pid_file",
+        "Let the service manager track the process.",
+    ),
+    (
+        Unsupported,
+        "auto_reload_config",
+        "Run 'thane reload' after a change.",
+    ),
     (
         Unsupported,
         "telemetry.prometheus_retention_time",
@@ -226,13 +274,21 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
         "telemetry.*",
         "Thane has Prometheus metrics, statsd_addr and statsite_addr, without further options.",
     ),
-    (NotNeeded, "node_id disable_host_node_id", "A node is identified by its name."),
+    (
+        NotNeeded,
+        "node_id disable_host_node_id",
+        "A node is identified by its name.",
+    ),
     (
         NotNeeded,
         "disable_update_check disable_anonymous_signature reporting license_path license_poll_base_time cloud",
         "Thane contacts no vendor, and needs no license.",
     ),
-    (NotNeeded, "version experiments", "It applies only to Consul's own binary."),
+    (
+        NotNeeded,
+        "version experiments",
+        "It applies only to Consul's own binary.",
+    ),
 ];
 
 impl Translation<'_> {
@@ -245,7 +301,8 @@ impl Translation<'_> {
             }
             match advice(name) {
                 None => {
-                    let meant = nearest(name, patterns()).map(|near| format!("Did you mean {near}?"));
+                    let meant =
+                        nearest(name, patterns()).map(|near| format!("Did you mean {near}?"));
                     let place = source.place(name).unwrap_or_default();
                     self.lose(
                         name,
@@ -255,7 +312,11 @@ impl Translation<'_> {
                 }
                 Some((NotNeeded, note)) => self.explain(&[name], Outcome::NotNeeded, note),
                 Some(_) if !source.is_on(name) || self.is_default(name) => {
-                    self.explain(&[name], Outcome::NotNeeded, "It is off, or has its default value.");
+                    self.explain(
+                        &[name],
+                        Outcome::NotNeeded,
+                        "It is off, or has its default value.",
+                    );
                 }
                 Some((Unsupported, note)) => self.explain(&[name], Outcome::Unsupported, note),
                 Some((Protective, note)) => self.lose(name, note, ""),
@@ -274,9 +335,13 @@ fn patterns() -> impl Iterator<Item = &'static str> {
 
 fn advice(name: &str) -> Option<(Verdict, &'static str)> {
     let matches = |pattern: &str| match pattern.split_once('*') {
-        Some((start, end)) => name.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)),
+        Some((start, end)) => name
+            .strip_prefix(start)
+            .is_some_and(|rest| rest.ends_with(end)),
         None => pattern == name,
     };
-    let (verdict, _, note) = ADVICE.iter().find(|(_, names, _)| names.split(' ').any(matches))?;
+    let (verdict, _, note) = ADVICE
+        .iter()
+        .find(|(_, names, _)| names.split(' ').any(matches))?;
     Some((*verdict, note))
 }

@@ -34,7 +34,12 @@ pub(crate) enum Outcome {
 
 impl Report {
     pub(super) fn add(&mut self, setting: &str, place: String, outcome: Outcome, note: &str) {
-        self.settings.push(Row { setting: setting.to_owned(), place, outcome, note: note.to_owned() });
+        self.settings.push(Row {
+            setting: setting.to_owned(),
+            place,
+            outcome,
+            note: note.to_owned(),
+        });
     }
 
     pub(super) fn has(&self, setting: &str) -> bool {
@@ -50,7 +55,8 @@ impl Report {
     }
 
     pub(super) fn sort(&mut self) {
-        self.settings.sort_by(|a, b| (a.outcome, &a.setting).cmp(&(b.outcome, &b.setting)));
+        self.settings
+            .sort_by(|a, b| (a.outcome, &a.setting).cmp(&(b.outcome, &b.setting)));
     }
 }
 

@@ -16,8 +16,11 @@ use super::{InvalidInput, Outcome, Translation};
 // Each list has the names of one setting, in the order of Consul's precedence.
 const CERTIFICATE: &[&str] = &["tls.https.cert_file", "tls.defaults.cert_file", "cert_file"];
 const PRIVATE_KEY: &[&str] = &["tls.https.key_file", "tls.defaults.key_file", "key_file"];
-const TLS_VERSION: &[&str] =
-    &["tls.https.tls_min_version", "tls.defaults.tls_min_version", "tls_min_version"];
+const TLS_VERSION: &[&str] = &[
+    "tls.https.tls_min_version",
+    "tls.defaults.tls_min_version",
+    "tls_min_version",
+];
 const VERIFY_OUTGOING: &[&str] = &[
     "tls.internal_rpc.verify_outgoing",
     "tls.defaults.verify_outgoing",
@@ -49,7 +52,8 @@ impl<'a> Translation<'a> {
         }
         let has_token = self.secrets.contains_key("rpc_auth");
         if let Some(name) = client_certificates {
-            let note = "HTTPS cannot require client certificates, so every client needs a token instead.";
+            let note =
+                "HTTPS cannot require client certificates, so every client needs a token instead.";
             self.explain(&[name], Outcome::Unsupported, note);
             if has_token {
                 self.report.warn(note);
@@ -95,7 +99,9 @@ impl<'a> Translation<'a> {
     fn gossip_key(&mut self, has_acls: bool) -> Result<(), InvalidInput> {
         let source = self.source;
         let configured = source.text("encrypt")?;
-        if configured.is_some_and(|key| !base64_key::decode(key).is_ok_and(|key| Key::new(&key).is_ok())) {
+        if configured
+            .is_some_and(|key| !base64_key::decode(key).is_ok_and(|key| Key::new(&key).is_ok()))
+        {
             return Err(source.invalid("encrypt", "expected 16, 24 or 32 bytes in base64"));
         }
         let key = match &self.options.gossip_key {
@@ -104,17 +110,21 @@ impl<'a> Translation<'a> {
         };
         let certificates =
             self.verifies_incoming("tls.internal_rpc.verify_incoming", "verify_incoming_rpc")?;
-        let uses_tls = certificates.is_some() || VERIFY_OUTGOING.iter().any(|name| source.is_on(name));
+        let uses_tls =
+            certificates.is_some() || VERIFY_OUTGOING.iter().any(|name| source.is_on(name));
         if let Some(token_file) = &self.options.join_token_file {
             // Identities authenticate and encrypt all traffic between members, so the gossip key protects nothing more.
-            self.explain(&["encrypt"], Outcome::NotNeeded, "Member identities replace the gossip key.");
+            self.explain(
+                &["encrypt"],
+                Outcome::NotNeeded,
+                "Member identities replace the gossip key.",
+            );
             self.set("identity", "required", certificates.as_slice());
             self.set("join_token_file", token_file.clone(), &[]);
             self.require_operator_key("An agent with an identity", "join tokens");
             return Ok(());
         }
-        let remedy =
-            "Create a key with 'thane keygen > FILE', and pass the same -encrypt-file=FILE on every host.";
+        let remedy = "Create a key with 'thane keygen > FILE', and pass the same -encrypt-file=FILE on every host.";
         if let Some(key) = key {
             self.set_secret("encrypt_key", key, &["encrypt"]);
             if has_acls {
@@ -133,12 +143,15 @@ impl<'a> Translation<'a> {
                 remedy,
             );
         } else if source.is_on("auto_config") {
-            self.lose("encrypt", "With auto_config, the gossip key is not in the files.", remedy);
+            self.lose(
+                "encrypt",
+                "With auto_config, the gossip key is not in the files.",
+                remedy,
+            );
         }
         if let Some(name) = certificates {
             let consequence = "Consul requires a certificate from every agent, but in Thane the gossip key is enough to join.";
-            let remedy =
-                "Create a token for each host with 'thane identity token', and pass -join-token-file=FILE.";
+            let remedy = "Create a token for each host with 'thane identity token', and pass -join-token-file=FILE.";
             self.lose(name, consequence, remedy);
         }
         Ok(())
@@ -146,8 +159,13 @@ impl<'a> Translation<'a> {
 
     /// Returns the primary key of Consul's keyring, which replaces `encrypt` after the first start.
     fn key_in_use(&mut self, configured: Option<&str>) -> Result<Option<String>, InvalidInput> {
-        let directory = self.source.text("data_dir")?.filter(|_| !self.source.is_on("disable_keyring_file"));
-        let Some(keyring) = directory.map(|directory| Path::new(directory).join("serf/local.keyring")) else {
+        let directory = self
+            .source
+            .text("data_dir")?
+            .filter(|_| !self.source.is_on("disable_keyring_file"));
+        let Some(keyring) =
+            directory.map(|directory| Path::new(directory).join("serf/local.keyring"))
+        else {
             return Ok(configured.map(str::to_owned));
         };
         let shown = keyring.display();
@@ -156,7 +174,9 @@ impl<'a> Translation<'a> {
                 .ok()
                 .and_then(|keys| keys.into_iter().next())
                 .ok_or_else(|| "it is not a list of keys".to_owned()),
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(configured.map(str::to_owned)),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return Ok(configured.map(str::to_owned));
+            }
             Err(error) => Err(error_text(&error)),
         };
         match primary {
@@ -169,11 +189,14 @@ impl<'a> Translation<'a> {
                 Ok(Some(primary))
             }
             Err(reason) => {
-                let problem =
-                    format!("Consul's current gossip key may be in {shown}, which cannot be read: {reason}.");
+                let problem = format!(
+                    "Consul's current gossip key may be in {shown}, which cannot be read: {reason}."
+                );
                 let remedy = "Run this command as root, or pass -encrypt-file=FILE.";
                 if configured.is_some() {
-                    self.report.warn(format!("{problem} Check that 'encrypt' is the same on every host."));
+                    self.report.warn(format!(
+                        "{problem} Check that 'encrypt' is the same on every host."
+                    ));
                 } else {
                     self.lose("encrypt", &problem, remedy);
                 }
@@ -233,7 +256,9 @@ impl<'a> Translation<'a> {
                 self.report.warn("The agent has a new root token: rpc_auth in secrets.json. To choose it yourself, pass -token-file=FILE.");
             }
             Err(error) => {
-                self.report.require(format!("A token cannot be generated: {error}. Pass -token-file=FILE."));
+                self.report.require(format!(
+                    "A token cannot be generated: {error}. Pass -token-file=FILE."
+                ));
             }
         }
     }
@@ -241,12 +266,22 @@ impl<'a> Translation<'a> {
     fn socket_mode(&mut self) -> Result<(), InvalidInput> {
         const NAME: &str = "unix_sockets.mode";
         const GROUP_WRITE: u32 = 0o020;
-        let addresses = self.settings.get("http_addr").and_then(serde_json::Value::as_str);
+        let addresses = self
+            .settings
+            .get("http_addr")
+            .and_then(serde_json::Value::as_str);
         let has_socket = addresses.is_some_and(|addresses| addresses.contains("unix://"));
-        let mode = self.source.text(NAME)?.and_then(|mode| u32::from_str_radix(mode, 8).ok());
+        let mode = self
+            .source
+            .text(NAME)?
+            .and_then(|mode| u32::from_str_radix(mode, 8).ok());
         if has_socket && mode.is_some_and(|mode| mode & GROUP_WRITE == 0) {
             let remedy = "Restrict the permissions of its directory.";
-            self.lose(NAME, "The agent's group can connect to a Unix socket.", remedy);
+            self.lose(
+                NAME,
+                "The agent's group can connect to a Unix socket.",
+                remedy,
+            );
         }
         Ok(())
     }

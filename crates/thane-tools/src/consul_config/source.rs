@@ -67,7 +67,13 @@ struct Setting {
 impl File {
     /// Formats a byte offset as `FILE:LINE`.
     pub(super) fn place(&self, at: usize) -> String {
-        format!("{}:{}", self.name, self.line_breaks.partition_point(|line_break| *line_break < at) + 1)
+        format!(
+            "{}:{}",
+            self.name,
+            self.line_breaks
+                .partition_point(|line_break| *line_break < at)
+                + 1
+        )
     }
 }
 
@@ -79,50 +85,70 @@ impl Source {
     pub(super) fn read(paths: &[PathBuf]) -> Result<Self, InvalidInput> {
         let mut source = Self::default();
         for path in paths {
-            if !fs::metadata(path).map_err(|error| unreadable(path, &error))?.is_dir() {
+            if !fs::metadata(path)
+                .map_err(|error| unreadable(path, &error))?
+                .is_dir()
+            {
                 source.add_file(path)?;
                 continue;
             }
             for file in folder::documents(path).map_err(|error| unreadable(path, &error))? {
-                if file.extension().is_some_and(|extension| extension == "json" || extension == "hcl") {
+                if file
+                    .extension()
+                    .is_some_and(|extension| extension == "json" || extension == "hcl")
+                {
                     source.add_file(&file)?;
                 } else {
                     let file = file.display();
-                    source
-                        .warnings
-                        .push(format!("Skipped {file}: Consul reads only *.json and *.hcl files."));
+                    source.warnings.push(format!(
+                        "Skipped {file}: Consul reads only *.json and *.hcl files."
+                    ));
                 }
             }
         }
         if source.files.is_empty() {
-            let paths: Vec<_> = paths.iter().map(|path| path.display().to_string()).collect();
-            return Err(InvalidInput(format!("There are no *.json or *.hcl files in {}.", paths.join(", "))));
+            let paths: Vec<_> = paths
+                .iter()
+                .map(|path| path.display().to_string())
+                .collect();
+            return Err(InvalidInput(format!(
+                "There are no *.json or *.hcl files in {}.",
+                paths.join(", ")
+            )));
         }
         Ok(source)
     }
 
     fn add_file(&mut self, path: &Path) -> Result<(), InvalidInput> {
         let name = path.display().to_string();
-        let bytes = folder::contents(path, FILE_BYTES_MAX).map_err(|error| unreadable(path, &error))?;
+        let bytes =
+            folder::contents(path, FILE_BYTES_MAX).map_err(|error| unreadable(path, &error))?;
         let text = text::decode(&bytes)
             .map_err(|error| InvalidInput(format!("Error decoding '{name}': {error}")))?;
         let is_json = Format::of(path) == Some(Format::Json);
         // Consul's HCL parser also accepts JSON, and so does ours.
-        let tree = document::parse(&text, if is_json { Format::Json } else { Format::Hcl }).map_err(
-            |mut error| {
+        let tree = document::parse(&text, if is_json { Format::Json } else { Format::Hcl })
+            .map_err(|mut error| {
                 error.at.get_or_insert(text.trim_end().len());
                 InvalidInput(error.in_file(&name, &text))
-            },
-        )?;
+            })?;
         if text.trim().is_empty() {
             self.warnings.push(format!("{name} is empty."));
         }
         let line_breaks = text.match_indices('\n').map(|(at, _)| at).collect();
         let is_private = !is_readable_by_others(path);
-        let mut file =
-            File { name, text: text.into_owned(), definitions: Vec::new(), is_private, line_breaks };
+        let mut file = File {
+            name,
+            text: text.into_owned(),
+            definitions: Vec::new(),
+            is_private,
+            line_breaks,
+        };
         let Value::Map(entries) = tree.value else {
-            return Err(InvalidInput(format!("{}: expected a map of settings", file.place(tree.at))));
+            return Err(InvalidInput(format!(
+                "{}: expected a map of settings",
+                file.place(tree.at)
+            )));
         };
         for entry in entries {
             let name = entry.name.to_ascii_lowercase();
@@ -143,10 +169,18 @@ impl Source {
             return Ok(());
         }
         if BLOCKS.contains(&&*name) {
-            let wrong =
-                || InvalidInput(format!("{}: {name}: expected a block of settings", file.place(tree.at)));
+            let wrong = || {
+                InvalidInput(format!(
+                    "{}: {name}: expected a block of settings",
+                    file.place(tree.at)
+                ))
+            };
             for entry in block_entries(&tree).ok_or_else(wrong)? {
-                self.merge(file, format!("{name}.{}", entry.name.to_ascii_lowercase()), entry.tree.clone())?;
+                self.merge(
+                    file,
+                    format!("{name}.{}", entry.name.to_ascii_lowercase()),
+                    entry.tree.clone(),
+                )?;
             }
             return Ok(());
         }
@@ -156,7 +190,12 @@ impl Source {
                 file.place(tree.at)
             )));
         }
-        let value = match (self.settings.remove(&name).map(|earlier| earlier.tree.value), tree.value) {
+        let value = match (
+            self.settings
+                .remove(&name)
+                .map(|earlier| earlier.tree.value),
+            tree.value,
+        ) {
             (Some(Value::List(mut elements)), Value::List(more)) => {
                 elements.extend(more);
                 Value::List(elements)
@@ -167,7 +206,13 @@ impl Source {
             }
             (_, later) => later,
         };
-        self.settings.insert(name, Setting { file: self.files.len(), tree: Tree { at: tree.at, value } });
+        self.settings.insert(
+            name,
+            Setting {
+                file: self.files.len(),
+                tree: Tree { at: tree.at, value },
+            },
+        );
         Ok(())
     }
 
@@ -178,22 +223,32 @@ impl Source {
 
     /// Returns `FILE:LINE` of a setting, or `None` if it is absent.
     pub(super) fn place(&self, name: &str) -> Option<String> {
-        self.settings.get(name).map(|setting| self.files[setting.file].place(setting.tree.at))
+        self.settings
+            .get(name)
+            .map(|setting| self.files[setting.file].place(setting.tree.at))
     }
 
     /// Whether a setting is present, and neither false, empty nor zero.
     pub(super) fn is_on(&self, name: &str) -> bool {
-        self.settings.get(name).is_some_and(|setting| !is_off(&setting.tree))
+        self.settings
+            .get(name)
+            .is_some_and(|setting| !is_off(&setting.tree))
     }
 
     /// Returns the first of these names that is present. Put a setting's most specific and most recent name first.
     pub(super) fn first_of<'n>(&self, names: &[&'n str]) -> Option<&'n str> {
-        names.iter().copied().find(|name| self.settings.contains_key(*name))
+        names
+            .iter()
+            .copied()
+            .find(|name| self.settings.contains_key(*name))
     }
 
     /// Builds the error for a setting with an invalid value. The value is not shown, because it may be a secret.
     pub(super) fn invalid(&self, name: &str, problem: &str) -> InvalidInput {
-        InvalidInput(format!("{}: {name}: {problem}", self.place(name).unwrap_or_default()))
+        InvalidInput(format!(
+            "{}: {name}: {problem}",
+            self.place(name).unwrap_or_default()
+        ))
     }
 
     fn get<'a, T>(
@@ -202,13 +257,20 @@ impl Source {
         expected: &str,
         convert: impl FnOnce(&'a Tree) -> Option<T>,
     ) -> Result<Option<T>, InvalidInput> {
-        let Some(setting) = self.settings.get(name) else { return Ok(None) };
-        convert(&setting.tree).map(Some).ok_or_else(|| self.invalid(name, &format!("expected {expected}")))
+        let Some(setting) = self.settings.get(name) else {
+            return Ok(None);
+        };
+        convert(&setting.tree)
+            .map(Some)
+            .ok_or_else(|| self.invalid(name, &format!("expected {expected}")))
     }
 
     /// Returns a string, unless it is empty.
     pub(super) fn text(&self, name: &str) -> Result<Option<&str>, InvalidInput> {
-        Ok(self.get(name, "a quoted string", as_text)?.map(str::trim).filter(|text| !text.is_empty()))
+        Ok(self
+            .get(name, "a quoted string", as_text)?
+            .map(str::trim)
+            .filter(|text| !text.is_empty()))
     }
 
     pub(super) fn bool(&self, name: &str) -> Result<Option<bool>, InvalidInput> {
@@ -240,7 +302,12 @@ impl Source {
             Value::List(elements) => elements.iter().map(as_text).collect::<Option<Vec<_>>>(),
             _ => None,
         })?;
-        Ok(texts.into_iter().flatten().map(str::trim).filter(|text| !text.is_empty()).collect())
+        Ok(texts
+            .into_iter()
+            .flatten()
+            .map(str::trim)
+            .filter(|text| !text.is_empty())
+            .collect())
     }
 
     pub(super) fn map(&self, name: &str) -> Result<BTreeMap<&str, &str>, InvalidInput> {
@@ -265,11 +332,21 @@ pub(super) fn as_text(tree: &Tree) -> Option<&str> {
 pub(super) fn block_entries(tree: &Tree) -> Option<Vec<&Entry>> {
     match &tree.value {
         Value::Map(entries) => Some(entries.iter().collect()),
-        Value::List(blocks) => Some(blocks.iter().map(block_entries).collect::<Option<Vec<_>>>()?.concat()),
+        Value::List(blocks) => Some(
+            blocks
+                .iter()
+                .map(block_entries)
+                .collect::<Option<Vec<_>>>()?
+                .concat(),
+        ),
         _ => None,
     }
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> InvalidInput {
-    InvalidInput(format!("Error reading '{}': {}", path.display(), error_text(error)))
+    InvalidInput(format!(
+        "Error reading '{}': {}",
+        path.display(),
+        error_text(error)
+    ))
 }

@@ -35,10 +35,18 @@ pub(super) fn hosts(text: &str) -> Result<Vec<String>, TemplateError> {
     while !rest.is_empty() {
         let (host, after) = if let Some(opened) = rest.strip_prefix("{{") {
             let (pipeline, after) = opened.split_once("}}").ok_or(TemplateError::Unknown)?;
-            (host_of(selection(pipeline.trim_matches('-')).ok_or(TemplateError::Unknown)?)?, after)
+            (
+                host_of(selection(pipeline.trim_matches('-')).ok_or(TemplateError::Unknown)?)?,
+                after,
+            )
         } else {
             let (word, after) = rest.split_at(rest.find(char::is_whitespace).unwrap_or(rest.len()));
-            (word.trim_start_matches('[').trim_end_matches(']').to_owned(), after)
+            (
+                word.trim_start_matches('[')
+                    .trim_end_matches(']')
+                    .to_owned(),
+                after,
+            )
         };
         // A template that is only part of a word builds its address in a way that we cannot follow.
         if host.contains("{{") || after.starts_with(|next: char| !next.is_whitespace()) {
@@ -55,7 +63,9 @@ pub(super) fn hosts(text: &str) -> Result<Vec<String>, TemplateError> {
 fn selection(pipeline: &str) -> Option<Selection<'_>> {
     let mut stages = pipeline.split('|').map(words);
     let mut selected = match stages.next()?[..] {
-        ["GetInterfaceIP" | "GetInterfaceIPs", name] => Some(Selection::Named(interface_name(name)?)),
+        ["GetInterfaceIP" | "GetInterfaceIPs", name] => {
+            Some(Selection::Named(interface_name(name)?))
+        }
         ["GetPrivateIP" | "GetPrivateIPs" | "GetPrivateInterfaces"] => Some(Selection::Private),
         ["GetPublicIP" | "GetPublicIPs" | "GetPublicInterfaces"] => Some(Selection::Public),
         ["GetAllInterfaces" | "GetDefaultInterfaces"] => None,
@@ -85,7 +95,10 @@ fn selection(pipeline: &str) -> Option<Selection<'_>> {
 }
 
 fn words(stage: &str) -> Vec<&str> {
-    stage.split_whitespace().map(|word| word.trim_matches(['"', '`'])).collect()
+    stage
+        .split_whitespace()
+        .map(|word| word.trim_matches(['"', '`']))
+        .collect()
 }
 
 /// Returns the name that a regular expression matches, if it is only a name.
@@ -96,19 +109,27 @@ fn interface_name(pattern: &str) -> Option<&str> {
 }
 
 fn is_network(text: &str) -> bool {
-    text.split_once('/').is_some_and(|(ip, bits)| ip.parse::<IpAddr>().is_ok() && bits.parse::<u8>().is_ok())
+    text.split_once('/')
+        .is_some_and(|(ip, bits)| ip.parse::<IpAddr>().is_ok() && bits.parse::<u8>().is_ok())
 }
 
 fn host_of(selection: Selection<'_>) -> Result<String, TemplateError> {
     let ip = match selection {
         Selection::Named(name) => return Ok(name.to_owned()),
-        Selection::Private => thane::machine_private_ip().ok_or(TemplateError::NoAddress("private"))?,
-        Selection::Public => thane::machine_public_ip().ok_or(TemplateError::NoAddress("public"))?,
+        Selection::Private => {
+            thane::machine_private_ip().ok_or(TemplateError::NoAddress("private"))?
+        }
+        Selection::Public => {
+            thane::machine_public_ip().ok_or(TemplateError::NoAddress("public"))?
+        }
     };
     // The interface's name selects its first address, which may be a different one.
     let selects_it = |name: &&str| thane::machine_ip(name) == Ok(Some(ip));
     let addresses = interface::addresses().unwrap_or_default();
-    let name = addresses.iter().map(|address| interface::device(&address.name)).find(selects_it);
+    let name = addresses
+        .iter()
+        .map(|address| interface::device(&address.name))
+        .find(selects_it);
     Ok(name.map_or_else(|| ip.to_string(), str::to_owned))
 }
 
@@ -120,18 +141,27 @@ mod tests {
     fn templates_become_interfaces_and_networks() {
         for (text, expected) in [
             ("10.0.0.1 [::1] 10.0.0.1", &["10.0.0.1", "::1"][..]),
-            (r#"127.0.0.1 {{ GetInterfaceIP "eth0" }}"#, &["127.0.0.1", "eth0"]),
+            (
+                r#"127.0.0.1 {{ GetInterfaceIP "eth0" }}"#,
+                &["127.0.0.1", "eth0"],
+            ),
             ("{{- GetInterfaceIP `^ens5$` -}}", &["ens5"]),
             (
                 r#"{{ GetPrivateInterfaces | include "network" "10.0.0.0/8" | attr "address" }}"#,
                 &["10.0.0.0/8"],
             ),
-            (r#"{{GetAllInterfaces|include "name" "wg0"|limit 1|join "address" " "}}"#, &["wg0"]),
+            (
+                r#"{{GetAllInterfaces|include "name" "wg0"|limit 1|join "address" " "}}"#,
+                &["wg0"],
+            ),
         ] {
             assert_eq!(hosts(text).unwrap(), expected, "{text}");
         }
         assert_eq!(selection(" GetPrivateIP "), Some(Selection::Private));
-        assert_eq!(selection(r#"GetPublicInterfaces | attr "address""#), Some(Selection::Public));
+        assert_eq!(
+            selection(r#"GetPublicInterfaces | attr "address""#),
+            Some(Selection::Public)
+        );
     }
 
     #[test]

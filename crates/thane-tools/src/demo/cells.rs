@@ -6,14 +6,18 @@ use std::time::{Duration, Instant};
 
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
-use thane_wire::rpc::{EditAction, KeyEdit, ListCells, ReadKeys, Request, ResponseBody, Shared, WriteKeys};
+use thane_wire::rpc::{
+    EditAction, KeyEdit, ListCells, ReadKeys, Request, ResponseBody, Shared, WriteKeys,
+};
 
 use super::process::Scratch;
 use super::stage::{Stage, expect, failed, free_ports, perform};
 
 const CELLS: [&str; 3] = ["eu", "us", "asia"];
 /// Three names per cell. The last member of each cell is a database.
-const NAMES: [&str; 9] = ["ash", "birch", "cedar", "elm", "fir", "hazel", "larch", "maple", "oak"];
+const NAMES: [&str; 9] = [
+    "ash", "birch", "cedar", "elm", "fir", "hazel", "larch", "maple", "oak",
+];
 const EVENT_MAX: Duration = Duration::from_secs(40);
 
 pub fn flags() -> FlagSet {
@@ -44,8 +48,10 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     stage
         .say("Starting nine agents in the cells eu, us and asia. They all use the same seed: ash, in eu.")?;
     stage.wait("find their cells", |stage| {
-        let mut lists =
-            stage.clients.iter_mut().map(|client| client.call(&ListCells::default()).unwrap_or_default());
+        let mut lists = stage
+            .clients
+            .iter_mut()
+            .map(|client| client.call(&ListCells::default()).unwrap_or_default());
         Ok(lists.all(|cells| cells.len() == 3 && cells.iter().all(|cell| cell.live == 3)))
     })?;
     stage.say(
@@ -53,42 +59,71 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     )?;
     show_cells(stage)?;
 
-    let refusal = stage.clients[3].join(&[seed], false).err().map(|it| it.to_string()).unwrap_or_default();
+    let refusal = stage.clients[3]
+        .join(&[seed], false)
+        .err()
+        .map(|it| it.to_string())
+        .unwrap_or_default();
     let reason = refusal.trim().rsplit(": ").next().unwrap_or_default();
-    let has_own_cell_only = stage.clients[3].members().is_ok_and(|members| members.len() == 3);
-    expect(!refusal.is_empty() && has_own_cell_only, "two cells have merged")?;
-    stage
-        .say(&format!("Suppose that elm is told to join ash by mistake. The join is rejected: {reason}."))?;
+    let has_own_cell_only = stage.clients[3]
+        .members()
+        .is_ok_and(|members| members.len() == 3);
+    expect(
+        !refusal.is_empty() && has_own_cell_only,
+        "two cells have merged",
+    )?;
+    stage.say(&format!(
+        "Suppose that elm is told to join ash by mistake. The join is rejected: {reason}."
+    ))?;
 
     send_event(stage)?;
     expect(find_databases(stage)? == 3, "a database is missing")?;
     share_key(stage)?;
 
     for process in &mut stage.processes[6..] {
-        process.kill().map_err(|error| failed("stop an agent", error))?;
+        process
+            .kill()
+            .map_err(|error| failed("stop an agent", error))?;
     }
     stage.say(
         "Killed every agent in asia. The other cells keep working, and commands report the missing cell:",
     )?;
     show_cells(stage)?;
-    expect(find_databases(stage)? == 2, "the remaining cells did not respond")
+    expect(
+        find_databases(stage)? == 2,
+        "the remaining cells did not respond",
+    )
 }
 
 fn show_cells(stage: &mut Stage<'_>) -> Result<(), Failure> {
-    let cells =
-        stage.clients[0].call(&ListCells { pings: true }).map_err(|error| failed("list the cells", error))?;
+    let cells = stage.clients[0]
+        .call(&ListCells { pings: true })
+        .map_err(|error| failed("list the cells", error))?;
     cells.iter().try_for_each(|it| {
-        stage.line(&format!("           {:6}{:13}{}", it.name, it.status, it.contacts.join(", ")))
+        stage.line(&format!(
+            "           {:6}{:13}{}",
+            it.name,
+            it.status,
+            it.contacts.join(", ")
+        ))
     })
 }
 
 fn send_event(stage: &mut Stage<'_>) -> Result<(), Failure> {
     for client in &mut stage.clients {
-        client.stream_at_once("user:deploy").map_err(|error| failed("listen for events", error))?;
+        client
+            .stream_at_once("user:deploy")
+            .map_err(|error| failed("listen for events", error))?;
     }
     let since = Instant::now();
-    let event = Request::Event { name: "deploy".to_owned(), payload: Some(b"v42".to_vec()), coalesce: false };
-    stage.clients[0].ask_cells(&event, |_cell, _sent| ()).map_err(|error| failed("send an event", error))?;
+    let event = Request::Event {
+        name: "deploy".to_owned(),
+        payload: Some(b"v42".to_vec()),
+        coalesce: false,
+    };
+    stage.clients[0]
+        .ask_cells(&event, |_cell, _sent| ())
+        .map_err(|error| failed("send an event", error))?;
     for client in &mut stage.clients {
         let heard = client
             .next_record(Some(since + EVENT_MAX))
@@ -104,32 +139,56 @@ fn send_event(stage: &mut Stage<'_>) -> Result<(), Failure> {
 /// Searches all cells for databases, and returns how many it found.
 fn find_databases(stage: &mut Stage<'_>) -> Result<usize, Failure> {
     let tags = Some([("role".to_owned(), "db".to_owned())].into());
-    let request = Request::MembersFiltered { tags, status: String::new(), name: String::new() };
+    let request = Request::MembersFiltered {
+        tags,
+        status: String::new(),
+        name: String::new(),
+    };
     let mut lines = Vec::new();
     let mut found = 0;
-    let asked =
-        stage.clients[0].ask_cells(&request, |cell, answer| match answer.map(|it| it.response.body) {
+    let asked = stage.clients[0].ask_cells(&request, |cell, answer| {
+        match answer.map(|it| it.response.body) {
             Ok(Some(ResponseBody::Members(members))) => {
                 found += members.len();
-                lines.extend(members.iter().map(|it| format!("           {cell:6}{}", it.name)));
+                lines.extend(
+                    members
+                        .iter()
+                        .map(|it| format!("           {cell:6}{}", it.name)),
+                );
             }
             Ok(_) => {}
             Err(error) => lines.push(format!("           {cell:6}missed: {error}")),
-        });
+        }
+    });
     asked.map_err(|error| failed("query the cells", error))?;
     lines.sort();
-    stage.say(&format!("thane members -all-cells -tag role=db:\n{}", lines.join("\n")))?;
+    stage.say(&format!(
+        "thane members -all-cells -tag role=db:\n{}",
+        lines.join("\n")
+    ))?;
     Ok(found)
 }
 
 fn share_key(stage: &mut Stage<'_>) -> Result<(), Failure> {
     let key = "config/color".to_owned();
     let since = Instant::now();
-    let read = Shared(ReadKeys { prefix: key.clone(), is_whole: true, ..ReadKeys::default() });
-    let edits = vec![KeyEdit { value: b"blue".to_vec(), ..KeyEdit::new(key, EditAction::Put) }];
-    stage.clients[4].call(&Shared(WriteKeys { edits })).map_err(|error| failed("write a key", error))?;
+    let read = Shared(ReadKeys {
+        prefix: key.clone(),
+        is_whole: true,
+        ..ReadKeys::default()
+    });
+    let edits = vec![KeyEdit {
+        value: b"blue".to_vec(),
+        ..KeyEdit::new(key, EditAction::Put)
+    }];
+    stage.clients[4]
+        .call(&Shared(WriteKeys { edits }))
+        .map_err(|error| failed("write a key", error))?;
     stage.wait("share a key", |stage| {
-        Ok(stage.clients.iter_mut().all(|it| it.call(&read).is_ok_and(|it| it.len() == 1)))
+        Ok(stage
+            .clients
+            .iter_mut()
+            .all(|it| it.call(&read).is_ok_and(|it| it.len() == 1)))
     })?;
     let seconds = since.elapsed().as_secs_f64();
     stage.say(&format!(

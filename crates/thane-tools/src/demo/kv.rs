@@ -31,7 +31,10 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     // Each agent is behind a relay.
     let found = free_ports(2 * NAMES.len())?;
     let (agents, outer) = found.split_at(NAMES.len());
-    let pairs = outer.iter().zip(agents).map(|(outer, agent)| (outer.gossip, agent.gossip));
+    let pairs = outer
+        .iter()
+        .zip(agents)
+        .map(|(outer, agent)| (outer.gossip, agent.gossip));
     let pairs: Vec<_> = pairs.collect();
     let relays = Relays::start(&pairs).map_err(|error| failed("open ports on 127.0.0.1", error))?;
     let address = |agent: usize| format!("{}:{}", Ipv4Addr::LOCALHOST, pairs[agent].0);
@@ -41,7 +44,9 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
         [advertise].into_iter().chain(join).collect()
     })?;
 
-    stage.wait("find each other", |stage| stage.all_see(|_, _| Some("alive")))?;
+    stage.wait("find each other", |stage| {
+        stage.all_see(|_, _| Some("alive"))
+    })?;
     stage.say("ash, birch and cedar form a cluster. Each has a full copy of the store.")?;
     put(stage, ASH, "config/color", "blue")?;
     wait_for_the_same(stage)?;
@@ -50,7 +55,8 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     relays.cut_off(CEDAR);
     stage.say("cedar is partitioned from the others.")?;
     stage.wait("detect the partition", |stage| {
-        stage.all_see(|at, of| (at != CEDAR).then_some(if of == CEDAR { "failed" } else { "alive" }))
+        stage
+            .all_see(|at, of| (at != CEDAR).then_some(if of == CEDAR { "failed" } else { "alive" }))
     })?;
     stage.say("ash and birch declare cedar failed. Both sides keep writing:")?;
     put(stage, ASH, "config/color", "green")?;
@@ -58,7 +64,10 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     put(stage, BIRCH, "config/size", "9")?;
     for agent in [ASH, CEDAR] {
         let by = agent as i64 + 1;
-        let edit = KeyEdit { by, ..KeyEdit::new("visits", EditAction::Count) };
+        let edit = KeyEdit {
+            by,
+            ..KeyEdit::new("visits", EditAction::Count)
+        };
         write(stage, agent, edit)?;
     }
     stage.wait("replicate the writes within their partition", |stage| {
@@ -69,7 +78,10 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     stage.say("The partition heals.")?;
     let since = Instant::now();
     wait_for_the_same(stage)?;
-    stage.say(&format!("After {:.1} s, all three copies have converged:", since.elapsed().as_secs_f64()))?;
+    stage.say(&format!(
+        "After {:.1} s, all three copies have converged:",
+        since.elapsed().as_secs_f64()
+    ))?;
     show(stage)?;
     stage.say(
         "No write is lost: the counter sums both sides' increments. Until the next write, 'thane kv get' \
@@ -82,12 +94,21 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
 }
 
 fn put(stage: &mut Stage<'_>, agent: usize, key: &str, value: &str) -> Result<(), Failure> {
-    write(stage, agent, KeyEdit { value: value.into(), ..KeyEdit::new(key, EditAction::Put) })
+    write(
+        stage,
+        agent,
+        KeyEdit {
+            value: value.into(),
+            ..KeyEdit::new(key, EditAction::Put)
+        },
+    )
 }
 
 fn write(stage: &mut Stage<'_>, agent: usize, edit: KeyEdit) -> Result<(), Failure> {
     let written = stage.clients[agent].call(&WriteKeys { edits: vec![edit] });
-    written.map(drop).map_err(|error| failed("write to the store", error))
+    written
+        .map(drop)
+        .map_err(|error| failed("write to the store", error))
 }
 
 /// Prints a table with a row for each key and a column for each agent.
@@ -101,13 +122,22 @@ fn show(stage: &mut Stage<'_>) -> Result<(), Failure> {
     for key in keys {
         let value = |store: &Vec<KeyEntry>| {
             let text = |stored: &KeyValue| String::from_utf8_lossy(&shown(stored)).into_owned();
-            let Some(entry) = store.iter().find(|entry| entry.key == *key) else { return "-".to_owned() };
+            let Some(entry) = store.iter().find(|entry| entry.key == *key) else {
+                return "-".to_owned();
+            };
             let all = std::iter::once(&entry.value).chain(&entry.others).map(text);
             all.collect::<Vec<_>>().join(" and ")
         };
-        rows.push([key.clone(), value(&stores[0]), value(&stores[1]), value(&stores[2])]);
+        rows.push([
+            key.clone(),
+            value(&stores[0]),
+            value(&stores[1]),
+            value(&stores[2]),
+        ]);
     }
-    table(&rows).lines().try_for_each(|line| stage.line(&format!("             {line}")))
+    table(&rows)
+        .lines()
+        .try_for_each(|line| stage.line(&format!("             {line}")))
 }
 
 fn wait_for_the_same(stage: &mut Stage<'_>) -> Result<(), Failure> {
@@ -118,5 +148,7 @@ fn wait_for_the_same(stage: &mut Stage<'_>) -> Result<(), Failure> {
 }
 
 fn read(stage: &mut Stage<'_>, agent: usize) -> Result<Vec<KeyEntry>, Failure> {
-    stage.clients[agent].call(&ReadKeys::default()).map_err(|error| failed("read the store", error))
+    stage.clients[agent]
+        .call(&ReadKeys::default())
+        .map_err(|error| failed("read the store", error))
 }

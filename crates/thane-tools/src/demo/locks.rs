@@ -44,14 +44,18 @@ impl Worker {
             lease_ms: LEASE.as_millis() as u64,
             ..ChangeSession::new(SessionChange::Open, "")
         };
-        let session = stage.clients[agent].call(&open).map_err(|error| failed("open a session", error))?;
+        let session = stage.clients[agent]
+            .call(&open)
+            .map_err(|error| failed("open a session", error))?;
         Ok(Self { agent, session })
     }
 
     fn renew(&self, stage: &mut Stage<'_>) -> Result<(), Failure> {
         let request = ChangeSession::new(SessionChange::Renew, &self.session);
         let changed = stage.clients[self.agent].call(&request);
-        changed.map(drop).map_err(|error| failed("renew a session", error))
+        changed
+            .map(drop)
+            .map_err(|error| failed("renew a session", error))
     }
 
     /// Returns the fencing token, or `None` if another worker holds the lock.
@@ -62,8 +66,9 @@ impl Worker {
             value: NAMES[self.agent].as_bytes().to_vec(),
             wait_ns: ATTEMPT.as_nanos() as u64,
         };
-        let LockTaken { fence, .. } =
-            stage.clients[self.agent].call(&take).map_err(|error| failed("acquire the lock", error))?;
+        let LockTaken { fence, .. } = stage.clients[self.agent]
+            .call(&take)
+            .map_err(|error| failed("acquire the lock", error))?;
         Ok(Some(fence).filter(|fence| *fence > 0))
     }
 }
@@ -93,7 +98,9 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
         [voters.clone(), data].into_iter().chain(join).collect()
     })?;
 
-    stage.wait("find each other", |stage| stage.all_see(|_, _| Some("alive")))?;
+    stage.wait("find each other", |stage| {
+        stage.all_see(|_, _| Some("alive"))
+    })?;
     let mut leader = None;
     stage.wait("elect a leader", |stage| {
         leader = leader_of(stage, 0);
@@ -102,23 +109,41 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     let first = leader.unwrap_or_default();
     let second = (first + 1) % NAMES.len();
     let [here, there] = [first, second].map(|index| NAMES[index]);
-    stage.say(&format!("ash, birch and cedar are voters. They elected {here} as the leader."))?;
+    stage.say(&format!(
+        "ash, birch and cedar are voters. They elected {here} as the leader."
+    ))?;
 
     let mut storage = Storage::default();
     let holder = Worker::start(stage, first)?;
     let old = holder.take(stage)?.ok_or_else(|| {
-        Failure::new("The demonstration failed: cannot acquire the lock, although no worker holds it.")
+        Failure::new(
+            "The demonstration failed: cannot acquire the lock, although no worker holds it.",
+        )
     })?;
-    stage.say(&format!("A worker on {here} acquires the lock 'report', with fencing token {old}."))?;
-    expect(storage.accepts(old), "the storage rejected the lock holder's write")?;
+    stage.say(&format!(
+        "A worker on {here} acquires the lock 'report', with fencing token {old}."
+    ))?;
+    expect(
+        storage.accepts(old),
+        "the storage rejected the lock holder's write",
+    )?;
     let other = Worker::start(stage, second)?;
-    expect(other.take(stage)?.is_none(), "two workers hold the same lock")?;
-    stage.say(&format!("A second worker on {there} requests the lock, and has to wait."))?;
+    expect(
+        other.take(stage)?.is_none(),
+        "two workers hold the same lock",
+    )?;
+    stage.say(&format!(
+        "A second worker on {there} requests the lock, and has to wait."
+    ))?;
     show(stage, second)?;
 
-    stage.processes[first].kill().map_err(|error| failed("stop an agent", error))?;
+    stage.processes[first]
+        .kill()
+        .map_err(|error| failed("stop an agent", error))?;
     let since = Instant::now();
-    stage.say(&format!("{here}'s machine fails, taking down both the lock holder and the leader."))?;
+    stage.say(&format!(
+        "{here}'s machine fails, taking down both the lock holder and the leader."
+    ))?;
     let mut new_leader = None;
     stage.wait("elect a new leader", |stage| {
         new_leader = leader_of(stage, second).filter(|leader| *leader != first);
@@ -140,8 +165,14 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
         "After {seconds:.1} s, the worker on {there} acquires the lock, with fencing token {fence}:"
     ))?;
     show(stage, second)?;
-    expect(fence > old && storage.accepts(fence), "the fencing token did not increase")?;
-    expect(!storage.accepts(old), "the storage accepted a write from the previous holder")?;
+    expect(
+        fence > old && storage.accepts(fence),
+        "the fencing token did not increase",
+    )?;
+    expect(
+        !storage.accepts(old),
+        "the storage accepted a write from the previous holder",
+    )?;
     stage.say(&format!(
         "Suppose that the first worker was only paused, and now writes with its old token. The storage has seen a\n         \
          higher token, so it rejects token {old}."
@@ -153,7 +184,10 @@ fn show(stage: &mut Stage<'_>, agent: usize) -> Result<(), Failure> {
     let sessions = stage.clients[agent].call(&ListSessions);
     for session in sessions.map_err(|error| failed("list the sessions", error))? {
         for lock in &session.locks {
-            stage.line(&format!("             {}  {}  fence {}", lock.key, session.name, lock.fence))?;
+            stage.line(&format!(
+                "             {}  {}  fence {}",
+                lock.key, session.name, lock.fence
+            ))?;
         }
     }
     Ok(())
@@ -163,6 +197,8 @@ fn show(stage: &mut Stage<'_>, agent: usize) -> Result<(), Failure> {
 fn leader_of(stage: &mut Stage<'_>, agent: usize) -> Option<usize> {
     // The request fails at first, until a majority is up.
     let voters = stage.clients[agent].call(&OrderStatus).ok()?;
-    let leader = voters.iter().find(|voter| voter.state == VoterState::Leads)?;
+    let leader = voters
+        .iter()
+        .find(|voter| voter.state == VoterState::Leads)?;
     NAMES.iter().position(|name| *name == leader.member)
 }

@@ -23,10 +23,14 @@ pub(super) struct Ports {
 ///
 /// If no port is free, or 127.0.0.1 is unavailable.
 pub(super) fn find(count: usize) -> io::Result<Vec<Ports>> {
-    let nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().subsec_nanos();
+    let nanos = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .subsec_nanos();
     let offset = (nanos / 1000).wrapping_add(std::process::id().wrapping_mul(613));
     let length = u32::from(RANGE.end - RANGE.start);
-    let mut candidates = (0..length).map(|step| RANGE.start + (offset.wrapping_add(step) % length) as u16);
+    let mut candidates =
+        (0..length).map(|step| RANGE.start + (offset.wrapping_add(step) % length) as u16);
     // Keep every port bound until the last one is found, so that none is picked twice.
     let mut held = Vec::new();
     let mut next = || -> io::Result<u16> {
@@ -44,7 +48,14 @@ pub(super) fn find(count: usize) -> io::Result<Vec<Ports>> {
         }
         Err(last_error)
     };
-    (0..count).map(|_agent| Ok(Ports { gossip: next()?, rpc: next()? })).collect()
+    (0..count)
+        .map(|_agent| {
+            Ok(Ports {
+                gossip: next()?,
+                rpc: next()?,
+            })
+        })
+        .collect()
 }
 
 #[cfg(test)]
@@ -56,7 +67,10 @@ mod tests {
     #[test]
     fn all_ports_differ_and_are_free() {
         let found = find(5).unwrap();
-        let distinct: BTreeSet<u16> = found.iter().flat_map(|ports| [ports.gossip, ports.rpc]).collect();
+        let distinct: BTreeSet<u16> = found
+            .iter()
+            .flat_map(|ports| [ports.gossip, ports.rpc])
+            .collect();
         assert_eq!(distinct.len(), 10);
         for port in distinct {
             assert!(RANGE.contains(&port));

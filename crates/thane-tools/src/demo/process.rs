@@ -18,7 +18,10 @@ pub(super) struct AgentProcess {
 impl AgentProcess {
     /// Starts this binary as the agent that `plan` describes, with extra `flags`. Its output is appended to its log.
     pub(super) fn start(plan: &Plan, scratch: &Scratch, flags: &[String]) -> io::Result<Self> {
-        let log = File::options().create(true).append(true).open(scratch.log(plan.name))?;
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(scratch.log(plan.name))?;
         let mut command = Command::new(std::env::current_exe()?);
         command
             .arg("agent")
@@ -26,7 +29,11 @@ impl AgentProcess {
             .arg(format!("-bind={}", plan.gossip_address()))
             .arg(format!("-rpc-addr={}", plan.rpc_address()))
             .arg("-profile=local")
-            .args(plan.tags.iter().map(|(key, value)| format!("-tag={key}={value}")))
+            .args(
+                plan.tags
+                    .iter()
+                    .map(|(key, value)| format!("-tag={key}={value}")),
+            )
             .args(flags)
             .stdin(Stdio::null())
             .stderr(log.try_clone()?)
@@ -35,7 +42,11 @@ impl AgentProcess {
         // agents.
         #[cfg(unix)]
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
-        Ok(Self { child: command.spawn()?, ended: None, is_released: false })
+        Ok(Self {
+            child: command.spawn()?,
+            ended: None,
+            is_released: false,
+        })
     }
 
     pub(super) fn id(&self) -> u32 {
@@ -87,10 +98,20 @@ impl Scratch {
         loop {
             let path = base.join(format!("thane-demo-{}-{attempt}", std::process::id()));
             match fs::create_dir(&path) {
-                Ok(()) => return Ok(Self { path, is_retained: false }),
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists && attempt < 100 => attempt += 1,
+                Ok(()) => {
+                    return Ok(Self {
+                        path,
+                        is_retained: false,
+                    });
+                }
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists && attempt < 100 => {
+                    attempt += 1
+                }
                 Err(error) => {
-                    return Err(io::Error::new(error.kind(), format!("{}: {error}", path.display())));
+                    return Err(io::Error::new(
+                        error.kind(),
+                        format!("{}: {error}", path.display()),
+                    ));
                 }
             }
         }
@@ -111,14 +132,27 @@ impl Scratch {
 
     /// Returns the last lines of each agent's log.
     pub(super) fn log_tails(&self, lines: usize) -> Vec<(String, Vec<String>)> {
-        let mut logs: Vec<PathBuf> =
-            fs::read_dir(&self.path).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+        let mut logs: Vec<PathBuf> = fs::read_dir(&self.path)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+            .collect();
         logs.sort();
         let tail = |path: &PathBuf| {
             let text = String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
             let all: Vec<&str> = text.lines().collect();
-            let last = all[all.len().saturating_sub(lines)..].iter().map(|line| (*line).to_owned()).collect();
-            (path.file_stem().unwrap_or_default().to_string_lossy().into_owned(), last)
+            let last = all[all.len().saturating_sub(lines)..]
+                .iter()
+                .map(|line| (*line).to_owned())
+                .collect();
+            (
+                path.file_stem()
+                    .unwrap_or_default()
+                    .to_string_lossy()
+                    .into_owned(),
+                last,
+            )
         };
         logs.iter().map(tail).collect()
     }

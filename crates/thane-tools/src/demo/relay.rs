@@ -25,7 +25,11 @@ impl Relays {
         let cut_off: Arc<AtomicUsize> = Arc::new(AtomicUsize::new(NOBODY));
         let agents: Arc<[u16]> = ports.iter().map(|(_, agent)| *agent).collect();
         for (agent, (outer, _)) in ports.iter().enumerate() {
-            let relay: Relay = Relay { agent, agents: Arc::clone(&agents), cut_off: Arc::clone(&cut_off) };
+            let relay: Relay = Relay {
+                agent,
+                agents: Arc::clone(&agents),
+                cut_off: Arc::clone(&cut_off),
+            };
             let packets: UdpSocket = UdpSocket::bind((Ipv4Addr::LOCALHOST, *outer))?;
             let streams: TcpListener = TcpListener::bind((Ipv4Addr::LOCALHOST, *outer))?;
             let other: Relay = relay.clone();
@@ -63,7 +67,10 @@ impl Relay {
     /// Whether traffic between this agent and the one with that port is blocked.
     fn is_cut(&self, other: SocketAddr) -> bool {
         let cut_off: usize = self.cut_off.load(Ordering::Relaxed);
-        let sender: Option<usize> = self.agents.iter().position(|port: &u16| *port == other.port());
+        let sender: Option<usize> = self
+            .agents
+            .iter()
+            .position(|port: &u16| *port == other.port());
         cut_off != NOBODY && (cut_off == self.agent) != (Some(cut_off) == sender)
     }
 
@@ -73,14 +80,18 @@ impl Relay {
         let mut packet: Vec<u8> = vec![0; PACKET_BYTES_MAX];
         loop {
             // A receive error refers to an earlier packet that could not be delivered.
-            let Ok((length, from)) = outer.recv_from(&mut packet) else { continue };
+            let Ok((length, from)) = outer.recv_from(&mut packet) else {
+                continue;
+            };
             if self.is_cut(from) {
                 continue;
             }
             let socket: &Arc<UdpSocket> = match senders.entry(from) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => {
-                    let Ok(socket) = self.socket_for(from, outer) else { continue };
+                    let Ok(socket) = self.socket_for(from, outer) else {
+                        continue;
+                    };
                     new.insert(socket)
                 }
             };

@@ -66,7 +66,11 @@ fn answer(mut stream: TcpStream, name: &str) -> io::Result<()> {
     stream.set_read_timeout(Some(REQUEST_MAX))?;
     let mut request = [0; 1024];
     let _length = stream.read(&mut request)?;
-    write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{name}", name.len())
+    write!(
+        stream,
+        "HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{name}",
+        name.len()
+    )
 }
 
 /// Sends a request to an instance, and returns the name that it responds with.
@@ -77,8 +81,11 @@ fn ask(instance: &ServiceEntry) -> io::Result<String> {
     stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n")?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
-    let body = response.split_once("\r\n\r\n").map(|(_, body)| body.to_owned());
-    body.filter(|body| !body.is_empty()).ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))
+    let body = response
+        .split_once("\r\n\r\n")
+        .map(|(_, body)| body.to_owned());
+    body.filter(|body| !body.is_empty())
+        .ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))
 }
 
 /// The requests of the client on cedar's machine.
@@ -97,18 +104,27 @@ impl Requests {
         let instances = healthy(stage)?;
         self.turn += 1;
         for attempt in 0..instances.len() {
-            let Ok(name) = ask(&instances[(self.turn + attempt) % instances.len()]) else { continue };
+            let Ok(name) = ask(&instances[(self.turn + attempt) % instances.len()]) else {
+                continue;
+            };
             if let Some(agent) = NAMES.iter().position(|candidate| *candidate == name) {
                 self.answered[agent] += 1;
             }
             self.retried += u32::from(attempt > 0);
             return Ok(());
         }
-        Err(Failure::new("The demonstration failed: no instance of the service responded."))
+        Err(Failure::new(
+            "The demonstration failed: no instance of the service responded.",
+        ))
     }
 
     /// Sends requests until cedar sees `count` healthy instances.
-    fn send_until_healthy(&mut self, stage: &mut Stage<'_>, count: usize, what: &str) -> Result<(), Failure> {
+    fn send_until_healthy(
+        &mut self,
+        stage: &mut Stage<'_>,
+        count: usize,
+        what: &str,
+    ) -> Result<(), Failure> {
         stage.wait(what, |stage| {
             self.send(stage)?;
             Ok(healthy(stage)?.len() == count)
@@ -126,7 +142,11 @@ impl Requests {
     fn counts(&self) -> String {
         let [ash, birch, _] = self.answered;
         let retried = self.retried;
-        let again = if retried == 0 { String::new() } else { format!(", {retried} of them after a retry") };
+        let again = if retried == 0 {
+            String::new()
+        } else {
+            format!(", {retried} of them after a retry")
+        };
         format!("ash served {ash}, birch {birch}{again}")
     }
 }
@@ -145,23 +165,34 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     let mut instances = instances.map_err(|error| failed("start the service", error))?;
     let mut requests = Requests::default();
 
-    stage.wait("find each other", |stage| stage.all_see(|_, _| Some("alive")))?;
+    stage.wait("find each other", |stage| {
+        stage.all_see(|_, _| Some("alive"))
+    })?;
     stage.say("ash, birch and cedar form a cluster. The service 'web' runs on ash and birch.")?;
     for agent in [ASH, BIRCH] {
         register(stage, agent, instances[agent].port)?;
     }
-    stage.wait("report the service as healthy", |stage| Ok(healthy(stage)?.len() == 2))?;
-    stage.say("Each instance is registered with its agent and checked every second. cedar lists both:")?;
+    stage.wait("report the service as healthy", |stage| {
+        Ok(healthy(stage)?.len() == 2)
+    })?;
+    stage.say(
+        "Each instance is registered with its agent and checked every second. cedar lists both:",
+    )?;
     show(stage)?;
     requests.send_for(stage, Duration::from_secs(1))?;
-    stage.say(&format!("A client on cedar's machine sends requests to them: {}.", requests.counts()))?;
+    stage.say(&format!(
+        "A client on cedar's machine sends requests to them: {}.",
+        requests.counts()
+    ))?;
 
     instances[BIRCH].stop();
     let since = Instant::now();
     stage.say("birch's instance dies.")?;
     requests.send_until_healthy(stage, 1, "notice that the instance died")?;
     let seconds = since.elapsed().as_secs_f64();
-    stage.say(&format!("After {seconds:.1} s, cedar no longer routes requests to it:"))?;
+    stage.say(&format!(
+        "After {seconds:.1} s, cedar no longer routes requests to it:"
+    ))?;
     show(stage)?;
     requests.send_for(stage, Duration::from_secs(1))?;
     stage.say(&format!("Requests kept succeeding: {}.", requests.counts()))?;
@@ -171,12 +202,16 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     requests.send_until_healthy(stage, 2, "find the instance again")?;
     stage.say("birch's instance is back.")?;
     instances[ASH].stop();
-    stage.processes[ASH].kill().map_err(|error| failed("stop ash", error))?;
+    stage.processes[ASH]
+        .kill()
+        .map_err(|error| failed("stop ash", error))?;
     let since = Instant::now();
     stage.say("Now ash's whole machine fails, including the agent.")?;
     requests.send_until_healthy(stage, 1, "notice that ash is gone")?;
     let seconds = since.elapsed().as_secs_f64();
-    stage.say(&format!("After {seconds:.1} s, cedar no longer routes requests to ash's instance:"))?;
+    stage.say(&format!(
+        "After {seconds:.1} s, cedar no longer routes requests to ash's instance:"
+    ))?;
     show(stage)?;
     requests.send_for(stage, Duration::from_secs(1))?;
     stage.say(&format!("No request was lost: {}.", requests.counts()))
@@ -187,25 +222,40 @@ fn register(stage: &mut Stage<'_>, agent: usize, port: u16) -> Result<(), Failur
     let url = format!("http://{}:{port}/", Ipv4Addr::LOCALHOST);
     let check = serde_json::json!({ "http": url, "interval": "1s", "timeout": "1s" });
     let service = serde_json::json!({ "service": { "name": "web", "port": port, "check": check } });
-    let request = RegisterServices { file: "web.json".to_owned(), text: service.to_string().into_bytes() };
+    let request = RegisterServices {
+        file: "web.json".to_owned(),
+        text: service.to_string().into_bytes(),
+    };
     let registered = stage.clients[agent].call(&request);
-    registered.map(drop).map_err(|error| failed("register the service", error))
+    registered
+        .map(drop)
+        .map_err(|error| failed("register the service", error))
 }
 
 /// Prints the instances as cedar sees them.
 fn show(stage: &mut Stage<'_>) -> Result<(), Failure> {
     for it in instances(stage)? {
-        stage.line(&format!("             web  {:5}  {}:{}  {}", it.node, it.address, it.port, it.health))?;
+        stage.line(&format!(
+            "             web  {:5}  {}:{}  {}",
+            it.node, it.address, it.port, it.health
+        ))?;
     }
     Ok(())
 }
 
 /// Lists all instances that cedar knows.
 fn instances(stage: &mut Stage<'_>) -> Result<Vec<ServiceEntry>, Failure> {
-    let request = ListServices { name: "web".to_owned() };
-    stage.clients[CEDAR].call(&request).map_err(|error| failed("list the services", error))
+    let request = ListServices {
+        name: "web".to_owned(),
+    };
+    stage.clients[CEDAR]
+        .call(&request)
+        .map_err(|error| failed("list the services", error))
 }
 
 fn healthy(stage: &mut Stage<'_>) -> Result<Vec<ServiceEntry>, Failure> {
-    Ok(instances(stage)?.into_iter().filter(|instance| instance.health == "passing").collect())
+    Ok(instances(stage)?
+        .into_iter()
+        .filter(|instance| instance.health == "passing")
+        .collect())
 }

@@ -77,7 +77,13 @@ impl Show {
     }
 
     fn new(mode: Mode) -> Self {
-        Self { stdout: io::stdout(), began: Instant::now(), headline: String::new(), ticks: Vec::new(), mode }
+        Self {
+            stdout: io::stdout(),
+            began: Instant::now(),
+            headline: String::new(),
+            ticks: Vec::new(),
+            mode,
+        }
     }
 
     /// Returns the time since the demo started.
@@ -108,7 +114,13 @@ impl Show {
     }
 
     /// Marks a step as done, with the evidence.
-    pub(super) fn tick(&mut self, name: &str, took: Duration, proof: &str, world: &World) -> io::Result<()> {
+    pub(super) fn tick(
+        &mut self,
+        name: &str,
+        took: Duration,
+        proof: &str,
+        world: &World,
+    ) -> io::Result<()> {
         if let Some(tick) = self.ticks.iter_mut().find(|tick| tick.name == name) {
             tick.done = Some((took, proof.to_owned()));
         }
@@ -124,9 +136,11 @@ impl Show {
     /// Shows an agent's observation.
     pub(super) fn seen(&mut self, seen: &Seen, world: &World) -> io::Result<()> {
         match self.mode {
-            Mode::Plain => {
-                self.plain_line(&format!("     {} sees: {}", world.name(seen.by), seen.what.sentence()))
-            }
+            Mode::Plain => self.plain_line(&format!(
+                "     {} sees: {}",
+                world.name(seen.by),
+                seen.what.sentence()
+            )),
             Mode::Live { .. } => self.redraw(world),
         }
     }
@@ -147,10 +161,26 @@ impl Show {
     /// Draws a new frame over the previous one.
     pub(super) fn redraw(&mut self, world: &World) -> io::Result<()> {
         let elapsed = self.elapsed();
-        let Mode::Live { colours, lines_drawn, table, .. } = &mut self.mode else { return Ok(()) };
+        let Mode::Live {
+            colours,
+            lines_drawn,
+            table,
+            ..
+        } = &mut self.mode
+        else {
+            return Ok(());
+        };
         let size = Size::of_terminal(stdout_columns(), stdout_rows());
         *table = table_lines(world, *colours, size.columns);
-        let lines = frame(world, table, &self.headline, &self.ticks, elapsed, *colours, size);
+        let lines = frame(
+            world,
+            table,
+            &self.headline,
+            &self.ticks,
+            elapsed,
+            *colours,
+            size,
+        );
         let mut text = match *lines_drawn {
             0 => BEGIN.to_owned(),
             up => format!("\x1b[{up}A\r"),
@@ -170,7 +200,12 @@ impl Show {
     /// Restores the terminal, and replaces the last frame with the table and a summary that fit on one screen.
     pub(super) fn end(&mut self) -> io::Result<()> {
         match &mut self.mode {
-            Mode::Live { is_over, lines_drawn, colours, table } if !*is_over && *lines_drawn > 0 => {
+            Mode::Live {
+                is_over,
+                lines_drawn,
+                colours,
+                table,
+            } if !*is_over && *lines_drawn > 0 => {
                 *is_over = true;
                 let size = Size::of_terminal(stdout_columns(), stdout_rows());
                 let lines = farewell(table, &self.headline, &self.ticks, *colours, size);

@@ -45,12 +45,15 @@ pub(super) fn perform(
     output: &mut Output,
     story: impl FnOnce(&Scratch, &mut Output) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut scratch =
-        Scratch::new().map_err(|error| Failure::new(format!("Cannot create a log directory: {error}")))?;
+    let mut scratch = Scratch::new()
+        .map_err(|error| Failure::new(format!("Cannot create a log directory: {error}")))?;
     let outcome = story(&scratch, output);
     if outcome.is_err() {
         for (name, lines) in scratch.log_tails(LOG_TAIL_LINES) {
-            output.line(&format!("Last log lines of {name}:\n    {}", lines.join("\n    ")))?;
+            output.line(&format!(
+                "Last log lines of {name}:\n    {}",
+                lines.join("\n    ")
+            ))?;
         }
         scratch.keep();
         output.line(&format!("All logs: {}", scratch.path().display()))?;
@@ -82,11 +85,23 @@ impl<'a> Stage<'a> {
         watch_for_interrupts(sender);
         let clients = Vec::new();
         let processes = Vec::new();
-        let mut stage = Self { output, begun: Instant::now(), clients, processes, interrupts };
+        let mut stage = Self {
+            output,
+            begun: Instant::now(),
+            clients,
+            processes,
+            interrupts,
+        };
         for (agent, (name, ports)) in names.iter().zip(ports).enumerate() {
-            let plan = Plan { name, tags: &[], ports: *ports };
+            let plan = Plan {
+                name,
+                tags: &[],
+                ports: *ports,
+            };
             let process = AgentProcess::start(&plan, scratch, &flags(agent));
-            stage.processes.push(process.map_err(|error| failed("start an agent", error))?);
+            stage
+                .processes
+                .push(process.map_err(|error| failed("start an agent", error))?);
             let client = stage.connect(&plan.rpc_address())?;
             stage.clients.push(client);
         }
@@ -100,7 +115,9 @@ impl<'a> Stage<'a> {
             self.go_on()?;
             match Client::connect(address, "") {
                 Ok(client) => return Ok(client),
-                Err(error) if Instant::now() > until => return Err(failed("reach an agent", error)),
+                Err(error) if Instant::now() > until => {
+                    return Err(failed("reach an agent", error));
+                }
                 Err(_not_yet) => sleep(POLL_INTERVAL),
             }
         }
@@ -130,10 +147,14 @@ impl<'a> Stage<'a> {
         wanted: impl Fn(usize, usize) -> Option<&'static str>,
     ) -> Result<bool, Failure> {
         for (at, client) in self.clients.iter_mut().enumerate() {
-            let members = client.members().map_err(|error| failed("list the members", error))?;
+            let members = client
+                .members()
+                .map_err(|error| failed("list the members", error))?;
             let sees = |of: usize| {
                 wanted(at, of).is_none_or(|status| {
-                    members.iter().any(|member| member.name == NAMES[of] && member.status == status)
+                    members
+                        .iter()
+                        .any(|member| member.name == NAMES[of] && member.status == status)
                 })
             };
             if !(0..NAMES.len()).all(sees) {
@@ -164,5 +185,11 @@ impl<'a> Stage<'a> {
 }
 
 pub(super) fn expect(holds: bool, otherwise: &str) -> Result<(), Failure> {
-    if holds { Ok(()) } else { Err(Failure::new(format!("The demonstration failed: {otherwise}."))) }
+    if holds {
+        Ok(())
+    } else {
+        Err(Failure::new(format!(
+            "The demonstration failed: {otherwise}."
+        )))
+    }
 }

@@ -21,8 +21,11 @@ use super::world::{Happening, Plan, Sight, World};
 use thane_term::format::shell_word;
 
 /// Names and tags of the agents.
-const CAST: [(&str, &[(&str, &str)]); 3] =
-    [("ash", &[("role", "web")]), ("birch", &[("role", "web")]), ("cedar", &[("role", "db")])];
+const CAST: [(&str, &[(&str, &str)]); 3] = [
+    ("ash", &[("role", "web")]),
+    ("birch", &[("role", "web")]),
+    ("cedar", &[("role", "db")]),
+];
 
 /// An observer, and the member that it observes.
 type Pair = (usize, usize);
@@ -115,15 +118,27 @@ pub(super) struct LeftRunning {
 impl LeftRunning {
     /// Returns commands that the user can copy to work with the running cluster.
     pub(super) fn instructions(&self, scratch: &Scratch) -> String {
-        let program = std::env::current_exe().map_or_else(|_| "thane".to_owned(), |path| shell_word(&path));
+        let program =
+            std::env::current_exe().map_or_else(|_| "thane".to_owned(), |path| shell_word(&path));
         let command = |agent: usize, name: &str, rest: &str| {
-            format!("  {program} {name} -rpc-addr={}{rest}", self.agents[agent].0.rpc_address())
+            format!(
+                "  {program} {name} -rpc-addr={}{rest}",
+                self.agents[agent].0.rpc_address()
+            )
         };
-        let mut lines = vec![String::new(), "The three agents are still running:".to_owned(), String::new()];
+        let mut lines = vec![
+            String::new(),
+            "The three agents are still running:".to_owned(),
+            String::new(),
+        ];
         lines.extend(self.agents.iter().map(|(plan, process)| {
             let gossip = plan.gossip_address();
             let rpc = plan.rpc_address();
-            format!("  {:6}  process {:7}  gossip {gossip:15}  RPC {rpc}", plan.name, process.id())
+            format!(
+                "  {:6}  process {:7}  gossip {gossip:15}  RPC {rpc}",
+                plan.name,
+                process.id()
+            )
         }));
         lines.push(format!("  logs in {}", scratch.path().display()));
         lines.extend([String::new(), "Things to try:".to_owned(), String::new()]);
@@ -133,9 +148,16 @@ impl LeftRunning {
             command(ASH, "event", " deploy v2"),
             command(CEDAR, "tags", " -set version=2"),
             command(CEDAR, "info", ""),
-            format!("  kill -9 {}    # then list the members again", self.agents[CEDAR].1.id()),
+            format!(
+                "  kill -9 {}    # then list the members again",
+                self.agents[CEDAR].1.id()
+            ),
         ]);
-        lines.extend([String::new(), "To stop the cluster:".to_owned(), String::new()]);
+        lines.extend([
+            String::new(),
+            "To stop the cluster:".to_owned(),
+            String::new(),
+        ]);
         lines.extend([CEDAR, BIRCH, ASH].map(|agent| command(agent, "leave", "")));
         lines.push(format!("  rm -r {}", shell_word(scratch.path())));
         lines.join("\n")
@@ -177,9 +199,14 @@ impl<'a> Story<'a> {
         keep: bool,
         has_page: bool,
     ) -> Result<Option<LeftRunning>, Problem> {
-        let mut found = ports::find(CAST.len() + 1)
-            .map_err(|source| Problem::System { what: "find free ports on 127.0.0.1".to_owned(), source })?;
-        let page = found.pop().filter(|_| has_page).map(|ports| format!("127.0.0.1:{}", ports.rpc));
+        let mut found = ports::find(CAST.len() + 1).map_err(|source| Problem::System {
+            what: "find free ports on 127.0.0.1".to_owned(),
+            source,
+        })?;
+        let page = found
+            .pop()
+            .filter(|_| has_page)
+            .map(|ports| format!("127.0.0.1:{}", ports.rpc));
         let plans = CAST
             .iter()
             .zip(found)
@@ -208,8 +235,10 @@ impl<'a> Story<'a> {
             return Ok(Some(story.hand_over()));
         }
         story.leave()?;
-        let text =
-            format!("All {last} steps completed in {:.1} seconds.", story.show.elapsed().as_secs_f64());
+        let text = format!(
+            "All {last} steps completed in {:.1} seconds.",
+            story.show.elapsed().as_secs_f64()
+        );
         story.show.announce(text, &story.world)?;
         Ok(None)
     }
@@ -221,16 +250,26 @@ impl<'a> Story<'a> {
             self.start(agent)?;
         }
         self.wait_for("started", began, "all three agents respond", |world| {
-            world.numbers().find(|&agent| !world.has_answered(agent)).map(|agent| {
-                format!("{} is not responding at {}", world.name(agent), world.plan(agent).rpc_address())
-            })
+            world
+                .numbers()
+                .find(|&agent| !world.has_answered(agent))
+                .map(|agent| {
+                    format!(
+                        "{} is not responding at {}",
+                        world.name(agent),
+                        world.plan(agent).rpc_address()
+                    )
+                })
         })?;
 
         if let Some(page) = &self.page {
             let address = format!("http://{page}/ui/");
             let is_open = browser::open(&address);
-            let opened =
-                if is_open { "Opened the web UI in your browser:" } else { "Watch the demo in the web UI:" };
+            let opened = if is_open {
+                "Opened the web UI in your browser:"
+            } else {
+                "Watch the demo in the web UI:"
+            };
             self.announce(&format!("{opened} {address}"))?;
             self.rest()?;
         }
@@ -241,12 +280,17 @@ impl<'a> Story<'a> {
         for agent in [BIRCH, CEDAR] {
             self.join(agent, began, "joined")?;
         }
-        self.wait_for("joined", began, "each agent sees three members alive", |world| {
-            // Every agent's event stream must have reported it too.
-            let others = pairs(world).filter(|(observer, member)| observer != member);
-            not_yet(world, pairs(world), Sight::Alive)
-                .or_else(|| unreported(world, mark, others, &EventName::MemberJoin))
-        })?;
+        self.wait_for(
+            "joined",
+            began,
+            "each agent sees three members alive",
+            |world| {
+                // Every agent's event stream must have reported it too.
+                let others = pairs(world).filter(|(observer, member)| observer != member);
+                not_yet(world, pairs(world), Sight::Alive)
+                    .or_else(|| unreported(world, mark, others, &EventName::MemberJoin))
+            },
+        )?;
         self.show.table(&self.world)?;
         self.rest()
     }
@@ -254,12 +298,22 @@ impl<'a> Story<'a> {
     fn observe(&mut self) -> Result<(), Problem> {
         self.announce("ash and birch each open an idle connection to cedar.")?;
         let began = Instant::now();
-        self.request(CEDAR, "report two observers", began, step_named("observed"), |client| {
-            while Diagnosis::from_wire(client.call(&Diagnose)?).observers.len() < OF_CEDAR.len() {
-                std::thread::sleep(POLL_INTERVAL);
-            }
-            Ok(())
-        })?;
+        self.request(
+            CEDAR,
+            "report two observers",
+            began,
+            step_named("observed"),
+            |client| {
+                while Diagnosis::from_wire(client.call(&Diagnose)?)
+                    .observers
+                    .len()
+                    < OF_CEDAR.len()
+                {
+                    std::thread::sleep(POLL_INTERVAL);
+                }
+                Ok(())
+            },
+        )?;
         self.ticked("observed", began, "ash and birch observe cedar")?;
         self.rest()
     }
@@ -271,17 +325,25 @@ impl<'a> Story<'a> {
         let began = Instant::now();
         let mark = self.world.mark();
         if let Some(mut process) = self.processes[CEDAR].take() {
-            process.kill().map_err(|source| Problem::System { what: format!("kill {name}"), source })?;
+            process.kill().map_err(|source| Problem::System {
+                what: format!("kill {name}"),
+                source,
+            })?;
         }
         self.world.end_life(CEDAR, Sight::Nothing);
         self.ticked("stopped", began, &format!("{name} is dead"))?;
 
         // Events arrive immediately, whereas member lists are polled.
         let step = step_named("failed");
-        self.wait(step, began, |world| unreported(world, mark, OF_CEDAR, &EventName::MemberFailed))?;
+        self.wait(step, began, |world| {
+            unreported(world, mark, OF_CEDAR, &EventName::MemberFailed)
+        })?;
         let took = began.elapsed();
         self.wait(step, began, |world| not_yet(world, OF_CEDAR, Sight::Failed))?;
-        let proof = format!("both other agents declared it failed in {} ms", took.as_millis());
+        let proof = format!(
+            "both other agents declared it failed in {} ms",
+            took.as_millis()
+        );
         self.show.tick("failed", took, &proof, &self.world)?;
         self.show.table(&self.world)?;
         self.rest()
@@ -296,27 +358,41 @@ impl<'a> Story<'a> {
             (!world.has_answered(CEDAR)).then(|| "the new process is not responding".to_owned())
         })?;
         self.join(CEDAR, began, "back")?;
-        self.wait_for("back", began, "each agent sees three members alive again", |world| {
-            not_yet(world, pairs(world), Sight::Alive)
-                .or_else(|| unreported(world, mark, OF_CEDAR, &EventName::MemberJoin))
-        })?;
+        self.wait_for(
+            "back",
+            began,
+            "each agent sees three members alive again",
+            |world| {
+                not_yet(world, pairs(world), Sight::Alive)
+                    .or_else(|| unreported(world, mark, OF_CEDAR, &EventName::MemberJoin))
+            },
+        )?;
         self.show.table(&self.world)?;
         self.rest()
     }
 
     fn send_event(&mut self) -> Result<(), Problem> {
         let (name, payload) = EVENT;
-        self.announce(&format!("birch sends the user event '{name}' with '{payload}'."))?;
+        self.announce(&format!(
+            "birch sends the user event '{name}' with '{payload}'."
+        ))?;
         let began = Instant::now();
         let mark = self.world.mark();
         self.request(BIRCH, "send an event", began, STEPS[6], move |client| {
             client.event(name, Some(payload.as_bytes()), false)
         })?;
-        let wanted = Happening::User { name: name.to_owned(), payload: payload.to_owned() };
+        let wanted = Happening::User {
+            name: name.to_owned(),
+            payload: payload.to_owned(),
+        };
         self.wait_for("event", began, "all three agents received it", |world| {
             world
                 .numbers()
-                .find(|&agent| !world.since(mark).any(|seen| seen.by == agent && seen.what == wanted))
+                .find(|&agent| {
+                    !world
+                        .since(mark)
+                        .any(|seen| seen.by == agent && seen.what == wanted)
+                })
                 .map(|agent| format!("{} has not received it", world.name(agent)))
         })?;
         self.rest()
@@ -333,16 +409,25 @@ impl<'a> Story<'a> {
             self.request(agent, "leave", began, STEPS[7], Client::leave)?;
             let remaining = &order[index + 1..];
             self.wait(STEPS[7], began, |world| {
-                not_yet(world, remaining.iter().map(|&other| (other, agent)), Sight::Left)
+                not_yet(
+                    world,
+                    remaining.iter().map(|&other| (other, agent)),
+                    Sight::Left,
+                )
             })?;
             if let Some(mut process) = process {
                 let mut ended = None;
                 self.wait(STEPS[7], began, |_world| {
                     ended = process.ended();
-                    ended.is_none().then(|| format!("{name} has left, but its process is still running"))
+                    ended
+                        .is_none()
+                        .then(|| format!("{name} has left, but its process is still running"))
                 })?;
                 if let Some(status) = ended.filter(|status| !status.success()) {
-                    return Err(Problem::BadExit { agent: name, status });
+                    return Err(Problem::BadExit {
+                        agent: name,
+                        status,
+                    });
                 }
             }
             self.world.end_life(agent, Sight::Left);
@@ -355,7 +440,12 @@ impl<'a> Story<'a> {
         let agents = self
             .world
             .numbers()
-            .filter_map(|agent| Some((self.world.plan(agent).clone(), self.processes[agent].take()?)))
+            .filter_map(|agent| {
+                Some((
+                    self.world.plan(agent).clone(),
+                    self.processes[agent].take()?,
+                ))
+            })
             .collect();
         LeftRunning { agents }
     }
@@ -363,9 +453,17 @@ impl<'a> Story<'a> {
     /// Starts an agent, and starts following its reports.
     fn start(&mut self, agent: usize) -> Result<(), Problem> {
         let plan = self.world.plan(agent).clone();
-        let page = self.page.iter().filter(|_| agent == ASH).map(|page| format!("-http-addr={page}"));
-        let process = AgentProcess::start(&plan, self.scratch, &page.collect::<Vec<_>>())
-            .map_err(|source| Problem::System { what: format!("start {}", plan.name), source })?;
+        let page = self
+            .page
+            .iter()
+            .filter(|_| agent == ASH)
+            .map(|page| format!("-http-addr={page}"));
+        let process = AgentProcess::start(&plan, self.scratch, &page.collect::<Vec<_>>()).map_err(
+            |source| Problem::System {
+                what: format!("start {}", plan.name),
+                source,
+            },
+        )?;
         self.processes[agent] = Some(process);
         let life = self.world.begin_life(agent);
         watch::follow(agent, life, plan.rpc_address(), self.sender.clone());
@@ -391,7 +489,12 @@ impl<'a> Story<'a> {
         self.requests += 1;
         let number = self.requests;
         let name = self.world.name(agent);
-        watch::ask(number, self.world.plan(agent).rpc_address(), self.sender.clone(), request);
+        watch::ask(
+            number,
+            self.world.plan(agent).rpc_address(),
+            self.sender.clone(),
+            request,
+        );
         self.wait(step, began, |world| {
             world
                 .answer(number)
@@ -399,9 +502,11 @@ impl<'a> Story<'a> {
                 .then(|| format!("{name} has not responded to the request to {what}"))
         })?;
         match self.world.answer(number) {
-            Some(Err(why)) => {
-                Err(Problem::Refused { agent: name, what, why: why.to_string().trim().to_owned() })
-            }
+            Some(Err(why)) => Err(Problem::Refused {
+                agent: name,
+                what,
+                why: why.to_string().trim().to_owned(),
+            }),
             _ => Ok(()),
         }
     }
@@ -427,7 +532,11 @@ impl<'a> Story<'a> {
     ) -> Result<(), Problem> {
         while let Some(missing) = missing(&self.world) {
             if began.elapsed() >= limit {
-                return Err(Problem::TooLate { step, limit, missing });
+                return Err(Problem::TooLate {
+                    step,
+                    limit,
+                    missing,
+                });
             }
             self.listen(POLL_INTERVAL)?;
         }
@@ -437,7 +546,10 @@ impl<'a> Story<'a> {
     /// Pauses so that the user can see the result.
     fn rest(&mut self) -> Result<(), Problem> {
         let until = Instant::now() + self.page.as_ref().map_or(self.show.pause(), |_| PAGE_PAUSE);
-        while let Some(left) = until.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
+        while let Some(left) = until
+            .checked_duration_since(Instant::now())
+            .filter(|left| !left.is_zero())
+        {
             self.listen(left.min(REDRAW_EVERY))?;
         }
         Ok(())
@@ -460,7 +572,10 @@ impl<'a> Story<'a> {
         }
         for (agent, process) in self.processes.iter_mut().enumerate() {
             if let Some(status) = process.as_mut().and_then(AgentProcess::ended) {
-                return Err(Problem::Ended { agent: self.world.name(agent), status });
+                return Err(Problem::Ended {
+                    agent: self.world.name(agent),
+                    status,
+                });
             }
         }
         Ok(())
@@ -485,16 +600,23 @@ fn step_named(name: &'static str) -> (&'static str, Duration) {
 
 /// Returns all pairs of an observer and a member.
 fn pairs(world: &World) -> impl Iterator<Item = Pair> {
-    world.numbers().flat_map(move |observer| world.numbers().map(move |member| (observer, member)))
+    world
+        .numbers()
+        .flat_map(move |observer| world.numbers().map(move |member| (observer, member)))
 }
 
 /// Describes the first observer that does not see its member as `wanted`.
 fn not_yet(world: &World, pairs: impl IntoIterator<Item = Pair>, wanted: Sight) -> Missing {
-    let (observer, member) =
-        pairs.into_iter().find(|&(observer, member)| world.status(observer, member) != wanted)?;
+    let (observer, member) = pairs
+        .into_iter()
+        .find(|&(observer, member)| world.status(observer, member) != wanted)?;
     let seen = world.status(observer, member).word();
     let wanted = wanted.word();
-    Some(format!("{} sees {} as '{seen}', not as '{wanted}'", world.name(observer), world.name(member)))
+    Some(format!(
+        "{} sees {} as '{seen}', not as '{wanted}'",
+        world.name(observer),
+        world.name(member)
+    ))
 }
 
 /// Describes the first observer that has not reported `event` for its member since the mark.
@@ -504,9 +626,14 @@ fn unreported(
     pairs: impl IntoIterator<Item = Pair>,
     event: &EventName,
 ) -> Missing {
-    let (observer, member) =
-        pairs.into_iter().find(|&(observer, member)| !world.has_reported(mark, observer, event, member))?;
-    Some(format!("{} did not report {event} for {}", world.name(observer), world.name(member)))
+    let (observer, member) = pairs
+        .into_iter()
+        .find(|&(observer, member)| !world.has_reported(mark, observer, event, member))?;
+    Some(format!(
+        "{} did not report {event} for {}",
+        world.name(observer),
+        world.name(member)
+    ))
 }
 
 #[cfg(test)]

@@ -17,7 +17,8 @@ const CONNECT_EVERY: Duration = Duration::from_millis(50);
 const CONNECT_FOR: Duration = Duration::from_secs(30);
 
 /// The events that are shown. `member-suspect` is specific to Thane.
-const FILTER: &str = "member-join,member-leave,member-failed,member-update,member-reap,member-suspect,user";
+const FILTER: &str =
+    "member-join,member-leave,member-failed,member-update,member-reap,member-suspect,user";
 
 /// A notification to the story's thread.
 #[derive(Debug)]
@@ -93,12 +94,20 @@ fn follow_client(client: &mut Client, send: impl Fn(Word) -> bool) -> Result<(),
                     for member in record.members {
                         let event = record.event.clone();
                         let by = record.by.clone();
-                        send(Word::Member { event, member: member.name, by });
+                        send(Word::Member {
+                            event,
+                            member: member.name,
+                            by,
+                        });
                     }
                 }
                 Record::User(record) => {
-                    let payload = String::from_utf8_lossy(&record.payload.unwrap_or_default()).into_owned();
-                    send(Word::User { name: record.name, payload });
+                    let payload =
+                        String::from_utf8_lossy(&record.payload.unwrap_or_default()).into_owned();
+                    send(Word::User {
+                        name: record.name,
+                        payload,
+                    });
                 }
                 _ => {}
             }
@@ -118,14 +127,22 @@ pub(super) fn ask(
         let connected = Client::connect(&address, "").map_err(Into::into);
         let result = connected.and_then(|mut client| Ok(request(&mut client)?));
         // If the receiver is gone, the story is over.
-        let _story_over = news.send(News::Answer { request: number, result });
+        let _story_over = news.send(News::Answer {
+            request: number,
+            result,
+        });
     });
 }
 
 /// Reports requests to exit: Ctrl-C, `kill`, or a terminal hangup.
 pub(super) fn watch_for_interrupts(news: Sender<News>) {
     thread::spawn(move || {
-        let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_io().build() else { return };
+        let Ok(runtime) = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .build()
+        else {
+            return;
+        };
         runtime.block_on(async {
             // If signals cannot be caught, the default action applies: the demo dies and its agents keep running.
             if interrupted().await.is_ok() {

@@ -106,7 +106,11 @@ impl Happening {
     pub(super) fn sentence(&self) -> String {
         match self {
             Self::User { name, payload } => format!("user event '{name}' with '{payload}'"),
-            Self::Member { event, member, accuser } => match event {
+            Self::Member {
+                event,
+                member,
+                accuser,
+            } => match event {
                 EventName::MemberJoin => format!("{member} joined"),
                 EventName::MemberLeave => format!("{member} left"),
                 EventName::MemberFailed => format!("{member} failed"),
@@ -207,7 +211,13 @@ impl World {
 
     /// Applies an agent's report, where `at` is the time from the start of the demo to its arrival. Returns the line
     /// added to the feed, if any.
-    pub(super) fn observe(&mut self, agent: usize, life: u32, word: Word, at: Duration) -> Option<Seen> {
+    pub(super) fn observe(
+        &mut self,
+        agent: usize,
+        life: u32,
+        word: Word,
+        at: Duration,
+    ) -> Option<Seen> {
         let view = &mut self.agents[agent];
         if view.life != life {
             return None;
@@ -230,11 +240,19 @@ impl World {
                 if event == EventName::MemberSuspect {
                     view.suspects.push(member.clone());
                 }
-                Happening::Member { event, member, accuser: by }
+                Happening::Member {
+                    event,
+                    member,
+                    accuser: by,
+                }
             }
             Word::User { name, payload } => Happening::User { name, payload },
         };
-        let seen = Seen { at, by: agent, what };
+        let seen = Seen {
+            at,
+            by: agent,
+            what,
+        };
         if self.feed.len() == FEED_LINES_MAX {
             self.feed.pop_front();
         }
@@ -255,14 +273,23 @@ impl World {
 
     /// The status of `member` in the list of `observer`. Lists do not show suspicions.
     pub(super) fn status(&self, observer: usize, member: usize) -> Sight {
-        self.agents[observer].statuses.get(self.name(member)).copied().unwrap_or(Sight::Nothing)
+        self.agents[observer]
+            .statuses
+            .get(self.name(member))
+            .copied()
+            .unwrap_or(Sight::Nothing)
     }
 
     /// Returns how `observer` sees `member`: its status, or suspect if a suspicion was reported.
     pub(super) fn sight(&self, observer: usize, member: usize) -> Sight {
         let name = self.name(member);
         match self.status(observer, member) {
-            Sight::Alive if self.agents[observer].suspects.iter().any(|suspect| suspect == name) => {
+            Sight::Alive
+                if self.agents[observer]
+                    .suspects
+                    .iter()
+                    .any(|suspect| suspect == name) =>
+            {
                 Sight::Suspect
             }
             sight => sight,
@@ -271,8 +298,13 @@ impl World {
 
     /// Combines all views of a member into the worst state. If no view is left, returns how its process ended.
     pub(super) fn worst_sight(&self, member: usize) -> Sight {
-        let worst = self.numbers().map(|observer| self.sight(observer, member)).max();
-        worst.filter(|sight| *sight != Sight::Nothing).unwrap_or(self.agents[member].end)
+        let worst = self
+            .numbers()
+            .map(|observer| self.sight(observer, member))
+            .max();
+        worst
+            .filter(|sight| *sight != Sight::Nothing)
+            .unwrap_or(self.agents[member].end)
     }
 
     /// Returns the current position in the feed, for use with `since`.
@@ -314,7 +346,11 @@ mod tests {
     use super::*;
 
     fn world() -> World {
-        let plan = |name| Plan { name, tags: &[], ports: Ports { gossip: 1, rpc: 2 } };
+        let plan = |name| Plan {
+            name,
+            tags: &[],
+            ports: Ports { gossip: 1, rpc: 2 },
+        };
         let mut world = World::new(vec![plan("a"), plan("b")]);
         for agent in world.numbers() {
             assert_eq!(world.begin_life(agent), 1);
@@ -332,27 +368,60 @@ mod tests {
     }
 
     fn happens(event: EventName, member: &str, by: Option<&str>) -> Word {
-        Word::Member { event, member: member.to_owned(), by: by.map(String::from) }
+        Word::Member {
+            event,
+            member: member.to_owned(),
+            by: by.map(String::from),
+        }
     }
 
     #[test]
     fn a_suspicion_is_shown_until_the_next_event_for_the_member() {
         let mut world = world();
         assert_eq!(world.sight(0, 1), Sight::Nothing);
-        world.observe(0, 1, members(&[("a", "alive"), ("b", "alive")]), Duration::ZERO);
+        world.observe(
+            0,
+            1,
+            members(&[("a", "alive"), ("b", "alive")]),
+            Duration::ZERO,
+        );
         assert_eq!(world.sight(0, 1), Sight::Alive);
         let mark = world.mark();
-        let seen =
-            world.observe(0, 1, happens(EventName::MemberSuspect, "b", Some("a")), Duration::ZERO).unwrap();
+        let seen = world
+            .observe(
+                0,
+                1,
+                happens(EventName::MemberSuspect, "b", Some("a")),
+                Duration::ZERO,
+            )
+            .unwrap();
         assert_eq!(seen.what.sentence(), "b is suspected by a");
-        assert_eq!((world.sight(0, 1), world.worst_sight(1)), (Sight::Suspect, Sight::Suspect));
+        assert_eq!(
+            (world.sight(0, 1), world.worst_sight(1)),
+            (Sight::Suspect, Sight::Suspect)
+        );
         assert!(world.has_reported(mark, 0, &EventName::MemberSuspect, 1));
         assert!(!world.has_reported(mark, 1, &EventName::MemberSuspect, 1));
         assert!(!world.has_reported(world.mark(), 0, &EventName::MemberSuspect, 1));
-        world.observe(0, 1, members(&[("a", "alive"), ("b", "failed")]), Duration::ZERO);
+        world.observe(
+            0,
+            1,
+            members(&[("a", "alive"), ("b", "failed")]),
+            Duration::ZERO,
+        );
         assert_eq!(world.sight(0, 1), Sight::Failed);
-        world.observe(0, 1, happens(EventName::MemberJoin, "b", None), Duration::ZERO);
-        world.observe(0, 1, members(&[("a", "alive"), ("b", "alive")]), Duration::ZERO);
+        world.observe(
+            0,
+            1,
+            happens(EventName::MemberJoin, "b", None),
+            Duration::ZERO,
+        );
+        world.observe(
+            0,
+            1,
+            members(&[("a", "alive"), ("b", "alive")]),
+            Duration::ZERO,
+        );
         assert_eq!(world.worst_sight(1), Sight::Alive);
     }
 
@@ -362,7 +431,15 @@ mod tests {
         world.begin_life(0);
         world.observe(0, 1, members(&[("a", "alive")]), Duration::ZERO);
         assert!(!world.has_answered(0));
-        assert_eq!(world.observe(0, 1, happens(EventName::MemberJoin, "b", None), Duration::ZERO), None);
+        assert_eq!(
+            world.observe(
+                0,
+                1,
+                happens(EventName::MemberJoin, "b", None),
+                Duration::ZERO
+            ),
+            None
+        );
         world.observe(0, 2, members(&[("a", "alive")]), Duration::ZERO);
         assert!(world.has_answered(0));
         assert_eq!(world.worst_sight(0), Sight::Alive);
@@ -377,11 +454,24 @@ mod tests {
         let mut world = world();
         for count in 0..FEED_LINES_MAX + 5 {
             let name = count.to_string();
-            world.observe(0, 1, Word::User { name, payload: String::new() }, Duration::ZERO);
+            world.observe(
+                0,
+                1,
+                Word::User {
+                    name,
+                    payload: String::new(),
+                },
+                Duration::ZERO,
+            );
         }
         let mark = world.mark();
         assert_eq!(world.since(0).count(), FEED_LINES_MAX);
-        world.observe(1, 1, happens(EventName::MemberJoin, "a", None), Duration::ZERO);
+        world.observe(
+            1,
+            1,
+            happens(EventName::MemberJoin, "a", None),
+            Duration::ZERO,
+        );
         assert_eq!(world.since(mark).count(), 1);
         assert_eq!(world.last_seen(3).count(), 3);
     }

@@ -49,10 +49,26 @@ impl Cluster {
         let key = OperatorKey::generate()?;
         let admin = NewToken::generate("admin", ["admin"])?;
         let known = Snapshot::new(vec![key.public_key()], Vec::new());
-        let records = vec![STANDARD.encode(key.create_token(&known, &admin, SystemTime::now())?.as_bytes())];
+        let records = vec![
+            STANDARD.encode(
+                key.create_token(&known, &admin, SystemTime::now())?
+                    .as_bytes(),
+            ),
+        ];
         let public_keys = vec![key.public_key().to_string()];
         let (hosts, voters, seeds) = Default::default();
-        Ok((Self { key, hosts, voters, seeds, kv: "store".to_owned(), public_keys, records }, admin.secret))
+        Ok((
+            Self {
+                key,
+                hosts,
+                voters,
+                seeds,
+                kv: "store".to_owned(),
+                public_keys,
+                records,
+            },
+            admin.secret,
+        ))
     }
 
     /// Reads the cluster that an earlier run has written to this directory, if any.
@@ -63,7 +79,8 @@ impl Cluster {
         let key: OperatorKey = match (key_path.exists(), files.is_empty()) {
             (false, true) => return Ok(None),
             (false, false) => {
-                let problem = format!("The directory has the files of a cluster, but {shown} is missing.");
+                let problem =
+                    format!("The directory has the files of a cluster, but {shown} is missing.");
                 return Err(Failure::with_hint(
                     problem,
                     "Put the key back, or use another directory for a new cluster.",
@@ -75,7 +92,9 @@ impl Cluster {
         };
         let public_key = key.public_key().to_string();
         if files.is_empty()
-            || files.iter().any(|file| !file.texts("operator_public_keys").contains(&public_key))
+            || files
+                .iter()
+                .any(|file| !file.texts("operator_public_keys").contains(&public_key))
         {
             return Err(Failure::with_hint(
                 format!(
@@ -86,7 +105,11 @@ impl Cluster {
         }
         // Voters and seeds may have been added after the first files were written.
         let first = |name| {
-            files.iter().map(|file| file.texts(name)).find(|texts| !texts.is_empty()).unwrap_or_default()
+            files
+                .iter()
+                .map(|file| file.texts(name))
+                .find(|texts| !texts.is_empty())
+                .unwrap_or_default()
         };
         Ok(Some(Self {
             key,
@@ -101,8 +124,11 @@ impl Cluster {
 
     /// Makes every agent start with the voters' join tokens, so that their names are reserved before they have joined.
     pub(super) fn reserve_voters(&mut self, tokens: &[JoinToken]) {
-        let of_voters = tokens.iter().filter(|token| token.grant().role() == Role::Voter);
-        self.records.extend(of_voters.map(|token| STANDARD.encode(token.record().as_bytes())));
+        let of_voters = tokens
+            .iter()
+            .filter(|token| token.grant().role() == Role::Voter);
+        self.records
+            .extend(of_voters.map(|token| STANDARD.encode(token.record().as_bytes())));
     }
 
     /// Returns the text of a host's file.
@@ -113,7 +139,10 @@ impl Cluster {
         let secret = token.to_secret_text();
         let (about_token, token) = secret.trim_end().split_once('\n').unwrap_or_default();
         let (subject, node_name) = match host.kind {
-            Kind::Voter => (format!("the voter {name}"), format!("node_name = \"{name}\"\n")),
+            Kind::Voter => (
+                format!("the voter {name}"),
+                format!("node_name = \"{name}\"\n"),
+            ),
             Kind::Group => ("any machine that is not a voter".to_owned(), String::new()),
         };
         format!(
@@ -143,30 +172,68 @@ impl HostFile {
         let paths = match folder::documents(directory) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             listed => listed.map_err(|error| {
-                Failure::new(format!("Cannot read '{}': {}", directory.display(), error_text(&error)))
+                Failure::new(format!(
+                    "Cannot read '{}': {}",
+                    directory.display(),
+                    error_text(&error)
+                ))
             })?,
         };
-        let paths = paths.iter().filter(|path| Format::of(path) == Some(Format::Toml));
-        paths.filter_map(|path| Self::read(path).transpose()).collect()
+        let paths = paths
+            .iter()
+            .filter(|path| Format::of(path) == Some(Format::Toml));
+        paths
+            .filter_map(|path| Self::read(path).transpose())
+            .collect()
     }
 
     fn read(path: &Path) -> Result<Option<Self>, Failure> {
         let shown = path.to_string_lossy();
-        let unusable =
-            |reason: &dyn std::fmt::Display| Failure::new(format!("Cannot use '{shown}': {reason}"));
-        let tree = document::parse(&read_text(&shown)?, Format::Toml).map_err(|error| unusable(&error))?;
-        let Value::Map(entries) = tree.value else { return Ok(None) };
-        let Some(token) = entries.iter().find(|entry| entry.name == "join_token") else { return Ok(None) };
-        let token: JoinToken = token.tree.value.to_string().parse().map_err(|error| unusable(&error))?;
-        let kind = if token.grant().role() == Role::Voter { Kind::Voter } else { Kind::Group };
-        let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        Ok(Some(Self { host: Host { name, kind }, entries }))
+        let unusable = |reason: &dyn std::fmt::Display| {
+            Failure::new(format!("Cannot use '{shown}': {reason}"))
+        };
+        let tree =
+            document::parse(&read_text(&shown)?, Format::Toml).map_err(|error| unusable(&error))?;
+        let Value::Map(entries) = tree.value else {
+            return Ok(None);
+        };
+        let Some(token) = entries.iter().find(|entry| entry.name == "join_token") else {
+            return Ok(None);
+        };
+        let token: JoinToken = token
+            .tree
+            .value
+            .to_string()
+            .parse()
+            .map_err(|error| unusable(&error))?;
+        let kind = if token.grant().role() == Role::Voter {
+            Kind::Voter
+        } else {
+            Kind::Group
+        };
+        let name = path
+            .file_stem()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
+        Ok(Some(Self {
+            host: Host { name, kind },
+            entries,
+        }))
     }
 
     /// Returns the strings of a setting that is a string or a list.
     fn texts(&self, name: &str) -> Vec<String> {
-        match self.entries.iter().find(|entry| entry.name == name).map(|entry| &entry.tree.value) {
-            Some(Value::List(elements)) => elements.iter().map(|element| element.value.to_string()).collect(),
+        match self
+            .entries
+            .iter()
+            .find(|entry| entry.name == name)
+            .map(|entry| &entry.tree.value)
+        {
+            Some(Value::List(elements)) => elements
+                .iter()
+                .map(|element| element.value.to_string())
+                .collect(),
             value => value.iter().map(ToString::to_string).collect(),
         }
     }

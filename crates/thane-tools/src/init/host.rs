@@ -23,10 +23,15 @@ pub(super) enum Kind {
 impl Host {
     /// Accepts only a name that is safe as a file name, a host name and an argument in a shell.
     pub(super) fn new(name: &str, kind: Kind) -> Result<Self, Failure> {
-        let host = Self { name: name.to_owned(), kind };
+        let host = Self {
+            name: name.to_owned(),
+            kind,
+        };
         if name.len() <= NAME_BYTES_MAX
             && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
+            && name
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
         {
             return Ok(host);
         }
@@ -50,7 +55,11 @@ impl Host {
     }
 
     fn describe(&self) -> String {
-        let kind = if self.kind == Kind::Voter { "voter" } else { "group" };
+        let kind = if self.kind == Kind::Voter {
+            "voter"
+        } else {
+            "group"
+        };
         format!("the {kind} '{}'", for_terminal(&self.name))
     }
 }
@@ -62,15 +71,20 @@ impl Host {
 pub(super) fn missing(wanted: Vec<Host>, present: &[Host]) -> Result<Vec<Host>, Failure> {
     let mut missing = Vec::new();
     for host in wanted.into_iter().filter(|host| !present.contains(host)) {
-        if let Some(other) =
-            present.iter().chain(&missing).find(|other| other.name.eq_ignore_ascii_case(&host.name))
+        if let Some(other) = present
+            .iter()
+            .chain(&missing)
+            .find(|other| other.name.eq_ignore_ascii_case(&host.name))
         {
             let problem = format!(
                 "Nothing was written, because {} has the name of {}.",
                 host.describe(),
                 other.describe()
             );
-            return Err(Failure::with_hint(problem, "Give each voter and each group a different name."));
+            return Err(Failure::with_hint(
+                problem,
+                "Give each voter and each group a different name.",
+            ));
         }
         missing.push(host);
     }

@@ -62,30 +62,52 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     let is_dry_run = parsed.bool("dry-run");
     if parsed.args().is_empty() {
-        return Err(Failure::Usage("Specify at least one of Consul's files or directories."));
+        return Err(Failure::Usage(
+            "Specify at least one of Consul's files or directories.",
+        ));
     }
-    let paths = parsed.args().iter().map(|path| expand(path)).collect::<Result<Vec<_>, _>>()?;
+    let paths = parsed
+        .args()
+        .iter()
+        .map(|path| expand(path))
+        .collect::<Result<Vec<_>, _>>()?;
     let destination = match parsed.string("out") {
         "" if is_dry_run => Destination::none(),
-        "" => return Err(Failure::Usage("Specify the directory to write to with -out, or pass -dry-run.")),
-        out => Destination::open(expand(out)?)
-            .map_err(|error| Failure::new(format!("Cannot use -out={out}: {}", error_text(&error))))?,
+        "" => {
+            return Err(Failure::Usage(
+                "Specify the directory to write to with -out, or pass -dry-run.",
+            ));
+        }
+        out => Destination::open(expand(out)?).map_err(|error| {
+            Failure::new(format!("Cannot use -out={out}: {}", error_text(&error)))
+        })?,
     };
     let Migration { files, report } = translate(&paths, &options(parsed)?, &destination)
         .map_err(|invalid| Failure::with_hint(invalid, "Nothing was written."))?;
     let mut written = Vec::new();
     if report.problems.is_empty() && !is_dry_run {
-        destination.write(&files).map_err(|reason| Failure::with_hint(reason, "Nothing was written."))?;
-        written.extend(files.iter().map(|file| destination.path_of(file).display().to_string()));
+        destination
+            .write(&files)
+            .map_err(|reason| Failure::with_hint(reason, "Nothing was written."))?;
+        written.extend(
+            files
+                .iter()
+                .map(|file| destination.path_of(file).display().to_string()),
+        );
     }
     output.line(&match format {
         Format::Text => as_text(&report, &written),
-        Format::Json => as_json(&Document { report: &report, written: &written })?,
+        Format::Json => as_json(&Document {
+            report: &report,
+            written: &written,
+        })?,
     })?;
     match report.problems.len() {
         0 => Ok(()),
         1 => Err(Failure::Aside("1 problem: nothing was written.".to_owned())),
-        count => Err(Failure::Aside(format!("{count} problems: nothing was written."))),
+        count => Err(Failure::Aside(format!(
+            "{count} problems: nothing was written."
+        ))),
     }
 }
 
@@ -93,9 +115,15 @@ fn options(parsed: &Parsed) -> Result<Options, Failure> {
     let text = |flag: &str| Some(parsed.string(flag).to_owned()).filter(|text| !text.is_empty());
     let names = |flag: &str| {
         let names = parsed.list(flag).iter().flat_map(|names| names.split(','));
-        names.map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
+        names
+            .map(str::trim)
+            .filter(|name| !name.is_empty())
+            .map(str::to_owned)
+            .collect()
     };
-    let port = u16::try_from(parsed.int("gossip-port")).ok().filter(|port| *port > 0);
+    let port = u16::try_from(parsed.int("gossip-port"))
+        .ok()
+        .filter(|port| *port > 0);
     if parsed.is_set("gossip-port") && port.is_none() {
         return Err(Failure::Usage("-gossip-port must be from 1 to 65535."));
     }
@@ -141,11 +169,16 @@ fn secret(parsed: &Parsed, flag: &str) -> Result<Option<String>, Failure> {
     }
     let path = parsed.string(flag);
     let unusable = |reason: String| Failure::new(format!("Cannot use -{flag}={path}: {reason}"));
-    let bytes =
-        folder::contents(&expand(path)?, FILE_BYTES_MAX).map_err(|error| unusable(error_text(&error)))?;
-    match text::decode(&bytes).map_err(|error| unusable(error.to_string()))?.trim() {
+    let bytes = folder::contents(&expand(path)?, FILE_BYTES_MAX)
+        .map_err(|error| unusable(error_text(&error)))?;
+    match text::decode(&bytes)
+        .map_err(|error| unusable(error.to_string()))?
+        .trim()
+    {
         "" => Err(unusable("the file is empty".to_owned())),
-        secret if secret.contains('\n') => Err(unusable("the file has more than one line".to_owned())),
+        secret if secret.contains('\n') => {
+            Err(unusable("the file has more than one line".to_owned()))
+        }
         secret => Ok(Some(secret.to_owned())),
     }
 }
@@ -155,7 +188,13 @@ fn as_text(report: &Report, written: &[String]) -> String {
     const NAME_COLUMNS_MAX: usize = 36;
     let width = terminal::stdout_columns().unwrap_or(usize::MAX);
     let mut text = String::new();
-    let names = report.settings.iter().map(|row| row.setting.len()).max().unwrap_or(0).min(NAME_COLUMNS_MAX);
+    let names = report
+        .settings
+        .iter()
+        .map(|row| row.setting.len())
+        .max()
+        .unwrap_or(0)
+        .min(NAME_COLUMNS_MAX);
     for rows in report.settings.chunk_by(|a, b| a.outcome == b.outcome) {
         text.push_str(match rows[0].outcome {
             Outcome::Translated => "Translated:\n",
@@ -169,10 +208,17 @@ fn as_text(report: &Report, written: &[String]) -> String {
         }
         text.push('\n');
     }
-    for (heading, messages) in [("Warnings:\n", &report.warnings), ("Problems:\n", &report.problems)] {
+    for (heading, messages) in [
+        ("Warnings:\n", &report.warnings),
+        ("Problems:\n", &report.problems),
+    ] {
         if !messages.is_empty() {
             text.push_str(heading);
-            text.extend(messages.iter().map(|message| wrap(&format!("  * {message}"), width, 4) + "\n"));
+            text.extend(
+                messages
+                    .iter()
+                    .map(|message| wrap(&format!("  * {message}"), width, 4) + "\n"),
+            );
             text.push('\n');
         }
     }

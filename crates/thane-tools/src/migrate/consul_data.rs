@@ -83,13 +83,23 @@ impl Part {
     fn selected(parsed: &Parsed) -> Result<Vec<Self>, Failure> {
         let has_key = !parsed.string("operator-key").is_empty();
         if parsed.list("only").is_empty() {
-            return Ok(Self::ALL.into_iter().filter(|part| has_key || *part != Self::Acl).collect());
+            return Ok(Self::ALL
+                .into_iter()
+                .filter(|part| has_key || *part != Self::Acl)
+                .collect());
         }
         let named = |name: &str| match Self::ALL.into_iter().find(|part| part.name() == name) {
             Some(Self::Acl) if !has_key => Err(Failure::Usage("-only=acl requires -operator-key.")),
-            part => part.ok_or(Failure::Usage("-only must be keys, services, queries or acl.")),
+            part => part.ok_or(Failure::Usage(
+                "-only must be keys, services, queries or acl.",
+            )),
         };
-        parsed.list("only").iter().flat_map(|names| names.split(',')).map(named).collect()
+        parsed
+            .list("only")
+            .iter()
+            .flat_map(|names| names.split(','))
+            .map(named)
+            .collect()
     }
 }
 
@@ -99,20 +109,26 @@ fn preference(parsed: &Parsed) -> Result<Preference, Failure> {
         ("consul", false) => Ok(Preference::Consul),
         ("thane", false) => Ok(Preference::Thane),
         ("" | "consul", true) => Ok(Preference::Overwrite),
-        ("thane", true) => Err(Failure::Usage("-overwrite and -prefer=thane cannot be used together.")),
+        ("thane", true) => Err(Failure::Usage(
+            "-overwrite and -prefer=thane cannot be used together.",
+        )),
         _ => Err(Failure::Usage("-prefer must be consul or thane.")),
     }
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if !parsed.args().is_empty() {
-        return Err(Failure::Usage("This command takes no arguments. Give Consul's address with -from."));
+        return Err(Failure::Usage(
+            "This command takes no arguments. Give Consul's address with -from.",
+        ));
     }
     let parts = Part::selected(parsed)?;
     let preference = preference(parsed)?;
     let has = |part| parts.contains(&part);
     let mut client = connect(parsed)?;
-    let key_target = has(Part::Keys).then(|| KeyTarget::served_by(&mut client)).transpose()?;
+    let key_target = has(Part::Keys)
+        .then(|| KeyTarget::served_by(&mut client))
+        .transpose()?;
     let acl_target = has(Part::Acl).then(|| AclTarget::new(parsed)).transpose()?;
 
     let progress = Progress::start("Connecting to Consul");
@@ -125,12 +141,20 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         .transpose()?;
     let mut copier = Copier::new(client, &progress, preference, parsed.bool("dry-run"));
     progress.note("Reading keys from Consul");
-    let keys = key_target.map(|target| Ok::<_, Failure>((target, target.fetch(&mut consul)?))).transpose()?;
+    let keys = key_target
+        .map(|target| Ok::<_, Failure>((target, target.fetch(&mut consul)?)))
+        .transpose()?;
     progress.note("Reading the catalog from Consul");
-    let nodes = has(Part::Services).then(|| catalog::fetch_nodes(&mut consul)).transpose()?;
-    let queries = has(Part::Queries).then(|| catalog::fetch_queries(&mut consul)).transpose()?;
+    let nodes = has(Part::Services)
+        .then(|| catalog::fetch_nodes(&mut consul))
+        .transpose()?;
+    let queries = has(Part::Queries)
+        .then(|| catalog::fetch_queries(&mut consul))
+        .transpose()?;
     progress.note("Reading policies and tokens from Consul");
-    let acl = (has(Part::Acl) && consul.has_acls()).then(|| ConsulAcl::fetch(&mut consul)).transpose()?;
+    let acl = (has(Part::Acl) && consul.has_acls())
+        .then(|| ConsulAcl::fetch(&mut consul))
+        .transpose()?;
 
     progress.note("Reading the record of earlier runs");
     copier.open_ledger(&consul.identity()?, parsed.bool("forget"))?;
@@ -151,7 +175,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
     let mut report = copier.finish();
     report.notes.extend(exposure.flatten());
-    report.notes.extend(consul.notes(has(Part::Acl), parsed.list("only").is_empty()));
+    report
+        .notes
+        .extend(consul.notes(has(Part::Acl), parsed.list("only").is_empty()));
     // The copy is complete, so it does not matter if Consul has stopped in the meantime.
     if key_index.is_some_and(|copied| consul.key_index().is_ok_and(|now| now > copied)) {
         report.notes.push(

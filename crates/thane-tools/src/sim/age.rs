@@ -3,7 +3,9 @@
 use std::fs;
 
 use thane_cli::progress::Progress;
-use thane_sim::age::{Aging, MONTH_DAYS, Setup, Violation, WARM_UP_MONTHS, growth_per_year, spread};
+use thane_sim::age::{
+    Aging, MONTH_DAYS, Setup, Violation, WARM_UP_MONTHS, growth_per_year, spread,
+};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 
@@ -39,7 +41,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let seed = number(parsed, "seed")?;
     let months = count(parsed, "months")?;
     let members = count_up_to(parsed, "members", MEMBERS_PER_DAY_MAX)?;
-    let mut aging = Aging::new(Setup::new(seed, members as u32)).map_err(|violation| violated(&violation))?;
+    let mut aging =
+        Aging::new(Setup::new(seed, members as u32)).map_err(|violation| violated(&violation))?;
     output.line("month   members   memory kB   disk kB   idle B/s   join kB")?;
     let progress = Progress::start("starting");
     let mut figures = GROWING.map(|_| Vec::new());
@@ -47,7 +50,10 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     for number in 1..=months {
         let month = aging
             .run_month(|day| {
-                progress.note(&format!("day {day} of {}", months as u64 * u64::from(MONTH_DAYS)));
+                progress.note(&format!(
+                    "day {day} of {}",
+                    months as u64 * u64::from(MONTH_DAYS)
+                ));
             })
             .map_err(|violation| violated(&violation))?;
         let memory = memory_kilobytes();
@@ -56,26 +62,42 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         let join = month.join_bytes / 1000;
         let shown = memory.map_or_else(|| "-".to_owned(), |memory| memory.to_string());
         progress.clear();
-        output
-            .line(&format!("{number:>5} {:>9} {shown:>11} {disk:>9} {idle:>10} {join:>9}", month.members))?;
+        output.line(&format!(
+            "{number:>5} {:>9} {shown:>11} {disk:>9} {idle:>10} {join:>9}",
+            month.members
+        ))?;
         idle_traffic.push(month.idle_bytes);
         let values = [memory, Some(disk), Some(join)];
-        figures.iter_mut().zip(values).for_each(|(figure, value)| figure.extend(value));
+        figures
+            .iter_mut()
+            .zip(values)
+            .for_each(|(figure, value)| figure.extend(value));
     }
     output.line("Nothing acknowledged was lost, and nothing deleted or revoked came back.")?;
     let Some(percent) = spread(&idle_traffic) else {
-        return Ok(output
-            .line(&format!("Run at least {} months to see how the figures grow.", WARM_UP_MONTHS + 2))?);
+        return Ok(output.line(&format!(
+            "Run at least {} months to see how the figures grow.",
+            WARM_UP_MONTHS + 2
+        ))?);
     };
     let growth = GROWING
         .into_iter()
         .zip(figures)
         .filter_map(|(name, monthly)| Some((name, growth_per_year(&monthly)?)));
-    let shown: Vec<_> = growth.map(|(name, kilobytes)| format!("{name} {kilobytes} kB")).collect();
-    output.line(&format!("Growth per year after the warm-up: {}.", shown.join(", ")))?;
-    output.line(&format!("Largest deviation of the idle traffic from its mean: {percent:.1}%."))?;
+    let shown: Vec<_> = growth
+        .map(|(name, kilobytes)| format!("{name} {kilobytes} kB"))
+        .collect();
+    output.line(&format!(
+        "Growth per year after the warm-up: {}.",
+        shown.join(", ")
+    ))?;
+    output.line(&format!(
+        "Largest deviation of the idle traffic from its mean: {percent:.1}%."
+    ))?;
     if percent > FLAT {
-        return Err(Failure::Aside(format!("The idle traffic varies by more than {FLAT}%.")));
+        return Err(Failure::Aside(format!(
+            "The idle traffic varies by more than {FLAT}%."
+        )));
     }
     Ok(())
 }
@@ -83,5 +105,11 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 /// The private memory of this process, where the operating system reports it.
 fn memory_kilobytes() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
-    status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.split_whitespace().next()?.parse().ok()
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix("RssAnon:"))?
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()
 }

@@ -9,12 +9,19 @@ use thane_term::output::Failure;
 
 /// Rejects positional arguments.
 pub(super) fn no_arguments(parsed: &Parsed) -> Result<(), Failure> {
-    if parsed.args().is_empty() { Ok(()) } else { Err(Failure::Usage("This command takes no arguments.")) }
+    if parsed.args().is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::Usage("This command takes no arguments."))
+    }
 }
 
 /// The failure for a flag whose value is not what `rule` describes.
 pub(super) fn invalid(name: &str, given: impl Display, rule: &str) -> Failure {
-    Failure::with_hint(format!("Invalid -{name}: {given}"), format!("-{name} must be {rule}."))
+    Failure::with_hint(
+        format!("Invalid -{name}: {given}"),
+        format!("-{name} must be {rule}."),
+    )
 }
 
 /// Reads a flag that must not be negative.
@@ -41,7 +48,11 @@ pub(super) fn threads(parsed: &Parsed) -> Result<NonZeroUsize, Failure> {
             let all = || available_parallelism().unwrap_or(NonZeroUsize::MIN);
             Ok(NonZeroUsize::new(given as usize).unwrap_or_else(all))
         }
-        given => Err(invalid("threads", given, &format!("between 0 and {THREADS_MAX}; 0 means one per CPU"))),
+        given => Err(invalid(
+            "threads",
+            given,
+            &format!("between 0 and {THREADS_MAX}; 0 means one per CPU"),
+        )),
     }
 }
 
@@ -49,7 +60,11 @@ pub(super) fn threads(parsed: &Parsed) -> Result<NonZeroUsize, Failure> {
 pub(super) const CASES_MAX: usize = 10_000_000;
 
 /// Reads a flag that must be positive, and at most `most`.
-pub(super) fn count_up_to(parsed: &Parsed, name: &'static str, most: usize) -> Result<usize, Failure> {
+pub(super) fn count_up_to(
+    parsed: &Parsed,
+    name: &'static str,
+    most: usize,
+) -> Result<usize, Failure> {
     match count(parsed, name)? {
         count if count <= most => Ok(count),
         count => Err(invalid(name, count, &format!("between 1 and {most}"))),
@@ -60,8 +75,9 @@ pub(super) fn count_up_to(parsed: &Parsed, name: &'static str, most: usize) -> R
 pub(super) fn none_of(parsed: &Parsed, names: &[&'static str], case: &str) -> Result<(), Failure> {
     match names.iter().find(|name| parsed.is_set(name)) {
         None => Ok(()),
-        Some(name) => {
-            Err(Failure::with_hint(format!("-{name} cannot be used {case}"), format!("Remove -{name}.")))
-        }
+        Some(name) => Err(Failure::with_hint(
+            format!("-{name} cannot be used {case}"),
+            format!("Remove -{name}."),
+        )),
     }
 }

@@ -47,7 +47,10 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if a.is_interrupted(runs.count()) {
         return Err(stopped());
     }
-    let both = Comparison { a, b: runs.study(&setup_b, "B: ")? };
+    let both = Comparison {
+        a,
+        b: runs.study(&setup_b, "B: ")?,
+    };
     if both.b.reports.is_empty() {
         return Err(stopped());
     }
@@ -61,8 +64,19 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 fn command(base: &Setup, a: &str, b: &str, runs: &Runs) -> String {
     let shared = [base.arguments(), runs.arguments()].join(" ");
-    let quoted = |side: &str| if side.contains(' ') { format!("'{side}'") } else { side.to_owned() };
-    format!("thane sim compare {} {} {}", shared.trim(), quoted(a), quoted(b))
+    let quoted = |side: &str| {
+        if side.contains(' ') {
+            format!("'{side}'")
+        } else {
+            side.to_owned()
+        }
+    };
+    format!(
+        "thane sim compare {} {} {}",
+        shared.trim(),
+        quoted(a),
+        quoted(b)
+    )
 }
 
 fn stopped() -> Failure {

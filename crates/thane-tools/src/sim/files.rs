@@ -34,7 +34,10 @@ pub(super) fn text(path: &str) -> anyhow::Result<String> {
 /// # Errors
 /// A sentence that explains why the file cannot be read.
 pub(super) fn table(path: &str) -> anyhow::Result<String> {
-    let size = home::expand(path).ok().and_then(|path| std::fs::metadata(path).ok()).map_or(0, |it| it.len());
+    let size = home::expand(path)
+        .ok()
+        .and_then(|path| std::fs::metadata(path).ok())
+        .map_or(0, |it| it.len());
     if let Some(room) = room::of_this_process().filter(|room| room.bytes / TABLE_COPIES < size) {
         bail!(
             "the file size is {}, and {} leaves too little memory to read it",
@@ -45,7 +48,10 @@ pub(super) fn table(path: &str) -> anyhow::Result<String> {
     let bytes = bytes(path, TABLE_BYTES_MAX)?;
     match decode(&bytes) {
         Ok(text) => Ok(text.into_owned()),
-        Err(TextError { what: Fault::NotUtf8(_), .. }) => Ok(bytes.iter().copied().map(char::from).collect()),
+        Err(TextError {
+            what: Fault::NotUtf8(_),
+            ..
+        }) => Ok(bytes.iter().copied().map(char::from).collect()),
         Err(error) => Err(error.into()),
     }
 }
@@ -53,7 +59,10 @@ pub(super) fn table(path: &str) -> anyhow::Result<String> {
 /// Resolves a path in a scenario file: relative to that file if it exists there, or else to the working directory.
 pub(super) fn beside(scenario: &str, name: &str) -> String {
     let there = Path::new(scenario).parent().map(|folder| folder.join(name));
-    match there.filter(|path| path.exists()).and_then(|path| path.to_str().map(str::to_owned)) {
+    match there
+        .filter(|path| path.exists())
+        .and_then(|path| path.to_str().map(str::to_owned))
+    {
         Some(path) => path,
         None => name.to_owned(),
     }
@@ -77,10 +86,19 @@ fn bytes(path: &str, most: u64) -> anyhow::Result<Vec<u8>> {
 /// Rejects a file whose first bytes show that it is not text.
 fn check_head(head: &[u8]) -> anyhow::Result<()> {
     match head {
-        [0x1f, 0x8b, ..] => Err(anyhow!("it is compressed; decompress it first, for example with gunzip")),
-        [b'P', b'K', 3, 4, ..] => Err(anyhow!("it is a spreadsheet or an archive; save the table as CSV")),
+        [0x1f, 0x8b, ..] => Err(anyhow!(
+            "it is compressed; decompress it first, for example with gunzip"
+        )),
+        [b'P', b'K', 3, 4, ..] => Err(anyhow!(
+            "it is a spreadsheet or an archive; save the table as CSV"
+        )),
         _ => match decode(head) {
-            Err(error @ TextError { what: Fault::Zero | Fault::Utf32, .. }) => Err(error.into()),
+            Err(
+                error @ TextError {
+                    what: Fault::Zero | Fault::Utf32,
+                    ..
+                },
+            ) => Err(error.into()),
             // The sample may end in the middle of a character.
             _ => Ok(()),
         },
@@ -93,12 +111,23 @@ mod tests {
 
     #[test]
     fn binary_files_are_recognized_by_their_first_bytes() {
-        for (head, says) in
-            [(&b"\x1f\x8b\x08"[..], "compressed"), (b"PK\x03\x04", "spreadsheet"), (&[0; 64], "binary")]
-        {
-            assert!(check_head(head).is_err_and(|why| why.to_string().contains(says)), "{head:?}");
+        for (head, says) in [
+            (&b"\x1f\x8b\x08"[..], "compressed"),
+            (b"PK\x03\x04", "spreadsheet"),
+            (&[0; 64], "binary"),
+        ] {
+            assert!(
+                check_head(head).is_err_and(|why| why.to_string().contains(says)),
+                "{head:?}"
+            );
         }
-        for head in [&b"0,1\n1,0"[..], b"K\xf6ln;1", b"\xff\xfe0\0,\x00", b"0\0,\x001\0", b"0,\xc3"] {
+        for head in [
+            &b"0,1\n1,0"[..],
+            b"K\xf6ln;1",
+            b"\xff\xfe0\0,\x00",
+            b"0\0,\x001\0",
+            b"0,\xc3",
+        ] {
             assert!(check_head(head).is_ok(), "{head:?}");
         }
     }

@@ -16,7 +16,10 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The number of seconds for which members announce themselves after they start.
 const ANNOUNCING: u64 = 5;
 /// The default size for `-faults`.
-const DRILLED: Shape = Shape { cells: 20, members: 50 };
+const DRILLED: Shape = Shape {
+    cells: 20,
+    members: 50,
+};
 /// A member's memory use: a base amount, plus an amount per member of its cell, plus an amount per cell once the
 /// directory changes.
 const MEMBER_BYTES: u64 = 20_000;
@@ -58,11 +61,18 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     let shape = shape(parsed)?;
     if parsed.is_set("faults") {
-        none_of(parsed, &["seconds", "cold", "aged", "shared", "end"], "with -faults")?;
+        none_of(
+            parsed,
+            &["seconds", "cold", "aged", "shared", "end"],
+            "with -faults",
+        )?;
         return drills(seed, count(parsed, "faults")?, shape, output);
     }
     let members = shape.cells * shape.members;
-    output.line(&format!("{members} members in {} cells, seed {seed}", shape.cells))?;
+    output.line(&format!(
+        "{members} members in {} cells, seed {seed}",
+        shape.cells
+    ))?;
     let progress = Progress::start("starting");
     let mut say = |line: String| {
         progress.clear();
@@ -80,11 +90,15 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         fleet.start_cold(60 * SECOND);
         say(format!(
             "start   all cells converged {:.1?} after the last member started",
-            fleet.become_whole(600 * SECOND).map_err(|violation| violated(&violation))?
+            fleet
+                .become_whole(600 * SECOND)
+                .map_err(|violation| violated(&violation))?
         ))?;
     } else {
         fleet.is_aged = parsed.bool("aged");
-        fleet.start_warm(|cells| progress.note(&format!("starting: {cells} of {} cells", shape.cells)));
+        fleet.start_warm(|cells| {
+            progress.note(&format!("starting: {cells} of {} cells", shape.cells))
+        });
     }
     run(&mut fleet, ANNOUNCING, "members announce themselves")?;
 
@@ -102,7 +116,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let asker = fleet.any_member();
     let sought = fleet.any_member();
     let name = fleet.world.name(sought).to_owned();
-    let search = fleet.search(asker, &name).map_err(|violation| violated(&violation))?;
+    let search = fleet
+        .search(asker, &name)
+        .map_err(|violation| violated(&violation))?;
     say(format!(
         "search  {name} is in {}; all cells responded within {:.0?}",
         search.found_in.join(", "),
@@ -112,7 +128,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         fleet.edit_shared(asker, "color", thane::kv::Action::Put("blue".into()));
         say(format!(
             "shared  the key reached all members in {:.1?}",
-            fleet.agree_on("color", Some("blue")).map_err(|violation| violated(&violation))?
+            fleet
+                .agree_on("color", Some("blue"))
+                .map_err(|violation| violated(&violation))?
         ))?;
     }
     if end > 0 {
@@ -128,8 +146,13 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 fn shape(parsed: &Parsed) -> Result<Shape, Failure> {
     let is_drill = parsed.is_set("faults");
-    let size =
-        |flag, drilled| if is_drill && !parsed.is_set(flag) { Ok(drilled) } else { count(parsed, flag) };
+    let size = |flag, drilled| {
+        if is_drill && !parsed.is_set(flag) {
+            Ok(drilled)
+        } else {
+            count(parsed, flag)
+        }
+    };
     let cells = size("cells", DRILLED.cells)?;
     let members = size("members", DRILLED.members)?;
     if !(2..=CELLS_MAX).contains(&cells) || !(3..=10_000).contains(&members) {
@@ -140,10 +163,17 @@ fn shape(parsed: &Parsed) -> Result<Shape, Failure> {
     }
     // Members share one copy of the directory until it changes.
     let changes_for_all = is_drill
-        || ["cold", "aged", "shared"].iter().any(|flag| parsed.bool(flag))
+        || ["cold", "aged", "shared"]
+            .iter()
+            .any(|flag| parsed.bool(flag))
         || parsed.int("seconds") > 3000;
-    let percent = if changes_for_all { 100 } else { (100 - parsed.int("end") as u64) % 100 };
-    let each = MEMBER_BYTES + PEER_BYTES * members as u64 + SUMMARY_BYTES * cells as u64 * percent / 100;
+    let percent = if changes_for_all {
+        100
+    } else {
+        (100 - parsed.int("end") as u64) % 100
+    };
+    let each =
+        MEMBER_BYTES + PEER_BYTES * members as u64 + SUMMARY_BYTES * cells as u64 * percent / 100;
     let needed = each * (cells * members) as u64;
     match room::of_this_process() {
         Some(room) if room.bytes < needed => Err(Failure::with_hint(
@@ -161,12 +191,18 @@ fn shape(parsed: &Parsed) -> Result<Shape, Failure> {
 fn event(fleet: &mut Fleet) -> Result<String, Failure> {
     let sender = fleet.any_member();
     let broadcast = fleet.broadcast(sender);
-    let Reach { delays, missed } = fleet.deliver(broadcast).map_err(|violation| violated(&violation))?;
+    let Reach { delays, missed } = fleet
+        .deliver(broadcast)
+        .map_err(|violation| violated(&violation))?;
     let [half, most, last] = [500, 999, 1000].map(|share| {
         let delay = delays.get(delays.len().saturating_sub(1) * share / 1000);
         delay.copied().unwrap_or_default().as_secs_f64()
     });
-    let missed = if missed.is_empty() { String::new() } else { format!("; missed: {}", missed.join(", ")) };
+    let missed = if missed.is_empty() {
+        String::new()
+    } else {
+        format!("; missed: {}", missed.join(", "))
+    };
     Ok(format!(
         "reaches {} members: half after {half:.2} s, 99.9 % after {most:.2} s, the last after {last:.2} s{missed}",
         delays.len()
@@ -191,6 +227,8 @@ fn drills(first: u64, count: usize, shape: Shape, output: &mut Output) -> Result
     if failed == 0 {
         Ok(())
     } else {
-        Err(Failure::Aside(format!("{failed} of {count} fault scenarios violated a guarantee.")))
+        Err(Failure::Aside(format!(
+            "{failed} of {count} fault scenarios violated a guarantee."
+        )))
     }
 }

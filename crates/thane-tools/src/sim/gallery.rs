@@ -19,8 +19,10 @@ pub(super) fn list_flags() -> FlagSet {
 pub(super) fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     no_arguments(parsed)?;
     let none = |_: usize, _: &str| None;
-    let rows: Vec<[String; 2]> =
-        GALLERY.iter().map(|named| [named.name.to_owned(), named.about.to_owned()]).collect();
+    let rows: Vec<[String; 2]> = GALLERY
+        .iter()
+        .map(|named| [named.name.to_owned(), named.about.to_owned()])
+        .collect();
     output.table(&rows, 1, none)?;
     Ok(())
 }
@@ -37,8 +39,14 @@ pub(super) fn keys_flags() -> FlagSet {
 pub(super) fn keys(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     no_arguments(parsed)?;
     let mut rows = vec![
-        ["scenario".to_owned(), "Start from this built-in scenario.".to_owned()],
-        ["fault".to_owned(), "A fault to inject. Can be specified multiple times.".to_owned()],
+        [
+            "scenario".to_owned(),
+            "Start from this built-in scenario.".to_owned(),
+        ],
+        [
+            "fault".to_owned(),
+            "A fault to inject. Can be specified multiple times.".to_owned(),
+        ],
     ];
     let mut group = "";
     for key in KEYS {
@@ -49,7 +57,11 @@ pub(super) fn keys(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> 
         rows.push([key.name.to_owned(), key.help.to_owned()]);
     }
     rows.push(["[fault]".to_owned(), String::new()]);
-    rows.extend(FAULT_KINDS.iter().map(|(example, help)| [(*example).to_owned(), (*help).to_owned()]));
+    rows.extend(
+        FAULT_KINDS
+            .iter()
+            .map(|(example, help)| [(*example).to_owned(), (*help).to_owned()]),
+    );
     output.table(&rows, 1, |_, _| None)?;
     Ok(())
 }

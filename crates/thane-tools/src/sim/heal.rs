@@ -46,14 +46,19 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         none_of(parsed, &["cases", "base", "inputs"], "with -nodes")?;
         vec![given(parsed)?]
     } else {
-        none_of(parsed, &["here", "seconds", "loss", "dead-seeds", "pace"], "without -nodes")?;
+        none_of(
+            parsed,
+            &["here", "seconds", "loss", "dead-seeds", "pace"],
+            "without -nodes",
+        )?;
         drawn(parsed, output)?
     };
     let count = divisions.len();
     let threads = available_parallelism().map_or(1, NonZeroUsize::get);
     let progress = Progress::start(&format!("0 of {count} partitions"));
-    let results =
-        heal_all(&divisions, threads, |done| progress.note(&format!("{done} of {count} partitions")));
+    let results = heal_all(&divisions, threads, |done| {
+        progress.note(&format!("{done} of {count} partitions"))
+    });
     drop(progress);
     let mut failed = 0;
     for (division, result) in divisions.iter().zip(results) {
@@ -61,7 +66,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             Ok(Healed { took, bound, .. }) => {
                 let took = took.as_secs();
                 let bound = bound.as_secs();
-                output.line(&format!("{division}: healed after {took} s, limit {bound} s"))?;
+                output.line(&format!(
+                    "{division}: healed after {took} s, limit {bound} s"
+                ))?;
             }
             Err(unhealed) => {
                 failed += 1;
@@ -69,14 +76,18 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
                 if !is_given {
                     let seed = division.seed;
                     let inputs = parsed.int("inputs");
-                    output.line(&format!("  again: thane sim heal -seed {seed} -inputs {inputs}"))?;
+                    output.line(&format!(
+                        "  again: thane sim heal -seed {seed} -inputs {inputs}"
+                    ))?;
                 }
             }
         }
     }
     match failed {
         0 => Ok(()),
-        failed => Err(Failure::Aside(format!("{failed} of {count} clusters did not heal in time."))),
+        failed => Err(Failure::Aside(format!(
+            "{failed} of {count} clusters did not heal in time."
+        ))),
     }
 }
 
@@ -91,7 +102,10 @@ fn drawn(parsed: &Parsed, output: &mut Output) -> Result<Vec<Division>, Failure>
     output.line(&format!(
         "{cases} cases from base {base}: thane sim heal -cases {cases} -base {base} -inputs {inputs}"
     ))?;
-    Ok(seeds(base, cases).into_iter().map(|seed| Division::draw(seed, inputs)).collect())
+    Ok(seeds(base, cases)
+        .into_iter()
+        .map(|seed| Division::draw(seed, inputs))
+        .collect())
 }
 
 fn given(parsed: &Parsed) -> Result<Division, Failure> {
@@ -132,6 +146,9 @@ fn given(parsed: &Parsed) -> Result<Division, Failure> {
     like.duration = division.lasting;
     like.config.probe_interval *= division.pace;
     room::runs_at_once(&like, NonZeroUsize::MIN)?;
-    room::check_run_time(like.work(), "fewer -nodes, fewer -seconds, or a slower -pace")?;
+    room::check_run_time(
+        like.work(),
+        "fewer -nodes, fewer -seconds, or a slower -pace",
+    )?;
     Ok(division)
 }

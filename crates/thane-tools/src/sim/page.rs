@@ -8,7 +8,11 @@ use thane_term::output::Failure;
 
 /// Adds `-html` to a command.
 pub(super) fn with_page(flags: FlagSet) -> FlagSet {
-    flags.string("html", "", "Write an HTML report with charts to this file. The report works offline.")
+    flags.string(
+        "html",
+        "",
+        "Write an HTML report with charts to this file. The report works offline.",
+    )
 }
 
 /// The report file, if one was requested.
@@ -32,13 +36,16 @@ impl Page {
 
     /// Writes the report, if one was requested.
     pub(super) fn write(&self, page: impl FnOnce() -> String) -> Result<(), Failure> {
-        let Some((path, file)) = &self.0 else { return Ok(()) };
+        let Some((path, file)) = &self.0 else {
+            return Ok(());
+        };
         let mut file: &File = file;
-        file.write_all(page().as_bytes()).map_err(|error: std::io::Error| {
-            Failure::with_hint(
-                format!("Cannot write the report '{path}': {error}"),
-                "Check whether the disk is full.",
-            )
-        })
+        file.write_all(page().as_bytes())
+            .map_err(|error: std::io::Error| {
+                Failure::with_hint(
+                    format!("Cannot write the report '{path}': {error}"),
+                    "Check whether the disk is full.",
+                )
+            })
     }
 }

@@ -19,10 +19,26 @@ pub(super) fn flags() -> FlagSet {
          only if the original rules give the published results.",
     );
     with_format(flags)
-        .int("repeats", 1, "Number of runs per table cell, each with a different seed.")
-        .bool("full", false, "Run all of the paper's table cells and repetitions. This can take hours.")
-        .int("base", 0, "Base number from which the seeds are generated. Change it to get different seeds.")
-        .int("threads", 0, "Number of parallel runs; 0 means one per CPU.")
+        .int(
+            "repeats",
+            1,
+            "Number of runs per table cell, each with a different seed.",
+        )
+        .bool(
+            "full",
+            false,
+            "Run all of the paper's table cells and repetitions. This can take hours.",
+        )
+        .int(
+            "base",
+            0,
+            "Base number from which the seeds are generated. Change it to get different seeds.",
+        )
+        .int(
+            "threads",
+            0,
+            "Number of parallel runs; 0 means one per CPU.",
+        )
         .example("thane sim paper swim")
         .example("thane sim paper -format json lifeguard")
 }
@@ -37,8 +53,13 @@ struct Document<'a> {
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let Some((name, rest)) = parsed.args().split_first() else { return list(parsed, output) };
-    let paper = PAPERS.iter().find(|paper| paper.name == name).ok_or_else(|| no_such(name))?;
+    let Some((name, rest)) = parsed.args().split_first() else {
+        return list(parsed, output);
+    };
+    let paper = PAPERS
+        .iter()
+        .find(|paper| paper.name == name)
+        .ok_or_else(|| no_such(name))?;
     if rest.is_empty() {
         return one(paper, parsed, output);
     }
@@ -52,15 +73,22 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         {
             one(paper, &late, output)
         }
-        Ok(_) => Err(Failure::new("Specify exactly one paper, and put the flags before its name.")),
+        Ok(_) => Err(Failure::new(
+            "Specify exactly one paper, and put the flags before its name.",
+        )),
         Err(FlagError::Help) => Err(Failure::NothingToDo),
-        Err(error) => Err(Failure::with_hint(error, "'thane sim paper -h' lists the flags.")),
+        Err(error) => Err(Failure::with_hint(
+            error,
+            "'thane sim paper -h' lists the flags.",
+        )),
     }
 }
 
 fn no_such(name: &str) -> Failure {
     let meant = nearest(name, PAPERS.iter().map(|paper| paper.name));
-    let meant = meant.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
+    let meant = meant
+        .map(|near| format!("; did you mean '{near}'?"))
+        .unwrap_or_default();
     Failure::with_hint(
         format!("Unknown paper '{}'{meant}", for_terminal(name)),
         "Run 'thane sim paper' to list the papers.",
@@ -73,12 +101,21 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         name: &'static str,
         citation: &'static str,
     }
-    let papers: Vec<Listed> =
-        PAPERS.iter().map(|paper| Listed { name: paper.name, citation: paper.citation }).collect();
+    let papers: Vec<Listed> = PAPERS
+        .iter()
+        .map(|paper| Listed {
+            name: paper.name,
+            citation: paper.citation,
+        })
+        .collect();
     match Format::of(parsed)? {
         Format::Json => output.line(&as_json(&papers)?)?,
         Format::Text => {
-            let width = papers.iter().map(|paper| paper.name.len()).max().unwrap_or(0);
+            let width = papers
+                .iter()
+                .map(|paper| paper.name.len())
+                .max()
+                .unwrap_or(0);
             for paper in papers {
                 output.line(&format!("{:<width$}  {}", paper.name, paper.citation))?;
             }
@@ -97,10 +134,17 @@ fn one(paper: &Paper, parsed: &Parsed, output: &mut Output) -> Result<(), Failur
         base: number(parsed, "base")?,
     };
     let progress = Progress::start(&format!("{}: starting", paper.name));
-    let tables = (paper.run)(&options, &|done, all| progress.note(&format!("{done} of {all} runs")));
+    let tables = (paper.run)(&options, &|done, all| {
+        progress.note(&format!("{done} of {all} runs"))
+    });
     drop(progress);
     if format == Format::Json {
-        let document = Document { paper: paper.name, citation: paper.citation, base: options.base, tables };
+        let document = Document {
+            paper: paper.name,
+            citation: paper.citation,
+            base: options.base,
+            tables,
+        };
         output.line(&as_json(&document)?)?;
         return Ok(());
     }

@@ -62,7 +62,13 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let story = Story::open(&file).map_err(|error| unplayable(path, &error.into()))?;
     let clocks = Clocks::of(story.header().started_unix_ns, local_time::zone());
     let selection = Selection::of(parsed, &clocks, &|| length(&file))?;
-    let recording = Recording { path, file: &file, header: story.header(), clocks, selection };
+    let recording = Recording {
+        path,
+        file: &file,
+        header: story.header(),
+        clocks,
+        selection,
+    };
     if parsed.bool("ui") {
         return on_page(&recording, output);
     }
@@ -88,7 +94,11 @@ struct Selection {
 }
 
 impl Selection {
-    fn of(parsed: &Parsed, clocks: &Clocks, length: &dyn Fn() -> Duration) -> Result<Self, Failure> {
+    fn of(
+        parsed: &Parsed,
+        clocks: &Clocks,
+        length: &dyn Fn() -> Duration,
+    ) -> Result<Self, Failure> {
         let no_moment = |flag: &str, problem: &str| {
             Failure::with_hint(
                 format!("Invalid time -{flag}={}: {problem}", parsed.string(flag)),
@@ -106,20 +116,35 @@ impl Selection {
             Some(Some(at)) => Ok(Some(moment::until_next(parsed.string(flag), at))),
             Some(None) => {
                 let start = clocks.full(Time::ZERO);
-                Err(no_moment(flag, &format!("it is before the agent started at {start}")))
+                Err(no_moment(
+                    flag,
+                    &format!("it is before the agent started at {start}"),
+                ))
             }
         };
-        let member = Some(parsed.string("member")).filter(|name| !name.is_empty()).map(str::to_owned);
+        let member = Some(parsed.string("member"))
+            .filter(|name| !name.is_empty())
+            .map(str::to_owned);
         // A time before the start of the recording imposes no lower bound.
         let from = moment("from")?.flatten();
-        let filter = Filter { member, from, to: last("to")?, all: parsed.bool("all") };
-        Ok(Self { filter, until: last("until")? })
+        let filter = Filter {
+            member,
+            from,
+            to: last("to")?,
+            all: parsed.bool("all"),
+        };
+        Ok(Self {
+            filter,
+            until: last("until")?,
+        })
     }
 }
 
 /// Returns the duration of the readable part of a recording.
 fn length(file: &[u8]) -> Duration {
-    let Ok(mut story) = Story::open(file) else { return Duration::ZERO };
+    let Ok(mut story) = Story::open(file) else {
+        return Duration::ZERO;
+    };
     let mut last = Time::ZERO;
     while let Ok(Some(passage)) = story.next_passage() {
         last = passage.at;
@@ -128,8 +153,14 @@ fn length(file: &[u8]) -> Duration {
 }
 
 /// Rejects a member name that is unknown at that point in the recording.
-fn check_member(selection: &Selection, timeline: &Timeline<'_>, view: &dyn View) -> Result<(), Failure> {
-    let Some(name) = &selection.filter.member else { return Ok(()) };
+fn check_member(
+    selection: &Selection,
+    timeline: &Timeline<'_>,
+    view: &dyn View,
+) -> Result<(), Failure> {
+    let Some(name) = &selection.filter.member else {
+        return Ok(());
+    };
     let names = timeline.names(view);
     if names.contains(name) {
         return Ok(());
@@ -137,20 +168,30 @@ fn check_member(selection: &Selection, timeline: &Timeline<'_>, view: &dyn View)
     let like = |known: &&String| known.to_lowercase() == name.to_lowercase();
     let near = names.iter().find(like).map(String::as_str);
     let near = near.or_else(|| nearest(name, names.iter().map(String::as_str)));
-    let meant = near.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
+    let meant = near
+        .map(|near| format!("; did you mean '{near}'?"))
+        .unwrap_or_default();
     Err(Failure::with_hint(
         format!("There is no member '{name}' in the replayed part of the recording{meant}"),
-        format!("Known members: {}.", some_of(&Vec::from_iter(names), NAMES_SHOWN)),
+        format!(
+            "Known members: {}.",
+            some_of(&Vec::from_iter(names), NAMES_SHOWN)
+        ),
     ))
 }
 
 fn read(path: &str) -> Result<Vec<u8>, Failure> {
-    let failed = |error: &io::Error| Failure::new(format!("Cannot read the recording {path}: {error}"));
+    let failed =
+        |error: &io::Error| Failure::new(format!("Cannot read the recording {path}: {error}"));
     let file = File::open(path).map_err(|error| failed(&error))?;
     let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| failed(&error))?;
+    file.take(FILE_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)
+        .map_err(|error| failed(&error))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(Failure::new(format!("{path} is larger than 4 GiB, which is too large for a recording")));
+        return Err(Failure::new(format!(
+            "{path} is larger than 4 GiB, which is too large for a recording"
+        )));
     }
     Ok(bytes)
 }
@@ -200,7 +241,9 @@ impl Playback<'_> {
 
     /// Returns the number of outputs that matched the recording, and the number of inputs that led to them.
     fn same(&self) -> (u64, u64) {
-        self.replay.as_ref().map_or((0, 0), |replay| (replay.checked(), replay.inputs()))
+        self.replay
+            .as_ref()
+            .map_or((0, 0), |replay| (replay.checked(), replay.inputs()))
     }
 
     fn end(&self) -> Option<End> {
@@ -213,7 +256,9 @@ impl Playback<'_> {
     fn has_torn_end(&self) -> bool {
         match (&self.rest, &self.replay) {
             (Some(rest), _) => rest.story.torn_bytes() > 0,
-            (None, replay) => replay.as_ref().is_some_and(|replay| replay.torn_bytes() > 0),
+            (None, replay) => replay
+                .as_ref()
+                .is_some_and(|replay| replay.torn_bytes() > 0),
         }
     }
 }
@@ -224,14 +269,24 @@ fn play_back<'a>(
     recording: &Recording<'a>,
     mut show: impl FnMut(Shown<'_>) -> Result<(), Failure>,
 ) -> Result<Result<Playback<'a>, ReplayError>, Failure> {
-    let Recording { file, clocks, selection, .. } = recording;
+    let Recording {
+        file,
+        clocks,
+        selection,
+        ..
+    } = recording;
     let (replay, problem) = match Replay::new(file) {
         Ok(mut replay) => {
-            let mut timeline = Timeline::new(&replay.header().config.name, &selection.filter, clocks);
+            let mut timeline =
+                Timeline::new(&replay.header().config.name, &selection.filter, clocks);
             match play(&mut replay, &mut timeline, selection, &mut show)? {
                 Ok(reached) => {
                     check_member(selection, &timeline, replay.node())?;
-                    return Ok(Ok(Playback { reached, replay: Some(replay), rest: None }));
+                    return Ok(Ok(Playback {
+                        reached,
+                        replay: Some(replay),
+                        rest: None,
+                    }));
                 }
                 Err(problem) => (Some(replay), problem),
             }
@@ -244,11 +299,19 @@ fn play_back<'a>(
         _ => return Ok(Err(problem)),
     };
     let mut rest = match Story::open(file) {
-        Ok(story) => Rest { story, ledger: Ledger::default(), problem },
+        Ok(story) => Rest {
+            story,
+            ledger: Ledger::default(),
+            problem,
+        },
         Err(error) => return Ok(Err(error.into())),
     };
     let played_back = rest.play_back(played, selection, clocks, &mut show)?;
-    Ok(played_back.map(|reached| Playback { reached, replay, rest: Some(rest) }))
+    Ok(played_back.map(|reached| Playback {
+        reached,
+        replay,
+        rest: Some(rest),
+    }))
 }
 
 /// Continues the replay. A step's lines are shown only once they are known to match the recording.
@@ -262,7 +325,12 @@ fn play(
     loop {
         let step = match replay.step() {
             Ok(Some(step)) => step,
-            Ok(None) => return Ok(Ok(Reached { at: last, is_all: true })),
+            Ok(None) => {
+                return Ok(Ok(Reached {
+                    at: last,
+                    is_all: true,
+                }));
+            }
             Err(error) => return Ok(Err(error)),
         };
         last = step.at;
@@ -274,7 +342,10 @@ fn play(
         }
         match (next, selection.until) {
             (Ok(Some(next)), Some(until)) if next > until => {
-                return Ok(Ok(Reached { at: until, is_all: false }));
+                return Ok(Ok(Reached {
+                    at: until,
+                    is_all: false,
+                }));
             }
             (Ok(_due_or_none), _) => {}
             (Err(error), _) => return Ok(Err(error)),
@@ -304,7 +375,8 @@ impl Rest<'_> {
         clocks: &Clocks,
         show: &mut dyn FnMut(Shown<'_>) -> Result<(), Failure>,
     ) -> Result<Result<Reached, ReplayError>, Failure> {
-        let mut timeline = Timeline::new(&self.story.header().config.name, &selection.filter, clocks);
+        let mut timeline =
+            Timeline::new(&self.story.header().config.name, &selection.filter, clocks);
         let mut last = Time::ZERO;
         for number in 0_u64.. {
             let passage = match self.story.next_passage() {
@@ -314,7 +386,10 @@ impl Rest<'_> {
             };
             if let Some(until) = selection.until.filter(|until| passage.at > *until) {
                 check_member(selection, &timeline, &self.ledger)?;
-                return Ok(Ok(Reached { at: until, is_all: false }));
+                return Ok(Ok(Reached {
+                    at: until,
+                    is_all: false,
+                }));
             }
             last = passage.at;
             self.ledger.read(&passage);
@@ -324,12 +399,21 @@ impl Rest<'_> {
             }
         }
         check_member(selection, &timeline, &self.ledger)?;
-        Ok(Ok(Reached { at: last, is_all: true }))
+        Ok(Ok(Reached {
+            at: last,
+            is_all: true,
+        }))
     }
 }
 
 fn as_text(recording: &Recording<'_>, output: &mut Output) -> Result<(), Failure> {
-    let Recording { path, header, clocks, selection, .. } = recording;
+    let Recording {
+        path,
+        header,
+        clocks,
+        selection,
+        ..
+    } = recording;
     let config = &header.config;
     let width = width();
     let begin = format!(
@@ -342,17 +426,28 @@ fn as_text(recording: &Recording<'_>, output: &mut Output) -> Result<(), Failure
     output.line(&wrap(&begin, width, 0))?;
     output.line("")?;
     let played_back = play_back(recording, |shown| {
-        let Shown::Line(line) = shown else { return Ok(()) };
+        let Shown::Line(line) = shown else {
+            return Ok(());
+        };
         let head = format!("{}  ", clocks.short(line.at));
         // Omit the label if the sentence already starts with it.
-        let kind =
-            if line.text.starts_with(&*line.kind) { String::new() } else { format!("{}: ", line.kind) };
-        let member = line.member.as_ref().map(|member| format!("{member} ")).unwrap_or_default();
+        let kind = if line.text.starts_with(&*line.kind) {
+            String::new()
+        } else {
+            format!("{}: ", line.kind)
+        };
+        let member = line
+            .member
+            .as_ref()
+            .map(|member| format!("{member} "))
+            .unwrap_or_default();
         let text = format!("{head}{member}{kind}{}", line.text);
         let style = line.style();
         let column = head.chars().count();
         output.styled_lines(&wrap(&text, width, column), |shown| {
-            style.filter(|_| !shown.starts_with(' ')).map(|style| (column.min(shown.len()), style))
+            style
+                .filter(|_| !shown.starts_with(' '))
+                .map(|style| (column.min(shown.len()), style))
         })?;
         Ok(())
     })?;
@@ -360,7 +455,11 @@ fn as_text(recording: &Recording<'_>, output: &mut Output) -> Result<(), Failure
     let playback = played_back.map_err(|error| unplayable(path, &error))?;
     if selection.until.is_some() {
         let at = playback.reached.at;
-        let ends = if playback.reached.is_all { ", where the recording ends" } else { "" };
+        let ends = if playback.reached.is_all {
+            ", where the recording ends"
+        } else {
+            ""
+        };
         output.line(&format!("At {}{ends}:", clocks.full(at)))?;
         match &selection.filter.member {
             Some(name) => explain::print(&explanation(&playback, recording, name)?, output)?,
@@ -368,17 +467,30 @@ fn as_text(recording: &Recording<'_>, output: &mut Output) -> Result<(), Failure
         }
         output.line("")?;
     }
-    output.styled_lines(&wrap(&verdict(&playback, header, clocks), width, 0), |line| {
-        line.starts_with("Same as recorded").then_some((16, Style::Bold))
-    })?;
+    output.styled_lines(
+        &wrap(&verdict(&playback, header, clocks), width, 0),
+        |line| {
+            line.starts_with("Same as recorded")
+                .then_some((16, Style::Bold))
+        },
+    )?;
     Ok(())
 }
 
 /// Replays the recording and shows it in the web UI.
 fn on_page(recording: &Recording<'_>, output: &mut Output) -> Result<(), Failure> {
-    let Recording { path, header, clocks, .. } = recording;
-    let mut player =
-        ui::begin(&header.config.name, format!("The recording {path}"), clocks.unix_ns(Time::ZERO), output)?;
+    let Recording {
+        path,
+        header,
+        clocks,
+        ..
+    } = recording;
+    let mut player = ui::begin(
+        &header.config.name,
+        format!("The recording {path}"),
+        clocks.unix_ns(Time::ZERO),
+        output,
+    )?;
     let played_back = play_back(recording, |shown| {
         if let Shown::Happened(at, happening) = shown {
             player.take(happening, clocks.clock(at));
@@ -394,9 +506,15 @@ fn on_page(recording: &Recording<'_>, output: &mut Output) -> Result<(), Failure
 }
 
 /// Returns what `thane explain` would have printed at the time reached.
-fn explanation(playback: &Playback<'_>, of: &Recording<'_>, name: &str) -> Result<Explanation, Failure> {
+fn explanation(
+    playback: &Playback<'_>,
+    of: &Recording<'_>,
+    name: &str,
+) -> Result<Explanation, Failure> {
     let at = playback.reached.at;
-    let view = playback.view().ok_or_else(|| Failure::new("Nothing was replayed."))?;
+    let view = playback
+        .view()
+        .ok_or_else(|| Failure::new("Nothing was replayed."))?;
     let explained = played::explain(view, &of.header.config.name, of.clocks.clock(at), name);
     explained.map_err(|problem| Failure::new(format!("At that point in the recording, {problem}")))
 }
@@ -412,9 +530,21 @@ fn members(playback: &Playback<'_>) -> String {
                 State::Suspect => "suspect".to_owned(),
                 _ => member.status.to_string(),
             };
-            let mark = if unreachable.contains(&member.name) { ", unreachable" } else { "" };
-            let since = format!("for {}{mark}", span(playback.reached.at.since(member.state_since)));
-            [member.name.to_string(), member.addr.to_string(), status, since]
+            let mark = if unreachable.contains(&member.name) {
+                ", unreachable"
+            } else {
+                ""
+            };
+            let since = format!(
+                "for {}{mark}",
+                span(playback.reached.at.since(member.state_since))
+            );
+            [
+                member.name.to_string(),
+                member.addr.to_string(),
+                status,
+                since,
+            ]
         })
         .collect();
     table(&rows)
@@ -452,7 +582,9 @@ fn not_played(rest: &Rest<'_>, header: &Header, clocks: &Clocks) -> String {
     let version = &header.version;
     let here = env!("CARGO_PKG_VERSION");
     let from = match &rest.problem {
-        ReplayError::Difference(difference) => format!("from {} onward", clocks.full(difference.at)),
+        ReplayError::Difference(difference) => {
+            format!("from {} onward", clocks.full(difference.at))
+        }
         _ => "from the start".to_owned(),
     };
     if rest.story.has_outcomes() {
@@ -507,10 +639,18 @@ struct Entry {
 }
 
 fn as_document(recording: &Recording<'_>, output: &mut Output) -> Result<(), Failure> {
-    let Recording { path, header, clocks, selection, .. } = recording;
+    let Recording {
+        path,
+        header,
+        clocks,
+        selection,
+        ..
+    } = recording;
     let mut timeline = Vec::new();
     let played_back = play_back(recording, |shown| {
-        let Shown::Line(line) = shown else { return Ok(()) };
+        let Shown::Line(line) = shown else {
+            return Ok(());
+        };
         timeline.push(Entry {
             at: utc(clocks.unix_ns(line.at)),
             seconds: line.at.since_start().as_secs_f64(),
@@ -532,10 +672,12 @@ fn as_document(recording: &Recording<'_>, output: &mut Output) -> Result<(), Fai
         Ok(playback) => playback.rest.as_ref().map(|rest| &rest.problem),
         Err(error) => Some(error),
     };
-    let shown_from = playback.and_then(|playback| playback.rest.as_ref()).map(|rest| match &rest.problem {
-        ReplayError::Difference(difference) => difference.at,
-        _ => Time::ZERO,
-    });
+    let shown_from = playback
+        .and_then(|playback| playback.rest.as_ref())
+        .map(|rest| match &rest.problem {
+            ReplayError::Difference(difference) => difference.at,
+            _ => Time::ZERO,
+        });
     let (outputs, inputs) = playback.map_or((0, 0), Playback::same);
     let document = Document {
         agent,

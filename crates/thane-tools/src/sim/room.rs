@@ -35,10 +35,17 @@ pub(super) fn of_this_process() -> Option<Room> {
 /// Returns how many runs of a setup fit into memory concurrently, up to `wanted`.
 pub(super) fn runs_at_once(setup: &Setup, wanted: NonZeroUsize) -> Result<NonZeroUsize, Failure> {
     let needed = setup.memory_bytes();
-    let Some(room) = of_this_process().filter(|_| needed > SMALL_BYTES) else { return Ok(wanted) };
+    let Some(room) = of_this_process().filter(|_| needed > SMALL_BYTES) else {
+        return Ok(wanted);
+    };
     match NonZeroUsize::new(usize::try_from(room.bytes / needed).unwrap_or(usize::MAX)) {
         Some(fitting) => Ok(wanted.min(fitting)),
-        None => Err(too_large(setup.nodes, needed, room, setup.nodes_within(room.bytes))),
+        None => Err(too_large(
+            setup.nodes,
+            needed,
+            room,
+            setup.nodes_within(room.bytes),
+        )),
     }
 }
 
@@ -64,12 +71,18 @@ pub(super) fn too_large(nodes: usize, needed: u64, room: Room, fitting: usize) -
 pub(super) fn check_run_time(work: Duration, what: &str) -> Result<(), Failure> {
     if work > ENDLESS {
         return Err(Failure::with_hint(
-            format!("This simulation would take {} or more of CPU time", lasting(work)),
+            format!(
+                "This simulation would take {} or more of CPU time",
+                lasting(work)
+            ),
             format!("Try {what}."),
         ));
     }
     if work > LONG {
-        complain(&format!("This may take {} of CPU time. Press Ctrl-C to stop.\n", lasting(work)));
+        complain(&format!(
+            "This may take {} of CPU time. Press Ctrl-C to stop.\n",
+            lasting(work)
+        ));
     }
     Ok(())
 }
@@ -104,22 +117,45 @@ fn below(root: &Path) -> Option<Room> {
         let line = limits.lines().find_map(|line| line.strip_prefix(name))?;
         line.split_whitespace().next()?.parse::<u64>().ok()
     };
-    let left = |limit: Option<u64>, used: u64| limit.map(|limit| limit.saturating_sub(used + RESERVED_BYTES));
+    let left = |limit: Option<u64>, used: u64| {
+        limit.map(|limit| limit.saturating_sub(used + RESERVED_BYTES))
+    };
     let swap = kilobytes(&memory, "SwapFree:").unwrap_or(0);
     let limits = [
-        (left(soft_limit("Max address space"), used("VmSize:")), "the address space limit (ulimit -v)"),
-        (left(soft_limit("Max data size"), used("VmData:")), "the data size limit (ulimit -d)"),
-        (control_group(root, &read("proc/self/cgroup")), "the cgroup or container limit"),
-        (kilobytes(&memory, "MemAvailable:").map(|free| free + swap), "other memory use on this machine"),
+        (
+            left(soft_limit("Max address space"), used("VmSize:")),
+            "the address space limit (ulimit -v)",
+        ),
+        (
+            left(soft_limit("Max data size"), used("VmData:")),
+            "the data size limit (ulimit -d)",
+        ),
+        (
+            control_group(root, &read("proc/self/cgroup")),
+            "the cgroup or container limit",
+        ),
+        (
+            kilobytes(&memory, "MemAvailable:").map(|free| free + swap),
+            "other memory use on this machine",
+        ),
     ];
-    let rooms = limits.into_iter().filter_map(|(bytes, limit)| Some(Room { bytes: bytes?, limit }));
+    let rooms = limits.into_iter().filter_map(|(bytes, limit)| {
+        Some(Room {
+            bytes: bytes?,
+            limit,
+        })
+    });
     rooms.min_by_key(|room| room.bytes)
 }
 
 /// Parses a line such as `MemAvailable:   12345 kB` into bytes.
 fn kilobytes(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-    line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+    line.split_whitespace()
+        .next()?
+        .parse::<u64>()
+        .ok()?
+        .checked_mul(1024)
 }
 
 /// Returns the free memory in this process's tightest cgroup (v1 or v2). Cached files can be dropped, so they count as
@@ -128,9 +164,16 @@ fn control_group(root: &Path, own: &str) -> Option<u64> {
     let mut rooms = Vec::new();
     for line in own.lines() {
         let mut parts = line.splitn(3, ':');
-        let (Some(_), Some(kind), Some(path)) = (parts.next(), parts.next(), parts.next()) else { continue };
+        let (Some(_), Some(kind), Some(path)) = (parts.next(), parts.next(), parts.next()) else {
+            continue;
+        };
         let (top, limit, used, cached) = match kind {
-            "" => ("sys/fs/cgroup", "memory.max", "memory.current", "inactive_file "),
+            "" => (
+                "sys/fs/cgroup",
+                "memory.max",
+                "memory.current",
+                "inactive_file ",
+            ),
             kind if kind.split(',').any(|one| one == "memory") => (
                 "sys/fs/cgroup/memory",
                 "memory.limit_in_bytes",
@@ -146,8 +189,12 @@ fn control_group(root: &Path, own: &str) -> Option<u64> {
             let number = |name: &str| text(name).trim().parse::<u64>().ok();
             let Some(limit) = number(limit) else { continue };
             let stat = text("memory.stat");
-            let cached = stat.lines().find_map(|line| line.strip_prefix(cached)?.trim().parse::<u64>().ok());
-            let used = number(used).unwrap_or(0).saturating_sub(cached.unwrap_or(0));
+            let cached = stat
+                .lines()
+                .find_map(|line| line.strip_prefix(cached)?.trim().parse::<u64>().ok());
+            let used = number(used)
+                .unwrap_or(0)
+                .saturating_sub(cached.unwrap_or(0));
             rooms.push(limit.saturating_sub(used));
         }
     }
@@ -163,7 +210,8 @@ mod tests {
 
     impl Machine {
         fn with(name: &str, files: &[(&str, &str)]) -> Self {
-            let root = std::env::temp_dir().join(format!("thane-room-{}-{name}", std::process::id()));
+            let root =
+                std::env::temp_dir().join(format!("thane-room-{}-{name}", std::process::id()));
             for (path, text) in files {
                 let path = root.join(path);
                 fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -182,31 +230,60 @@ mod tests {
     #[test]
     fn the_tightest_limit_counts() {
         const GIB: u64 = 1 << 30;
-        let memory =
-            ("proc/meminfo", "MemTotal: 8388608 kB\nMemAvailable: 4194304 kB\nSwapFree: 1048576 kB\n");
+        let memory = (
+            "proc/meminfo",
+            "MemTotal: 8388608 kB\nMemAvailable: 4194304 kB\nSwapFree: 1048576 kB\n",
+        );
         let free = Machine::with(
             "free",
-            &[memory, ("proc/self/limits", "Max address space  unlimited  unlimited  bytes\n")],
+            &[
+                memory,
+                (
+                    "proc/self/limits",
+                    "Max address space  unlimited  unlimited  bytes\n",
+                ),
+            ],
         );
-        assert_eq!(below(&free.0), Some(Room { bytes: 5 * GIB, limit: "other memory use on this machine" }));
-        let limits =
-            "Limit  Soft Limit  Hard Limit  Units\nMax address space    2147483648    2147483648    bytes\n";
+        assert_eq!(
+            below(&free.0),
+            Some(Room {
+                bytes: 5 * GIB,
+                limit: "other memory use on this machine"
+            })
+        );
+        let limits = "Limit  Soft Limit  Hard Limit  Units\nMax address space    2147483648    2147483648    bytes\n";
         let narrow = Machine::with(
             "narrow",
-            &[memory, ("proc/self/limits", limits), ("proc/self/status", "VmSize: 1024 kB\n")],
+            &[
+                memory,
+                ("proc/self/limits", limits),
+                ("proc/self/status", "VmSize: 1024 kB\n"),
+            ],
         );
         let room = below(&narrow.0).unwrap();
         assert_eq!(
             (room.bytes, room.limit),
-            (2 * GIB - 1024 * 1024 - RESERVED_BYTES, "the address space limit (ulimit -v)")
+            (
+                2 * GIB - 1024 * 1024 - RESERVED_BYTES,
+                "the address space limit (ulimit -v)"
+            )
         );
         for (name, own, folder, files) in [
-            ("v2", "0::/a/b\n", "sys/fs/cgroup/a", ["memory.max", "memory.current", "inactive_file"]),
+            (
+                "v2",
+                "0::/a/b\n",
+                "sys/fs/cgroup/a",
+                ["memory.max", "memory.current", "inactive_file"],
+            ),
             (
                 "container",
                 "5:cpu:/x\n4:memory:/docker/1\n",
                 "sys/fs/cgroup/memory",
-                ["memory.limit_in_bytes", "memory.usage_in_bytes", "total_inactive_file"],
+                [
+                    "memory.limit_in_bytes",
+                    "memory.usage_in_bytes",
+                    "total_inactive_file",
+                ],
             ),
         ] {
             let [limit, used, cached] = files;
@@ -218,11 +295,21 @@ mod tests {
                     ("proc/self/cgroup", own),
                     (&path(limit), "1073741824\n"),
                     (&path(used), "536870912\n"),
-                    (&path("memory.stat"), &format!("anon 1\n{cached} 268435456\n")),
+                    (
+                        &path("memory.stat"),
+                        &format!("anon 1\n{cached} 268435456\n"),
+                    ),
                 ],
             );
             let limit = "the cgroup or container limit";
-            assert_eq!(below(&machine.0), Some(Room { bytes: GIB * 3 / 4, limit }), "{name}");
+            assert_eq!(
+                below(&machine.0),
+                Some(Room {
+                    bytes: GIB * 3 / 4,
+                    limit
+                }),
+                "{name}"
+            );
         }
         assert_eq!(below(Path::new("/nowhere")), None);
     }

@@ -15,15 +15,23 @@ use super::room::check_run_time;
 use super::run::setup_failure;
 
 /// The flags that describe the cluster, with their names in a setup.
-const CLUSTER: [(&str, &str); 4] =
-    [("profile", "profile"), ("nodes", "nodes"), ("loss", "loss"), ("interval", "gossip_interval")];
+const CLUSTER: [(&str, &str); 4] = [
+    ("profile", "profile"),
+    ("nodes", "nodes"),
+    ("loss", "loss"),
+    ("interval", "gossip_interval"),
+];
 /// The default number of members.
 const NODES: &str = "1000";
 /// Maximum number of runs. Each is kept in memory, so a larger value is probably a typo.
 const RUNS_MAX: usize = 100_000;
 
 pub(super) fn flags() -> FlagSet {
-    let help = |name: &str| KEYS.iter().find(|key: &&Key| key.name == name).map_or("", |key: &Key| key.help);
+    let help = |name: &str| {
+        KEYS.iter()
+            .find(|key: &&Key| key.name == name)
+            .map_or("", |key: &Key| key.help)
+    };
     let flags: FlagSet = FlagSet::new(
         "sim rules [flags]", "Compare the rules for when to stop gossiping a message",
         "Simulates gossiping one message under Serf's stop rule and each stop rule that a topic can use. Reports how many members\n\
@@ -67,7 +75,10 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     drop(progress);
     page.write(|| html::rules_page(&compared, &command))?;
     match format {
-        Format::Json => output.line(&as_json(&Document { command: &command, compared: &compared })?)?,
+        Format::Json => output.line(&as_json(&Document {
+            command: &command,
+            compared: &compared,
+        })?)?,
         Format::Text => print_result(&compared, &command, output)?,
     }
     Ok(())
@@ -78,7 +89,9 @@ fn question(parsed: &Parsed) -> Result<Question, Failure> {
     for (flag, key) in CLUSTER {
         let value: &str = parsed.string(flag);
         if !value.is_empty() {
-            setup = setup.with(key, value).map_err(|wrong| setup_failure(&wrong))?;
+            setup = setup
+                .with(key, value)
+                .map_err(|wrong| setup_failure(&wrong))?;
         }
     }
     if setup.config.gossip_interval.is_zero() {
@@ -89,7 +102,10 @@ fn question(parsed: &Parsed) -> Result<Question, Failure> {
     }
     let runs = count_up_to(parsed, "runs", RUNS_MAX)?;
     Ok(Question {
-        cluster: Cluster { members: setup.nodes, loss: setup.quality.loss.mean() },
+        cluster: Cluster {
+            members: setup.nodes,
+            loss: setup.quality.loss.mean(),
+        },
         gossip_interval: setup.config.gossip_interval,
         bytes: count(parsed, "bytes")?,
         seeds: seeds(number(parsed, "base")?, runs),
@@ -98,16 +114,25 @@ fn question(parsed: &Parsed) -> Result<Question, Failure> {
 
 /// Returns the command line that reproduces these figures.
 fn command(parsed: &Parsed) -> String {
-    let texts =
-        ["nodes", "profile", "interval", "loss"].map(|name: &str| (name, parsed.string(name).to_owned()));
+    let texts = ["nodes", "profile", "interval", "loss"]
+        .map(|name: &str| (name, parsed.string(name).to_owned()));
     let numbers = ["bytes", "runs", "base"].map(|name: &str| (name, parsed.int(name).to_string()));
-    let given = texts.into_iter().chain(numbers).filter(|(name, _): &(&str, String)| parsed.is_set(name));
+    let given = texts
+        .into_iter()
+        .chain(numbers)
+        .filter(|(name, _): &(&str, String)| parsed.is_set(name));
     let flags = given.map(|(name, value): (&str, String)| format!(" -{name} {value}"));
     format!("thane sim rules{}", flags.collect::<Vec<String>>().concat())
 }
 
 fn print_result(compared: &Compared, command: &str, output: &mut Output) -> Result<(), Failure> {
-    let Compared { nodes, gossip_interval, bytes, runs, .. } = compared;
+    let Compared {
+        nodes,
+        gossip_interval,
+        bytes,
+        runs,
+        ..
+    } = compared;
     output.line(&format!(
         "A message of {bytes} bytes among {nodes} members, with a round every {gossip_interval} s and {} % of packets lost; {runs} runs of \
          each rule.\n",

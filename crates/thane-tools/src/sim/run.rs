@@ -30,10 +30,16 @@ pub(super) fn flags() -> FlagSet {
 pub(super) fn with_setup(flags: FlagSet) -> FlagSet {
     let flags = flags
         .mixed()
-        .string("scenario", "", "Start from this scenario. 'thane sim list' lists the scenarios.")
+        .string(
+            "scenario",
+            "",
+            "Start from this scenario. 'thane sim list' lists the scenarios.",
+        )
         .string("file", "", "Start from the settings in this TOML file.");
-    let flags =
-        KEYS.iter().filter(|key| key.has_flag).fold(flags, |flags, key| flags.string(key.name, "", key.help));
+    let flags = KEYS
+        .iter()
+        .filter(|key| key.has_flag)
+        .fold(flags, |flags, key| flags.string(key.name, "", key.help));
     flags
         .string("crash", "", "Number of processes to crash. Same as -fault 'crash N at 10s'.")
         .list(
@@ -47,10 +53,22 @@ pub(super) fn with_setup(flags: FlagSet) -> FlagSet {
 pub(super) fn with_runs(flags: FlagSet) -> FlagSet {
     with_format(with_page(
         flags
-            .string("seed", "", "Random seed. Defaults to a new seed on each run.")
+            .string(
+                "seed",
+                "",
+                "Random seed. Defaults to a new seed on each run.",
+            )
             .bool("ui", false, "Show one run in the web UI, in real time.")
-            .int("seeds", 1, "Number of runs, using consecutive seeds starting at -seed.")
-            .int("threads", 0, "Number of parallel runs; 0 means one per CPU."),
+            .int(
+                "seeds",
+                1,
+                "Number of runs, using consecutive seeds starting at -seed.",
+            )
+            .int(
+                "threads",
+                0,
+                "Number of parallel runs; 0 means one per CPU.",
+            ),
     ))
 }
 
@@ -61,9 +79,14 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if parsed.bool("ui") {
         return ui::show(&setup, runs.seed, output);
     }
-    let command = format!("thane sim {} {}", setup.arguments(), runs.arguments()).replace("  ", " ");
+    let command =
+        format!("thane sim {} {}", setup.arguments(), runs.arguments()).replace("  ", " ");
     if runs.format == Format::Text {
-        output.line(&format!("Simulating {} nodes: {}", setup.nodes, setup.title()))?;
+        output.line(&format!(
+            "Simulating {} nodes: {}",
+            setup.nodes,
+            setup.title()
+        ))?;
         output.line(&format!("{}: {command}", runs.seeds_text()))?;
     }
     let study = runs.study(&setup, "")?;
@@ -104,16 +127,23 @@ pub(super) fn begun(parsed: &Parsed) -> Result<Setup, Failure> {
         setup = from_file(setup, parsed.string("file"))?;
     }
     if parsed.is_set("scenario") {
-        setup = setup.with("scenario", parsed.string("scenario")).map_err(|wrong| setup_failure(&wrong))?;
+        setup = setup
+            .with("scenario", parsed.string("scenario"))
+            .map_err(|wrong| setup_failure(&wrong))?;
     }
     for argument in parsed.args() {
         setup = with_argument(setup, argument)?;
     }
     let mut set = |key: &str, value: &str| {
-        setup = std::mem::take(&mut setup).with(key, value).map_err(|wrong| setup_failure(&wrong))?;
+        setup = std::mem::take(&mut setup)
+            .with(key, value)
+            .map_err(|wrong| setup_failure(&wrong))?;
         Ok::<(), Failure>(())
     };
-    for key in KEYS.iter().filter(|key| key.has_flag && parsed.is_set(key.name)) {
+    for key in KEYS
+        .iter()
+        .filter(|key| key.has_flag && parsed.is_set(key.name))
+    {
         set(key.name, parsed.string(key.name))?;
     }
     for pair in parsed.list("set") {
@@ -144,9 +174,15 @@ pub(super) fn with_argument(setup: Setup, argument: &str) -> Result<Setup, Failu
         return from_file(setup, argument);
     }
     let mut setup = setup;
-    for item in argument.split(',').map(str::trim).filter(|item| !item.is_empty()) {
+    for item in argument
+        .split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
+    {
         let (key, value) = item.split_once('=').unwrap_or(("scenario", item));
-        setup = setup.with(key.trim(), value.trim()).map_err(|wrong| setup_failure(&wrong))?;
+        setup = setup
+            .with(key.trim(), value.trim())
+            .map_err(|wrong| setup_failure(&wrong))?;
     }
     Ok(setup)
 }
@@ -158,9 +194,14 @@ fn from_file(setup: Setup, path: &str) -> Result<Setup, Failure> {
             "Expected a TOML file; docs/how-to/simulator.md describes the format.",
         )
     })?;
-    setup.with_toml_beside(&text, &|name| files::beside(path, name)).map_err(|wrong| {
-        Failure::with_hint(format!("{path}: {wrong}"), "'thane sim keys' lists the settings.")
-    })
+    setup
+        .with_toml_beside(&text, &|name| files::beside(path, name))
+        .map_err(|wrong| {
+            Failure::with_hint(
+                format!("{path}: {wrong}"),
+                "'thane sim keys' lists the settings.",
+            )
+        })
 }
 
 pub(super) fn setup_failure(wrong: &SetupError) -> Failure {
@@ -183,17 +224,29 @@ impl Runs {
     pub(super) fn of(parsed: &Parsed) -> Result<Self, Failure> {
         let seed = match parsed.string("seed") {
             "" => fresh_seed(),
-            given => given
-                .parse()
-                .map_err(|_not_a_number| invalid("seed", format!("'{given}'"), "a non-negative integer"))?,
+            given => given.parse().map_err(|_not_a_number| {
+                invalid("seed", format!("'{given}'"), "a non-negative integer")
+            })?,
         };
         let count = match parsed.int("seeds") {
             count @ 1..=SEEDS_MAX => count as u64,
-            other => return Err(invalid("seeds", other, &format!("between 1 and {SEEDS_MAX}"))),
+            other => {
+                return Err(invalid(
+                    "seeds",
+                    other,
+                    &format!("between 1 and {SEEDS_MAX}"),
+                ));
+            }
         };
         let threads = threads(parsed)?;
         let page = Page::of(parsed)?;
-        Ok(Self { seed, count, threads, format: Format::of(parsed)?, page })
+        Ok(Self {
+            seed,
+            count,
+            threads,
+            format: Format::of(parsed)?,
+            page,
+        })
     }
 
     /// The number of runs of each setup.
@@ -214,7 +267,11 @@ impl Runs {
         if self.count == 1 {
             format!("Seed {}", self.seed)
         } else {
-            format!("Seeds {} to {}", self.seed, self.seed.wrapping_add(self.count - 1))
+            format!(
+                "Seeds {} to {}",
+                self.seed,
+                self.seed.wrapping_add(self.count - 1)
+            )
         }
     }
 
@@ -222,24 +279,45 @@ impl Runs {
     /// long.
     pub(super) fn at_once(&self, setup: &Setup) -> Result<NonZeroUsize, Failure> {
         let threads = room::runs_at_once(setup, self.threads)?;
-        let work = setup.work().saturating_mul(u32::try_from(self.count).unwrap_or(u32::MAX));
-        room::check_run_time(work, "a shorter -duration, fewer -nodes or -seeds, or longer intervals")?;
+        let work = setup
+            .work()
+            .saturating_mul(u32::try_from(self.count).unwrap_or(u32::MAX));
+        room::check_run_time(
+            work,
+            "a shorter -duration, fewer -nodes or -seeds, or longer intervals",
+        )?;
         Ok(threads)
     }
 
     /// Runs a setup, showing a progress line that starts with `what`.
     pub(super) fn study(&self, setup: &Setup, what: &str) -> Result<Study, Failure> {
         let threads = room::runs_at_once(setup, self.threads)?;
-        let seeds: Vec<u64> = (0..self.count).map(|number| self.seed.wrapping_add(number)).collect();
+        let seeds: Vec<u64> = (0..self.count)
+            .map(|number| self.seed.wrapping_add(number))
+            .collect();
         let line = Progress::start("starting");
         let stop: &AtomicBool = note_interrupts();
         let begun = AtomicUsize::new(0);
         let since = Instant::now();
-        let several = if self.count > 1 { format!(" of {} runs", self.count) } else { String::new() };
+        let several = if self.count > 1 {
+            format!(" of {} runs", self.count)
+        } else {
+            String::new()
+        };
         let study = lab::study(setup, &seeds, threads, &|place, progress| {
             let run = begun.fetch_max(place, Ordering::Relaxed).max(place) + 1;
-            let run = if several.is_empty() { String::new() } else { format!("run {run}{several}, ") };
-            let lab::Progress { now, of, up, differing, .. } = *progress;
+            let run = if several.is_empty() {
+                String::new()
+            } else {
+                format!("run {run}{several}, ")
+            };
+            let lab::Progress {
+                now,
+                of,
+                up,
+                differing,
+                ..
+            } = *progress;
             line.note(&if progress.is_forming {
                 format!("{what}{run}forming the cluster: {up} of {} nodes up, {differing} with an incomplete member list", setup.nodes)
             } else {
@@ -261,7 +339,10 @@ fn speed(now: Duration, elapsed: Duration) -> String {
     if elapsed < Duration::from_secs(1) {
         return String::new();
     }
-    format!(" ({:.0} x real time)", now.as_secs_f64() / elapsed.as_secs_f64())
+    format!(
+        " ({:.0} x real time)",
+        now.as_secs_f64() / elapsed.as_secs_f64()
+    )
 }
 
 /// A random seed that is short enough to be typed.

@@ -39,7 +39,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let count = count_up_to(parsed, "seeds", CASES_MAX)?;
     let base = number(parsed, "base")?;
     let threads = threads(parsed)?.get();
-    output.line(&format!("{count} seeds from base {base}: thane sim sweep -seeds {count} -base {base}"))?;
+    output.line(&format!(
+        "{count} seeds from base {base}: thane sim sweep -seeds {count} -base {base}"
+    ))?;
     let progress = Progress::start(&format!("0 of {count} runs"));
     let summary = sweep(&seeds(base, count), threads, |news| match news {
         News::Done(done) => progress.note(&format!("{done} of {count} runs")),
@@ -58,7 +60,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let run = summary.passed + failed;
     match (failed, summary.not_run) {
         (0, _) => Ok(()),
-        (_, 0) => Err(Failure::Aside(format!("{failed} of {run} runs violated an invariant."))),
+        (_, 0) => Err(Failure::Aside(format!(
+            "{failed} of {run} runs violated an invariant."
+        ))),
         (_, left) => {
             let conclusion = format!(
                 "{failed} of {run} runs violated an invariant; the sweep stopped early and skipped {left} runs."
@@ -85,13 +89,17 @@ fn one(seed: u64, output: &mut Output) -> Result<(), Failure> {
     match scenario.run() {
         Ok(report) => {
             output.line(&format!("{report:#?}"))?;
-            output.line(&format!("seed {seed} passed all checks: thane sim sweep -seed {seed}"))?;
+            output.line(&format!(
+                "seed {seed} passed all checks: thane sim sweep -seed {seed}"
+            ))?;
             Ok(())
         }
         Err(failure) => {
             output.line(&at_once(&failure))?;
             output.line(&shrink(failure, &|_| {}).to_string())?;
-            Err(Failure::Aside(format!("Seed {seed} violated an invariant.")))
+            Err(Failure::Aside(format!(
+                "Seed {seed} violated an invariant."
+            )))
         }
     }
 }

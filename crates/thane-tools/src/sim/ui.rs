@@ -33,7 +33,9 @@ pub(super) fn begin(
     let (page, player) = Played::page(about, since);
     let address = server::serve(&page)
         .map_err(|error| Failure::new(format!("Cannot serve the web UI on 127.0.0.1: {error}")))?;
-    output.line(&format!("The web UI is at {address}; press Ctrl-C to stop."))?;
+    output.line(&format!(
+        "The web UI is at {address}; press Ctrl-C to stop."
+    ))?;
     browser::open(&address);
     Ok(player)
 }
@@ -43,7 +45,11 @@ pub(super) fn show(setup: &Setup, seed: u64, output: &mut Output) -> Result<(), 
     let mut player: Option<Player> = None;
     let mut begun = (Instant::now(), 0, Time::ZERO);
     let mut failure = None;
-    output.line(&format!("Simulating {} nodes with seed {seed}: {}", setup.nodes, setup.title()))?;
+    output.line(&format!(
+        "Simulating {} nodes with seed {seed}: {}",
+        setup.nodes,
+        setup.title()
+    ))?;
     let report = lab::watch(setup, seed, |scene| {
         let clock_at = |(_, unix_ns, start): (Instant, i64, Time), at: Time| {
             let since = i64::try_from(at.since(start).as_nanos()).unwrap_or(i64::MAX);
@@ -57,7 +63,9 @@ pub(super) fn show(setup: &Setup, seed: u64, output: &mut Output) -> Result<(), 
                 Err(why) => failure = Some(why),
             }
         }
-        let Some(player) = &mut player else { return false };
+        let Some(player) = &mut player else {
+            return false;
+        };
         let now = clock_at(begun, scene.now);
         player.watch(&scene.node.local().name, scene.node, now);
         for fault in &scene.faults {
@@ -68,7 +76,12 @@ pub(super) fn show(setup: &Setup, seed: u64, output: &mut Output) -> Result<(), 
         }
         // Keep virtual time in step with real time, if the machine is fast enough.
         let due = begun.0 + scene.now.since(begun.2);
-        player.answer(scene.node, now, due.saturating_duration_since(Instant::now()).max(SERVE_TIME_MIN));
+        player.answer(
+            scene.node,
+            now,
+            due.saturating_duration_since(Instant::now())
+                .max(SERVE_TIME_MIN),
+        );
         if scene.is_last {
             player.stand_still(scene.node, now);
         }

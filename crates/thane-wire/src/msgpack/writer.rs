@@ -25,12 +25,18 @@ impl<'o> Writer<'o> {
     /// Creates a writer for the dialect that every memberlist and Serf release reads: the raw family for strings and
     /// bytes, never `str8` or `bin`.
     pub fn gossip(out: &'o mut Vec<u8>) -> Self {
-        Self { out, dialect: Dialect::Gossip }
+        Self {
+            out,
+            dialect: Dialect::Gossip,
+        }
     }
 
     /// Creates a writer for modern msgpack: the `str` family with `str8` for strings, and the `bin` family for bytes.
     pub fn rpc(out: &'o mut Vec<u8>) -> Self {
-        Self { out, dialect: Dialect::Rpc }
+        Self {
+            out,
+            dialect: Dialect::Rpc,
+        }
     }
 
     /// Writes nil.

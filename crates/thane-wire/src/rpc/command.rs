@@ -69,15 +69,23 @@ names! {
 impl Command {
     /// Looks up a command by its case-sensitive name.
     pub fn from_name(name: &str) -> Self {
-        let serfs = NAMES.iter().find(|(known, _)| *known == name).map(|(_, command)| command.clone());
+        let serfs = NAMES
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, command)| command.clone());
         let command = serfs.or_else(|| row(name).map(|row| Self::Thane(row.name)));
         command.unwrap_or_else(|| Self::Unknown(name.to_owned()))
     }
 
     /// Every command that this release knows: Serf's, and then Thane's own.
     pub fn known() -> impl Iterator<Item = Self> {
-        let serfs = NAMES.iter().map(|(name, _)| *name).filter(|name| row(name).is_none());
-        serfs.chain(ROWS.iter().map(|row| row.name)).map(Self::from_name)
+        let serfs = NAMES
+            .iter()
+            .map(|(name, _)| *name)
+            .filter(|name| row(name).is_none());
+        serfs
+            .chain(ROWS.iter().map(|row| row.name))
+            .map(Self::from_name)
     }
 
     /// The command's name.
@@ -85,7 +93,10 @@ impl Command {
         match self {
             Self::Unknown(name) => name,
             Self::Thane(name) => name,
-            _ => NAMES.iter().find(|(_, command)| command == self).map_or("", |(name, _)| *name),
+            _ => NAMES
+                .iter()
+                .find(|(_, command)| command == self)
+                .map_or("", |(name, _)| *name),
         }
     }
 
@@ -142,7 +153,10 @@ mod tests {
             assert_eq!(Command::from_name(name), *command);
             assert_eq!(command.name(), *name);
         }
-        assert_eq!(Command::from_name("Members"), Command::Unknown("Members".to_owned()));
+        assert_eq!(
+            Command::from_name("Members"),
+            Command::Unknown("Members".to_owned())
+        );
         assert_eq!(Command::from_name("Members").name(), "Members");
     }
 

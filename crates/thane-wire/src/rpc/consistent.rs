@@ -98,7 +98,11 @@ named! {
 impl ChangeSession {
     /// Creates a request without a name or a lease.
     pub fn new(change: SessionChange, id: &str) -> Self {
-        Self { change: change.into(), id: id.to_owned(), ..Self::default() }
+        Self {
+            change: change.into(),
+            id: id.to_owned(),
+            ..Self::default()
+        }
     }
 }
 

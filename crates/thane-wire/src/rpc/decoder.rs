@@ -101,19 +101,29 @@ impl RequestDecoder {
     /// If the bytes are not a request. An agent then closes the connection without responding.
     pub fn next_request(&mut self) -> Result<Option<(u64, Request)>, DecodeError> {
         if !self.body_due {
-            let Some(header) = self.values.next_value()? else { return Ok(None) };
+            let Some(header) = self.values.next_value()? else {
+                return Ok(None);
+            };
             self.header.read_over(header)?;
             if !self.header.command.has_body() {
-                return Ok(Some((self.header.seq, Request::decode(&self.header.command, &[])?)));
+                return Ok(Some((
+                    self.header.seq,
+                    Request::decode(&self.header.command, &[])?,
+                )));
             }
             self.body_due = true;
         }
-        let Some(body) = self.values.next_value()? else { return Ok(None) };
+        let Some(body) = self.values.next_value()? else {
+            return Ok(None);
+        };
         self.body_due = false;
         if self.header.command == Command::Handshake {
             self.wants_typed_errors = typed_errors::is_requested(body);
         }
-        Ok(Some((self.header.seq, Request::decode(&self.header.command, body)?)))
+        Ok(Some((
+            self.header.seq,
+            Request::decode(&self.header.command, body)?,
+        )))
     }
 
     /// Whether the latest handshake asked for errors in the form of [`encode_typed_error`](super::encode_typed_error).
@@ -186,19 +196,33 @@ impl ResponseDecoder {
     /// If the bytes are neither. The connection is then unusable.
     pub fn next_incoming(&mut self) -> Result<Option<Incoming>, DecodeError> {
         if self.header.is_none() {
-            let Some(bytes) = self.values.next_value()? else { return Ok(None) };
+            let Some(bytes) = self.values.next_value()? else {
+                return Ok(None);
+            };
             let header = ResponseHeader::decode(bytes)?;
             self.class = Class::of(bytes);
             match self.what_follows(&header) {
                 Some(follows) => self.header = Some((header, follows)),
-                None => return Ok(Some(Incoming::Response(Response::new(header.seq, header.error)))),
+                None => {
+                    return Ok(Some(Incoming::Response(Response::new(
+                        header.seq,
+                        header.error,
+                    ))));
+                }
             }
         }
-        let Some(value) = self.values.next_value()? else { return Ok(None) };
+        let Some(value) = self.values.next_value()? else {
+            return Ok(None);
+        };
         // The header was stored above, now or in an earlier call.
-        let Some((header, follows)) = self.header.take() else { return Ok(None) };
+        let Some((header, follows)) = self.header.take() else {
+            return Ok(None);
+        };
         Ok(Some(match follows {
-            Follows::Record => Incoming::Record { seq: header.seq, record: Record::decode(value)? },
+            Follows::Record => Incoming::Record {
+                seq: header.seq,
+                record: Record::decode(value)?,
+            },
             Follows::Body(command) => Incoming::Response(Response {
                 seq: header.seq,
                 error: header.error,
@@ -228,7 +252,9 @@ impl ResponseDecoder {
     fn what_follows(&mut self, header: &ResponseHeader) -> Option<Follows> {
         let asked = self.expected.iter().position(|(seq, _)| *seq == header.seq);
         if let Some((_, command)) = asked.and_then(|index| self.expected.remove(index)) {
-            return command.has_response_body(&header.error).then_some(Follows::Body(command));
+            return command
+                .has_response_body(&header.error)
+                .then_some(Follows::Body(command));
         }
         // Only records arrive unsolicited, and their headers never have an error. Go agents reject a request before
         // `auth` twice, the second time for its body.

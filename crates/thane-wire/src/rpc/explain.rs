@@ -58,7 +58,12 @@ impl Explanation {
                 && record.incarnation == self.incarnation
                 && record.kind != "mark-expired"
         };
-        let mark = self.evidence.iter().rev().take_while(keeps_mark).find(|record| record.kind == "silent");
+        let mark = self
+            .evidence
+            .iter()
+            .rev()
+            .take_while(keeps_mark)
+            .find(|record| record.kind == "silent");
         mark.map(|record| record.at_ns)
     }
 }

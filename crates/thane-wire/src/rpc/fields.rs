@@ -27,7 +27,9 @@ pub(super) fn lossy_map<'a, T>(
     field: &'static str,
     value: fn(&mut Reader<'a>, &'static str) -> Result<T, DecodeError>,
 ) -> Result<Option<BTreeMap<String, T>>, DecodeError> {
-    let Some(count) = reader.map(field)? else { return Ok(None) };
+    let Some(count) = reader.map(field)? else {
+        return Ok(None);
+    };
     check_count(field, count, LIST_ENTRIES_MAX)?;
     (0..count)
         .map(|_entry| Ok((lossy(reader, field)?, value(reader, field)?)))

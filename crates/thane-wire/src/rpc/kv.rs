@@ -53,7 +53,11 @@ pub struct KeyEdit {
 impl KeyEdit {
     /// An unconditional edit without a lease, whose operands are still empty.
     pub fn new(key: impl Into<String>, action: EditAction) -> Self {
-        Self { key: key.into(), action: action.name().to_owned(), ..Self::default() }
+        Self {
+            key: key.into(),
+            action: action.name().to_owned(),
+            ..Self::default()
+        }
     }
 
     /// The action, or `None` if this release does not know it.

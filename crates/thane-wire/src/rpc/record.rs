@@ -156,7 +156,9 @@ pub enum QueryRecordKind {
 impl QueryRecordKind {
     /// Looks up a kind by name.
     pub fn from_name(name: &str) -> Self {
-        let known = [Self::Ack, Self::Response, Self::Done].into_iter().find(|known| known.name() == name);
+        let known = [Self::Ack, Self::Response, Self::Done]
+            .into_iter()
+            .find(|known| known.name() == name);
         known.unwrap_or_else(|| Self::Other(name.to_owned()))
     }
 
@@ -174,7 +176,11 @@ impl QueryRecordKind {
 impl Record {
     /// Appends the header and the record. `seq` is the sequence number of the originating request.
     pub fn encode(&self, seq: u64, out: &mut Vec<u8>) {
-        ResponseHeader { seq, error: String::new() }.encode(out);
+        ResponseHeader {
+            seq,
+            error: String::new(),
+        }
+        .encode(out);
         let mut w = Writer::rpc(out);
         match self {
             Self::Members(record) => {
@@ -186,18 +192,32 @@ impl Record {
                 write_members(&mut w, &record.members);
             }
             Self::User(record) => {
-                w.map(5).str("Coalesce").bool(record.coalesce).str("Event").str("user");
-                w.str("LTime").uint(record.ltime).str("Name").str(&record.name);
+                w.map(5)
+                    .str("Coalesce")
+                    .bool(record.coalesce)
+                    .str("Event")
+                    .str("user");
+                w.str("LTime")
+                    .uint(record.ltime)
+                    .str("Name")
+                    .str(&record.name);
                 w.str("Payload").opt_bytes(record.payload.as_deref());
             }
             Self::Query(record) => {
                 w.map(5).str("Event").str("query").str("ID").uint(record.id);
-                w.str("LTime").uint(record.ltime).str("Name").str(&record.name);
+                w.str("LTime")
+                    .uint(record.ltime)
+                    .str("Name")
+                    .str(&record.name);
                 w.str("Payload").opt_bytes(record.payload.as_deref());
             }
             Self::Log(line) => _ = w.map(1).str("Log").str(line),
             Self::Result(record) => {
-                w.map(3).str("From").str(&record.from).str("Payload").opt_bytes(record.payload.as_deref());
+                w.map(3)
+                    .str("From")
+                    .str(&record.from)
+                    .str("Payload")
+                    .opt_bytes(record.payload.as_deref());
                 w.str("Type").str(record.kind.name());
             }
         }
@@ -211,7 +231,11 @@ impl Record {
         let mut reader = Reader::new(bytes);
         let kind = reader.kind()?;
         if kind != Kind::Map {
-            return Err(DecodeError::WrongType { field: "record", found: kind.name(), wanted: "a map" });
+            return Err(DecodeError::WrongType {
+                field: "record",
+                found: kind.name(),
+                wanted: "a map",
+            });
         }
         Keys::read(&mut reader)?.into_record()
     }
@@ -253,18 +277,46 @@ impl Keys {
     }
 
     fn into_record(self) -> Result<Record, DecodeError> {
-        let Self { id, ltime, name, payload, coalesce, members, by, from, .. } = self;
+        let Self {
+            id,
+            ltime,
+            name,
+            payload,
+            coalesce,
+            members,
+            by,
+            from,
+            ..
+        } = self;
         Ok(match (self.event.as_deref(), self.log, self.kind) {
-            (Some("user"), _, _) => Record::User(UserEvent { ltime, name, payload, coalesce }),
-            (Some("query"), _, _) => Record::Query(QueryEvent { id, ltime, name, payload }),
-            (Some(event), _, _) => {
-                Record::Members(MemberEvent { event: EventName::from_name(event), members, by })
-            }
+            (Some("user"), _, _) => Record::User(UserEvent {
+                ltime,
+                name,
+                payload,
+                coalesce,
+            }),
+            (Some("query"), _, _) => Record::Query(QueryEvent {
+                id,
+                ltime,
+                name,
+                payload,
+            }),
+            (Some(event), _, _) => Record::Members(MemberEvent {
+                event: EventName::from_name(event),
+                members,
+                by,
+            }),
             (None, Some(line), _) => Record::Log(line),
-            (None, None, Some(kind)) => {
-                Record::Result(QueryRecord { kind: QueryRecordKind::from_name(&kind), from, payload })
+            (None, None, Some(kind)) => Record::Result(QueryRecord {
+                kind: QueryRecordKind::from_name(&kind),
+                from,
+                payload,
+            }),
+            (None, None, None) => {
+                return Err(DecodeError::Malformed(
+                    "a record without Event, Log or Type",
+                ));
             }
-            (None, None, None) => return Err(DecodeError::Malformed("a record without Event, Log or Type")),
         })
     }
 }

@@ -24,7 +24,10 @@ pub struct RequestHeader {
 /// The state before a connection's first request: a command without a name, which no agent supports.
 impl Default for RequestHeader {
     fn default() -> Self {
-        Self { command: Command::Unknown(String::new()), seq: 0 }
+        Self {
+            command: Command::Unknown(String::new()),
+            seq: 0,
+        }
     }
 }
 
@@ -49,7 +52,12 @@ impl RequestHeader {
 
     /// Appends the header.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        Writer::rpc(out).map(2).str("Command").str(self.command.name()).str("Seq").uint(self.seq);
+        Writer::rpc(out)
+            .map(2)
+            .str("Command")
+            .str(self.command.name())
+            .str("Seq")
+            .uint(self.seq);
     }
 }
 
@@ -283,27 +291,54 @@ impl Request {
 
     /// Appends the header and the body.
     pub fn encode(&self, seq: u64, out: &mut Vec<u8>) {
-        RequestHeader { command: self.command(), seq }.encode(out);
+        RequestHeader {
+            command: self.command(),
+            seq,
+        }
+        .encode(out);
         let mut w = Writer::rpc(out);
         match self {
             Self::Members | Self::Leave | Self::ListKeys | Self::Stats | Self::Unknown { .. } => {}
             Self::Handshake { version } => _ = w.map(1).str("Version").int(i64::from(*version)),
             Self::Auth { key } => _ = w.map(1).str("AuthKey").str(key),
-            Self::Event { name, payload, coalesce } => {
-                w.map(3).str("Coalesce").bool(*coalesce).str("Name").str(name);
+            Self::Event {
+                name,
+                payload,
+                coalesce,
+            } => {
+                w.map(3)
+                    .str("Coalesce")
+                    .bool(*coalesce)
+                    .str("Name")
+                    .str(name);
                 w.str("Payload").opt_bytes(payload.as_deref());
             }
-            Self::ForceLeave { node, prune } => _ = w.map(2).str("Node").str(node).str("Prune").bool(*prune),
+            Self::ForceLeave { node, prune } => {
+                _ = w.map(2).str("Node").str(node).str("Prune").bool(*prune)
+            }
             Self::Join { existing, replay } => {
                 existing.write(w.map(2).str("Existing"));
                 w.str("Replay").bool(*replay);
             }
             Self::MembersFiltered { tags, status, name } => {
-                tags.write(w.map(3).str("Name").str(name).str("Status").str(status).str("Tags"));
+                tags.write(
+                    w.map(3)
+                        .str("Name")
+                        .str(name)
+                        .str("Status")
+                        .str(status)
+                        .str("Tags"),
+                );
             }
             // Match Serf's encoding unless the Thane-only option is set.
-            Self::Stream { filter, immediate: false } => _ = w.map(1).str("Type").str(filter),
-            Self::Stream { filter, immediate: true } => {
+            Self::Stream {
+                filter,
+                immediate: false,
+            } => _ = w.map(1).str("Type").str(filter),
+            Self::Stream {
+                filter,
+                immediate: true,
+            } => {
                 w.map(2).str("Immediate").bool(true).str("Type").str(filter);
             }
             Self::Monitor { log_level } => _ = w.map(1).str("LogLevel").str(log_level),
@@ -317,7 +352,11 @@ impl Request {
             }
             Self::Query(query) => query.write(&mut w),
             Self::Respond { id, payload } => {
-                w.map(2).str("ID").uint(*id).str("Payload").opt_bytes(payload.as_deref());
+                w.map(2)
+                    .str("ID")
+                    .uint(*id)
+                    .str("Payload")
+                    .opt_bytes(payload.as_deref());
             }
             Self::GetCoordinate { node } => _ = w.map(1).str("Node").str(node),
             thane => {
@@ -344,25 +383,43 @@ impl Request {
             Command::Leave => Self::Leave,
             Command::ListKeys => Self::ListKeys,
             Command::Stats => Self::Stats,
-            Command::Handshake => Self::Handshake { version: r.only("handshake", "Version", read_i32)? },
-            Command::Auth => Self::Auth { key: read_text(r, "AuthKey")? },
+            Command::Handshake => Self::Handshake {
+                version: r.only("handshake", "Version", read_i32)?,
+            },
+            Command::Auth => Self::Auth {
+                key: read_text(r, "AuthKey")?,
+            },
             Command::Event => read_event(r)?,
             Command::ForceLeave => read_force_leave(r)?,
             Command::Join => read_join(r)?,
             Command::MembersFiltered => read_members_filtered(r)?,
             Command::Stream => read_stream(r)?,
-            Command::Monitor => Self::Monitor { log_level: read_text(r, "LogLevel")? },
-            Command::Stop => Self::Stop { stop: r.only("stop", "Stop", Reader::u64)? },
-            Command::InstallKey => Self::InstallKey { key: read_text(r, "Key")? },
-            Command::UseKey => Self::UseKey { key: read_text(r, "Key")? },
-            Command::RemoveKey => Self::RemoveKey { key: read_text(r, "Key")? },
+            Command::Monitor => Self::Monitor {
+                log_level: read_text(r, "LogLevel")?,
+            },
+            Command::Stop => Self::Stop {
+                stop: r.only("stop", "Stop", Reader::u64)?,
+            },
+            Command::InstallKey => Self::InstallKey {
+                key: read_text(r, "Key")?,
+            },
+            Command::UseKey => Self::UseKey {
+                key: read_text(r, "Key")?,
+            },
+            Command::RemoveKey => Self::RemoveKey {
+                key: read_text(r, "Key")?,
+            },
             Command::Tags => read_tags(r)?,
             Command::Query => Self::Query(Query::read(r)?),
             Command::Respond => read_respond(r)?,
-            Command::GetCoordinate => Self::GetCoordinate { node: read_text(r, "Node")? },
+            Command::GetCoordinate => Self::GetCoordinate {
+                node: read_text(r, "Node")?,
+            },
             thane => match ThaneRequest::decode(thane.name(), body)? {
                 Some(request) => request.into(),
-                None => Self::Unknown { command: thane.name().to_owned() },
+                None => Self::Unknown {
+                    command: thane.name().to_owned(),
+                },
             },
         })
     }
@@ -392,7 +449,11 @@ fn read_event(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
         "Payload" => payload = Wire::read(r, key)?,
         "Coalesce" => coalesce = r.bool(key)?,
     })?;
-    Ok(Request::Event { name, payload, coalesce })
+    Ok(Request::Event {
+        name,
+        payload,
+        coalesce,
+    })
 }
 
 fn read_force_leave(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
@@ -472,8 +533,14 @@ impl Query {
         }
         self.filter_nodes.write(w.str("FilterNodes"));
         self.filter_tags.write(w.str("FilterTags"));
-        w.str("Name").str(&self.name).str("Payload").opt_bytes(self.payload.as_deref());
-        w.str("RelayFactor").uint(self.relay_factor).str("RequestAck").bool(self.request_ack);
+        w.str("Name")
+            .str(&self.name)
+            .str("Payload")
+            .opt_bytes(self.payload.as_deref());
+        w.str("RelayFactor")
+            .uint(self.relay_factor)
+            .str("RequestAck")
+            .bool(self.request_ack);
         w.str("Timeout").int(self.timeout_ns);
     }
 }

@@ -43,7 +43,12 @@ impl ResponseHeader {
 
     /// Appends the header.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        Writer::rpc(out).map(2).str("Error").str(&self.error).str("Seq").uint(self.seq);
+        Writer::rpc(out)
+            .map(2)
+            .str("Error")
+            .str(&self.error)
+            .str("Seq")
+            .uint(self.seq);
     }
 }
 
@@ -61,12 +66,20 @@ pub struct Response {
 impl Response {
     /// A response without a body.
     pub fn new(seq: u64, error: impl Into<String>) -> Self {
-        Self { seq, error: error.into(), body: None }
+        Self {
+            seq,
+            error: error.into(),
+            body: None,
+        }
     }
 
     /// Appends the header and the body.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        ResponseHeader { seq: self.seq, error: self.error.clone() }.encode(out);
+        ResponseHeader {
+            seq: self.seq,
+            error: self.error.clone(),
+        }
+        .encode(out);
         if let Some(body) = &self.body {
             body.encode(out);
         }
@@ -214,7 +227,9 @@ impl ResponseBody {
         let mut r = Reader::new(body);
         let r = &mut r;
         Ok(match command {
-            Command::Join => Self::Join { contacted: r.only("join", "Num", read_i32)? },
+            Command::Join => Self::Join {
+                contacted: r.only("join", "Num", read_i32)?,
+            },
             Command::Members | Command::MembersFiltered => {
                 Self::Members(r.only("members", "Members", read_members)?)
             }
@@ -238,7 +253,11 @@ impl ResponseBody {
             Command::WatchKeys => Self::KeyUpdates(WatchKeys::decode_answer(body)?),
             Command::KeysStatus => Self::KeysStatus(KeysStatus::decode_answer(body)?),
             Command::Thane(_) => Self::Thane(body.to_vec()),
-            _ => return Err(DecodeError::Malformed("a response to this command has no body")),
+            _ => {
+                return Err(DecodeError::Malformed(
+                    "a response to this command has no body",
+                ));
+            }
         })
     }
 
@@ -255,7 +274,10 @@ impl ResponseBody {
             Self::Stats(stats) => stats.write(&mut w),
             Self::Coordinate(coordinate) => {
                 w.map(2).str("Coord");
-                coordinate.as_ref().unwrap_or(&Coordinate::default()).write(&mut w);
+                coordinate
+                    .as_ref()
+                    .unwrap_or(&Coordinate::default())
+                    .write(&mut w);
                 w.str("Ok").bool(coordinate.is_some());
             }
             Self::Explanation(explanation) => Explain::encode_answer(explanation, out),
@@ -274,7 +296,10 @@ impl ResponseBody {
     }
 }
 
-fn read_texts(reader: &mut Reader<'_>, field: &'static str) -> Result<BTreeMap<String, String>, DecodeError> {
+fn read_texts(
+    reader: &mut Reader<'_>,
+    field: &'static str,
+) -> Result<BTreeMap<String, String>, DecodeError> {
     Ok(lossy_map(reader, field, lossy)?.unwrap_or_default())
 }
 
@@ -288,7 +313,10 @@ fn read_coordinate(reader: &mut Reader<'_>) -> Result<Option<Coordinate>, Decode
     Ok(ok.then_some(coordinate))
 }
 
-pub(super) fn read_members(reader: &mut Reader<'_>, field: &'static str) -> Result<Vec<Member>, DecodeError> {
+pub(super) fn read_members(
+    reader: &mut Reader<'_>,
+    field: &'static str,
+) -> Result<Vec<Member>, DecodeError> {
     Ok(list(reader, field, LIST_ENTRIES_MAX, |r| Ok(Member::read(r)?.0))?.unwrap_or_default())
 }
 
@@ -326,13 +354,34 @@ impl Member {
     }
 
     fn write_fields(&self, w: &mut Writer<'_>) {
-        let [protocol_min, protocol_max, protocol_cur, delegate_min, delegate_max, delegate_cur] =
-            self.versions;
-        w.str("Addr").opt_bytes(self.addr.as_deref()).str("DelegateCur").uint(delegate_cur);
-        w.str("DelegateMax").uint(delegate_max).str("DelegateMin").uint(delegate_min);
-        w.str("Name").str(&self.name).str("Port").uint(self.port).str("ProtocolCur").uint(protocol_cur);
-        w.str("ProtocolMax").uint(protocol_max).str("ProtocolMin").uint(protocol_min);
-        self.tags.write(w.str("Status").str(&self.status).str("Tags"));
+        let [
+            protocol_min,
+            protocol_max,
+            protocol_cur,
+            delegate_min,
+            delegate_max,
+            delegate_cur,
+        ] = self.versions;
+        w.str("Addr")
+            .opt_bytes(self.addr.as_deref())
+            .str("DelegateCur")
+            .uint(delegate_cur);
+        w.str("DelegateMax")
+            .uint(delegate_max)
+            .str("DelegateMin")
+            .uint(delegate_min);
+        w.str("Name")
+            .str(&self.name)
+            .str("Port")
+            .uint(self.port)
+            .str("ProtocolCur")
+            .uint(protocol_cur);
+        w.str("ProtocolMax")
+            .uint(protocol_max)
+            .str("ProtocolMin")
+            .uint(protocol_min);
+        self.tags
+            .write(w.str("Status").str(&self.status).str("Tags"));
     }
 }
 

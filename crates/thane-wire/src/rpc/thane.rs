@@ -3,40 +3,43 @@
 use std::collections::BTreeMap;
 
 use super::backup::{
-    BackupPart, ExportKeys, ExportPage, ImportConsistentKeys, RestoreBackup, RestoreStatus, SaveBackup,
-    UploadBackup,
+    BackupPart, ExportKeys, ExportPage, ImportConsistentKeys, RestoreBackup, RestoreStatus,
+    SaveBackup, UploadBackup,
 };
 use super::cells::{
     AskCells, CellAnswers, CellEntry, ListCells, ReadSharedKeys, RemoveCell, SharedKeysStatus,
     WatchSharedKeys, WriteSharedKeys,
 };
 use super::consistent::{
-    ChangeSession, ConsistentKey, ConsistentKeysStatus, ListSessions, LockTaken, ReadConsistentKeys,
-    SessionEntry, TakeLock, WatchConsistentKeys, WriteConsistentKeys,
+    ChangeSession, ConsistentKey, ConsistentKeysStatus, ListSessions, LockTaken,
+    ReadConsistentKeys, SessionEntry, TakeLock, WatchConsistentKeys, WriteConsistentKeys,
 };
 use super::explain::{Diagnose, ExamineMember, Explain, Explanation, MemberFindings};
 use super::identity::{IdentityList, ListIdentities, ListIdentityRecords};
 use super::kv::{
-    FindKeys, KeyEntry, KeySpaces, KeyUpdates, KeysStatus, ReadKeySpaces, ReadKeys, WatchKeys, WriteKeys,
-    Written,
+    FindKeys, KeyEntry, KeySpaces, KeyUpdates, KeysStatus, ReadKeySpaces, ReadKeys, WatchKeys,
+    WriteKeys, Written,
 };
 use super::member_keys::{
-    CheckKeyChange, DistrustMemberKey, ForceKeyChange, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey,
+    CheckKeyChange, DistrustMemberKey, ForceKeyChange, MemberKey, MemberKeys, RenewMemberKey,
+    TrustMemberKey,
 };
 use super::migration::{MigratedEntry, ReadMigrated, ReplaceKeys, WriteMigrated};
 use super::operator::{
-    ListOperatorRecords, OperatorCoverage, OperatorRecordPage, OperatorSubmission, ReadOperatorCoverage,
-    SubmitOperatorRecords,
+    ListOperatorRecords, OperatorCoverage, OperatorRecordPage, OperatorSubmission,
+    ReadOperatorCoverage, SubmitOperatorRecords,
 };
 use super::order::{ChangeOrder, OrderStatus, OrderVoter};
 use super::page::PageAddress;
 use super::ready::CheckReady;
 use super::reload::{Reload, Reloaded};
 use super::services::{
-    CheckEntry, DeregisterService, ListChecks, ListServices, ListTagged, MaintainService, RegisterServices,
-    ServiceEntry, ServicesChanged, WaitForServices,
+    CheckEntry, DeregisterService, ListChecks, ListServices, ListTagged, MaintainService,
+    RegisterServices, ServiceEntry, ServicesChanged, WaitForServices,
 };
-use super::topics::{CreateTopic, DeleteTopic, ListTopics, Publish, Published, ReadTopic, Topic, TopicPart};
+use super::topics::{
+    CreateTopic, DeleteTopic, ListTopics, Publish, Published, ReadTopic, Topic, TopicPart,
+};
 use super::{Command, Request, RequestHeader, ResponseHeader, Stats};
 use crate::msgpack::{Reader, Writer};
 use crate::wire::{Wire, write_only};
@@ -95,7 +98,11 @@ pub trait RpcCommand: Wire {
 
     /// Appends the header and the body of the request.
     fn encode(&self, seq: u64, out: &mut Vec<u8>) {
-        RequestHeader { command: Command::Thane(Self::NAME), seq }.encode(out);
+        RequestHeader {
+            command: Command::Thane(Self::NAME),
+            seq,
+        }
+        .encode(out);
         self.write(&mut Writer::rpc(out));
     }
 
@@ -369,12 +376,17 @@ mod tests {
 
     #[test]
     fn a_request_has_the_same_bytes_as_a_type_and_as_a_variant() {
-        let delete = DeleteTopic { name: "t".to_owned() };
+        let delete = DeleteTopic {
+            name: "t".to_owned(),
+        };
         let mut typed = Vec::new();
         delete.encode(7, &mut typed);
-        for request in
-            [Request::DeleteTopic { name: "t".to_owned() }, Request::Thane(ThaneRequest::DeleteTopic(delete))]
-        {
+        for request in [
+            Request::DeleteTopic {
+                name: "t".to_owned(),
+            },
+            Request::Thane(ThaneRequest::DeleteTopic(delete)),
+        ] {
             let mut bytes = Vec::new();
             request.encode(7, &mut bytes);
             assert_eq!(bytes, typed, "{request:?}");

@@ -21,14 +21,25 @@ const PLAIN_HEADER: u8 = 0x82;
 
 /// Appends a handshake that asks the agent to classify its errors.
 pub fn encode_typed_handshake(seq: u64, out: &mut Vec<u8>) {
-    RequestHeader { command: Command::Handshake, seq }.encode(out);
-    Writer::rpc(out).map(2).str(OPTION).bool(true).str("Version").int(VERSION.into());
+    RequestHeader {
+        command: Command::Handshake,
+        seq,
+    }
+    .encode(out);
+    Writer::rpc(out)
+        .map(2)
+        .str(OPTION)
+        .bool(true)
+        .str("Version")
+        .int(VERSION.into());
 }
 
 /// Appends the header of a failed response, with the kind and the code of its error.
 pub fn encode_typed_error(seq: u64, error: &Error, out: &mut Vec<u8>) {
     let mut w = Writer::rpc(out);
-    w.map(3 + usize::from(error.code().is_some())).str("Error").str(error.message());
+    w.map(3 + usize::from(error.code().is_some()))
+        .str("Error")
+        .str(error.message());
     if let Some(code) = error.code() {
         w.str(CODE).str(code.name());
     }
@@ -39,7 +50,10 @@ pub fn encode_typed_error(seq: u64, error: &Error, out: &mut Vec<u8>) {
 pub fn mark_stale(response: &mut Vec<u8>, age: Duration) {
     if response.first() == Some(&PLAIN_HEADER) {
         let mut start = Vec::new();
-        Writer::rpc(&mut start).map(3).str(STALE).uint(age.as_millis() as u64);
+        Writer::rpc(&mut start)
+            .map(3)
+            .str(STALE)
+            .uint(age.as_millis() as u64);
         response.splice(..1, start);
     }
 }
@@ -57,8 +71,15 @@ impl LoginOffer {
     /// Appends the response to a handshake.
     pub fn encode(&self, seq: u64, out: &mut Vec<u8>) {
         let mut w = Writer::rpc(out);
-        w.map(4).str(CHALLENGE).bytes(&self.challenge).str("Error").str("");
-        w.str(HOST_TOKEN_FILE).str(&self.host_token_file).str("Seq").uint(seq);
+        w.map(4)
+            .str(CHALLENGE)
+            .bytes(&self.challenge)
+            .str("Error")
+            .str("");
+        w.str(HOST_TOKEN_FILE)
+            .str(&self.host_token_file)
+            .str("Seq")
+            .uint(seq);
     }
 }
 
@@ -112,13 +133,17 @@ impl Class {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Incoming, Request, RequestDecoder, Response, ResponseDecoder, ResponseHeader};
+    use super::super::{
+        Incoming, Request, RequestDecoder, Response, ResponseDecoder, ResponseHeader,
+    };
     use super::*;
 
     fn received(decoder: &mut ResponseDecoder, bytes: &[u8]) -> Option<Error> {
         decoder.expect(7, Command::Event);
         decoder.push(bytes);
-        let Ok(Some(Incoming::Response(response))) = decoder.next_incoming() else { panic!("{bytes:?}") };
+        let Ok(Some(Incoming::Response(response))) = decoder.next_incoming() else {
+            panic!("{bytes:?}")
+        };
         decoder.error_of(&response)
     }
 
@@ -131,7 +156,10 @@ mod tests {
         for (bytes, is_requested) in [(plain, false), (typed, true)] {
             let mut decoder = RequestDecoder::new();
             decoder.push(&bytes);
-            assert_eq!(decoder.next_request(), Ok(Some((1, Request::Handshake { version: VERSION }))));
+            assert_eq!(
+                decoder.next_request(),
+                Ok(Some((1, Request::Handshake { version: VERSION })))
+            );
             assert_eq!(decoder.wants_typed_errors(), is_requested);
         }
     }
@@ -140,20 +168,28 @@ mod tests {
     fn a_kind_outranks_the_message_and_does_not_outlast_its_response() {
         let mut decoder = ResponseDecoder::new();
         let message = "there is no session";
-        for error in
-            [Error::invalid(message), Error::coded(ErrorCode::Stopped, message).with_kind(ErrorKind::InDoubt)]
-        {
+        for error in [
+            Error::invalid(message),
+            Error::coded(ErrorCode::Stopped, message).with_kind(ErrorKind::InDoubt),
+        ] {
             let mut bytes = Vec::new();
             encode_typed_error(7, &error, &mut bytes);
             assert_eq!(
                 ResponseHeader::decode(&bytes),
-                Ok(ResponseHeader { seq: 7, error: message.to_owned() })
+                Ok(ResponseHeader {
+                    seq: 7,
+                    error: message.to_owned()
+                })
             );
             assert_eq!(received(&mut decoder, &bytes), Some(error));
         }
-        for (message, expected) in
-            [(message, Some(Error::coded(ErrorCode::UnknownSession, message))), ("", None)]
-        {
+        for (message, expected) in [
+            (
+                message,
+                Some(Error::coded(ErrorCode::UnknownSession, message)),
+            ),
+            ("", None),
+        ] {
             let mut bytes = Vec::new();
             Response::new(7, message).encode(&mut bytes);
             assert_eq!(received(&mut decoder, &bytes), expected);
@@ -169,7 +205,10 @@ mod tests {
             if let Some(age) = age {
                 mark_stale(&mut bytes, age);
             }
-            assert_eq!((received(&mut decoder, &bytes), decoder.stale_age()), (None, age));
+            assert_eq!(
+                (received(&mut decoder, &bytes), decoder.stale_age()),
+                (None, age)
+            );
         }
     }
 
@@ -186,8 +225,14 @@ mod tests {
     #[test]
     fn names_of_a_later_release_are_ignored() {
         let header = b"\x84\xa5Error\xa2no\xa9ErrorCode\xa3new\xa9ErrorKind\xa8conflict\xa3Seq\x07";
-        assert_eq!(received(&mut ResponseDecoder::new(), header), Some(Error::conflict("no")));
+        assert_eq!(
+            received(&mut ResponseDecoder::new(), header),
+            Some(Error::conflict("no"))
+        );
         let header = b"\x83\xa5Error\xa2no\xa9ErrorKind\xa3new\xa3Seq\x07";
-        assert_eq!(received(&mut ResponseDecoder::new(), header), Some(Error::internal("no")));
+        assert_eq!(
+            received(&mut ResponseDecoder::new(), header),
+            Some(Error::internal("no"))
+        );
     }
 }

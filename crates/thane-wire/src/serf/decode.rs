@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 
 use super::{
-    EVENTS_MAX, Join, KeyRequest, KeyResponse, LIST_ENTRIES_MAX, Leave, MemberRecord, PushPullState, Query,
-    QueryResponse, Relay, UserEvent, UserEvents, check_count, list,
+    EVENTS_MAX, Join, KeyRequest, KeyResponse, LIST_ENTRIES_MAX, Leave, MemberRecord,
+    PushPullState, Query, QueryResponse, Relay, UserEvent, UserEvents, check_count, list,
 };
 use crate::DecodeError;
 use crate::gossip::ip_from_bytes;
@@ -13,7 +13,11 @@ use crate::msgpack::{Reader, fields};
 
 impl<'a> Leave<'a> {
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
-        let mut message = Self { ltime: 0, node: "", prune: false };
+        let mut message = Self {
+            ltime: 0,
+            node: "",
+            prune: false,
+        };
         fields!(reader, "leave", |r, key| {
             "LTime" => message.ltime = r.u64(key)?,
             "Node" => message.node = r.str(key)?,
@@ -65,11 +69,20 @@ fn read_status_ltimes<'a>(reader: &mut Reader<'a>) -> Result<Vec<(&'a str, u64)>
 }
 
 fn read_left_members<'a>(reader: &mut Reader<'a>) -> Result<Option<Vec<&'a str>>, DecodeError> {
-    let names = list(reader, "LeftMembers", LIST_ENTRIES_MAX, |r| r.text("LeftMembers"))?;
-    Ok(names.map(|names| names.into_iter().filter_map(|name| std::str::from_utf8(name).ok()).collect()))
+    let names = list(reader, "LeftMembers", LIST_ENTRIES_MAX, |r| {
+        r.text("LeftMembers")
+    })?;
+    Ok(names.map(|names| {
+        names
+            .into_iter()
+            .filter_map(|name| std::str::from_utf8(name).ok())
+            .collect()
+    }))
 }
 
-fn read_event_slots<'a>(reader: &mut Reader<'a>) -> Result<Option<Vec<Option<UserEvents<'a>>>>, DecodeError> {
+fn read_event_slots<'a>(
+    reader: &mut Reader<'a>,
+) -> Result<Option<Vec<Option<UserEvents<'a>>>>, DecodeError> {
     // Limit the total number of slots and events: each takes one byte on the wire, but about 40 in memory.
     let mut events_left = EVENTS_MAX;
     list(reader, "Events", EVENTS_MAX, |r| {
@@ -111,7 +124,12 @@ fn read_events<'a>(
 
 impl<'a> UserEvent<'a> {
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
-        let mut message = Self { ltime: 0, name: "", payload: None, coalesce: false };
+        let mut message = Self {
+            ltime: 0,
+            name: "",
+            payload: None,
+            coalesce: false,
+        };
         fields!(reader, "user event", |r, key| {
             "LTime" => message.ltime = r.u64(key)?,
             "Name" => message.name = r.str(key)?,
@@ -173,7 +191,13 @@ fn read_duration_ns(reader: &mut Reader<'_>) -> Result<i64, DecodeError> {
 
 impl<'a> QueryResponse<'a> {
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
-        let mut message = Self { ltime: 0, id: 0, from: "", flags: 0, payload: None };
+        let mut message = Self {
+            ltime: 0,
+            id: 0,
+            from: "",
+            flags: 0,
+            payload: None,
+        };
         fields!(reader, "query response", |r, key| {
             "LTime" => message.ltime = r.u64(key)?,
             "ID" => message.id = r.u32(key)?,
@@ -187,7 +211,14 @@ impl<'a> QueryResponse<'a> {
 
 impl<'a> MemberRecord<'a> {
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
-        let mut member = Self { name: "", addr: &[], port: 0, tags: None, status: 0, versions: [0; 6] };
+        let mut member = Self {
+            name: "",
+            addr: &[],
+            port: 0,
+            tags: None,
+            status: 0,
+            versions: [0; 6],
+        };
         fields!(reader, "member", |r, key| {
             "Name" => member.name = r.str(key)?,
             "Addr" => member.addr = r.bytes(key)?.unwrap_or_default(),
@@ -206,7 +237,9 @@ impl<'a> MemberRecord<'a> {
 }
 
 fn read_tags<'a>(reader: &mut Reader<'a>) -> Result<Option<Vec<(&'a str, &'a str)>>, DecodeError> {
-    let Some(count) = reader.map("Tags")? else { return Ok(None) };
+    let Some(count) = reader.map("Tags")? else {
+        return Ok(None);
+    };
     check_count("Tags", count, LIST_ENTRIES_MAX)?;
     let entries = (0..count).map(|_entry| Ok((reader.str("Tags")?, reader.str("Tags")?)));
     entries.collect::<Result<Vec<_>, _>>().map(Some)
@@ -214,7 +247,11 @@ fn read_tags<'a>(reader: &mut Reader<'a>) -> Result<Option<Vec<(&'a str, &'a str
 
 impl<'a> KeyRequest<'a> {
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
-        Ok(Self { key: reader.only("key request", "Key", Reader::bytes)?.unwrap_or_default() })
+        Ok(Self {
+            key: reader
+                .only("key request", "Key", Reader::bytes)?
+                .unwrap_or_default(),
+        })
     }
 }
 
@@ -240,7 +277,11 @@ impl<'a> Relay<'a> {
             "DestAddr" => dest = read_dest(r)?,
             "DestName" => dest_name = r.str(key)?,
         })?;
-        Ok(Self { dest, dest_name, inner: reader.rest() })
+        Ok(Self {
+            dest,
+            dest_name,
+            inner: reader.rest(),
+        })
     }
 }
 

@@ -12,7 +12,11 @@ use crate::DecodeError;
 use crate::serf::check_count;
 
 /// An encoding for values of type `T`. The functions mirror [`Wire`].
-#[allow(missing_docs, clippy::missing_errors_doc, reason = "the same as in `Wire`")]
+#[allow(
+    missing_docs,
+    clippy::missing_errors_doc,
+    reason = "the same as in `Wire`"
+)]
 pub trait Form<T> {
     fn values(_value: &T) -> usize {
         1
@@ -72,7 +76,8 @@ pub type Unbounded<F = Plain> = Most<{ usize::MAX }, F>;
 
 impl<T, F: Form<T>, const MAX: usize> Form<Vec<T>> for Most<MAX, F> {
     fn write(list: &Vec<T>, w: &mut Writer<'_>) {
-        w.array(list.len()).reserve(list.iter().map(F::size_hint).sum());
+        w.array(list.len())
+            .reserve(list.iter().map(F::size_hint).sum());
         for value in list {
             F::write(value, w);
         }
@@ -109,14 +114,20 @@ pub struct Nested<const N: usize>;
 
 impl<T: Wire, const N: usize> Form<T> for Nested<N> {
     fn write(value: &T, w: &mut Writer<'_>) {
-        debug_assert_eq!(value.values(), N, "the array header matches the number of values");
+        debug_assert_eq!(
+            value.values(),
+            N,
+            "the array header matches the number of values"
+        );
         value.write(w.array(N));
     }
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<T, DecodeError> {
         match r.array(field)? {
             Some(count) if count == N => T::read(r, field),
-            _ => Err(DecodeError::Malformed("an array has the wrong number of fields")),
+            _ => Err(DecodeError::Malformed(
+                "an array has the wrong number of fields",
+            )),
         }
     }
 }
@@ -138,7 +149,11 @@ impl<T, F: Form<T>> Form<Option<T>> for Maybe<F> {
     }
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Option<T>, DecodeError> {
-        if r.nil()? { Ok(None) } else { F::read(r, field).map(Some) }
+        if r.nil()? {
+            Ok(None)
+        } else {
+            F::read(r, field).map(Some)
+        }
     }
 }
 
@@ -149,7 +164,11 @@ pub struct Last<F = Plain>(PhantomData<F>);
 
 impl<T: Default + PartialEq, F: Form<T>> Form<T> for Last<F> {
     fn values(value: &T) -> usize {
-        if super::is_set(value) { F::values(value) } else { 0 }
+        if super::is_set(value) {
+            F::values(value)
+        } else {
+            0
+        }
     }
 
     fn write(value: &T, w: &mut Writer<'_>) {
@@ -159,7 +178,11 @@ impl<T: Default + PartialEq, F: Form<T>> Form<T> for Last<F> {
     }
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<T, DecodeError> {
-        if r.is_empty() { Ok(T::default()) } else { F::read(r, field) }
+        if r.is_empty() {
+            Ok(T::default())
+        } else {
+            F::read(r, field)
+        }
     }
 }
 
@@ -195,9 +218,9 @@ impl<const N: usize> Wire for [u8; N] {
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
         let bytes = r.bytes(field)?.unwrap_or_default();
-        bytes
-            .try_into()
-            .map_err(|_wrong_length| DecodeError::Malformed("a key or signature has the wrong length"))
+        bytes.try_into().map_err(|_wrong_length| {
+            DecodeError::Malformed("a key or signature has the wrong length")
+        })
     }
 }
 

@@ -51,18 +51,26 @@ fn sealing_gives_the_same_packet() {
         if messages.len() > COMPOUND_PARTS_MAX {
             continue;
         }
-        let checksum = if row["checksum"] == true { Checksum::Add } else { Checksum::Omit };
+        let checksum = if row["checksum"] == true {
+            Checksum::Add
+        } else {
+            Checksum::Omit
+        };
         let sealed = codec(&row).seal_packet(&messages, checksum, nonce(&row));
         if row["compressed"] == true {
             // The compressed bytes may differ, but the messages must not.
             let id = &row["id"];
-            let opened =
-                codec(&row).open_packet(sealed.into()).unwrap_or_else(|error| panic!("{id}: {error}"));
+            let opened = codec(&row)
+                .open_packet(sealed.into())
+                .unwrap_or_else(|error| panic!("{id}: {error}"));
             assert_eq!(opened.messages, messages, "{id}");
         } else {
             assert_eq!(sealed, hex(row["hex"].as_str().unwrap()), "{}", row["id"]);
             compared += 1;
         }
     }
-    assert!(compared > 150, "only {compared} packets were compared byte by byte");
+    assert!(
+        compared > 150,
+        "only {compared} packets were compared byte by byte"
+    );
 }

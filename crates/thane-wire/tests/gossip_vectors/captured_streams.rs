@@ -33,10 +33,13 @@ fn decode(row: &Value, bytes: &[u8], piece: usize) -> StreamMessage {
     let mut decoder = StreamDecoder::new(reader(row));
     let mut pieces = bytes.chunks(piece);
     loop {
-        let piece = pieces
-            .next()
-            .unwrap_or_else(|| panic!("{id}: the message is still incomplete after the last piece"));
-        if let Some(message) = decoder.push(&codec, piece).unwrap_or_else(|error| panic!("{id}: {error}")) {
+        let piece = pieces.next().unwrap_or_else(|| {
+            panic!("{id}: the message is still incomplete after the last piece")
+        });
+        if let Some(message) = decoder
+            .push(&codec, piece)
+            .unwrap_or_else(|error| panic!("{id}: {error}"))
+        {
             assert_eq!(pieces.next(), None, "{id}");
             return message;
         }
@@ -48,7 +51,9 @@ fn nodes(exchange: &PushPull) -> Vec<NodeState<'_>> {
 }
 
 fn recorded(row: &Value) -> &Value {
-    let [message] = &row["messages"].as_array().unwrap()[..] else { panic!("{}", row["id"]) };
+    let [message] = &row["messages"].as_array().unwrap()[..] else {
+        panic!("{}", row["id"])
+    };
     message
 }
 
@@ -72,20 +77,36 @@ fn each_decodes_to_the_recorded_fields() {
                 for (node, recorded) in nodes.iter().zip(recorded["nodes"].as_array().unwrap()) {
                     assert_eq!(describe_node(node), *recorded, "{id}");
                 }
-                assert_eq!(exchange.user_state.len(), exchange.header.user_state_len, "{id}");
+                assert_eq!(
+                    exchange.user_state.len(),
+                    exchange.header.user_state_len,
+                    "{id}"
+                );
                 if let Some(state) = recorded["user_state"].as_str() {
                     assert_eq!(to_hex(&exchange.user_state), state, "{id}");
                 }
             }
             StreamMessage::User(payload) => assert_user_payload(id, &payload, recorded),
             StreamMessage::Ping(body) => {
-                assert_eq!(describe(&Message::Ping(Ping::decode(&body).unwrap())), *recorded, "{id}");
+                assert_eq!(
+                    describe(&Message::Ping(Ping::decode(&body).unwrap())),
+                    *recorded,
+                    "{id}"
+                );
             }
             StreamMessage::Ack(body) => {
-                assert_eq!(describe(&Message::Ack(Ack::decode(&body).unwrap())), *recorded, "{id}");
+                assert_eq!(
+                    describe(&Message::Ack(Ack::decode(&body).unwrap())),
+                    *recorded,
+                    "{id}"
+                );
             }
             StreamMessage::Error(text) => {
-                assert_eq!(json!({"type": "err", "fields": {"Error": text}}), *recorded, "{id}");
+                assert_eq!(
+                    json!({"type": "err", "fields": {"Error": text}}),
+                    *recorded,
+                    "{id}"
+                );
             }
             other => panic!("{id}: {other:?}"),
         }
@@ -100,7 +121,12 @@ fn the_pieces_in_which_it_arrives_make_no_difference() {
         let bytes = hex(row["hex"].as_str().unwrap());
         let whole = decode(&row, &bytes, bytes.len());
         for piece in [1, 2, 3, 7, 64] {
-            assert_eq!(decode(&row, &bytes, piece), whole, "{} in pieces of {piece}", row["id"]);
+            assert_eq!(
+                decode(&row, &bytes, piece),
+                whole,
+                "{} in pieces of {piece}",
+                row["id"]
+            );
         }
     }
 }
@@ -131,11 +157,19 @@ fn sealing_gives_the_same_stream() {
         let sealed = codec(&row).seal_stream(writer(&row), &encoded, nonce(&row));
         // Compressors may differ, and newer peers write larger numbers in the signed family.
         if row["compressed"] == true || recorded(&row)["signed"] == true {
-            assert_eq!(decode(&row, &sealed, sealed.len()), message, "{}", row["id"]);
+            assert_eq!(
+                decode(&row, &sealed, sealed.len()),
+                message,
+                "{}",
+                row["id"]
+            );
         } else {
             assert_eq!(sealed, bytes, "{}", row["id"]);
             compared += 1;
         }
     }
-    assert!(compared > 100, "only {compared} streams were compared byte by byte");
+    assert!(
+        compared > 100,
+        "only {compared} streams were compared byte by byte"
+    );
 }

@@ -20,7 +20,11 @@ fn packets_get_their_verdict() {
         let verdict = match &opened {
             Err(_) => "drop",
             Ok(opened) => {
-                let good = opened.messages.iter().filter(|bytes| Message::decode(bytes).is_ok()).count();
+                let good = opened
+                    .messages
+                    .iter()
+                    .filter(|bytes| Message::decode(bytes).is_ok())
+                    .count();
                 match (good, opened.messages.len() - good + opened.dropped.len()) {
                     (0, 0) => "nothing",
                     (0, _) => "drop",
@@ -35,7 +39,10 @@ fn packets_get_their_verdict() {
             expected => assert_eq!(verdict, expected, "{case}: {opened:?}"),
         }
     }
-    eprintln!("compat: gossip packets, crafted | cases={0} same={0} listed=0", rows.len());
+    eprintln!(
+        "compat: gossip packets, crafted | cases={0} same={0} listed=0",
+        rows.len()
+    );
 }
 
 fn decode(row: &Value, piece: usize) -> Result<Option<StreamMessage>, StreamError> {
@@ -56,7 +63,9 @@ fn streams_get_their_verdict() {
         let decoded = decode(row, usize::MAX);
         let verdict = match &decoded {
             Ok(None) => "wait",
-            Ok(Some(StreamMessage::PushPull(exchange))) if exchange.nodes().all(|node| node.is_ok()) => {
+            Ok(Some(StreamMessage::PushPull(exchange)))
+                if exchange.nodes().all(|node| node.is_ok()) =>
+            {
                 "accept"
             }
             Ok(Some(StreamMessage::Ping(body))) if Ping::decode(body).is_ok() => "accept",
@@ -71,5 +80,8 @@ fn streams_get_their_verdict() {
         }
         assert_eq!(decode(row, 1), decoded, "{case}, byte by byte");
     }
-    eprintln!("compat: gossip streams, crafted | cases={0} same={0} listed=0", rows.len());
+    eprintln!(
+        "compat: gossip streams, crafted | cases={0} same={0} listed=0",
+        rows.len()
+    );
 }

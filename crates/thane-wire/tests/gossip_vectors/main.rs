@@ -1,6 +1,9 @@
 //! Test vectors: bytes captured from memberlist and Serf agents, and crafted inputs with their expected verdicts.
 
-#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
+#![allow(
+    clippy::unwrap_used,
+    reason = "tests should panic on unexpected results"
+)]
 
 mod captured_packets;
 mod captured_streams;
@@ -11,14 +14,19 @@ use thane_wire::gossip::{Alive, Message, NodeState, NodeStateKind};
 use thane_wire::{Codec, CodecConfig, Key, Keyring};
 
 fn load(text: &str) -> Vec<Value> {
-    let Value::Array(rows) = serde_json::from_str(text).unwrap() else { panic!("not an array") };
+    let Value::Array(rows) = serde_json::from_str(text).unwrap() else {
+        panic!("not an array")
+    };
     assert!(!rows.is_empty());
     rows
 }
 
 fn hex(text: &str) -> Vec<u8> {
     assert!(text.len().is_multiple_of(2), "{text}");
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+    (0..text.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
+        .collect()
 }
 
 fn to_hex(bytes: &[u8]) -> String {
@@ -32,16 +40,28 @@ fn to_hex(bytes: &[u8]) -> String {
 /// A codec with the settings of the node that wrote the bytes or should read them.
 fn codec(row: &Value) -> Codec {
     let config = &row["config"];
-    let known =
-        ["keys", "label", "compression", "verify_incoming", "verify_outgoing", "skip_inbound_label_check"];
+    let known = [
+        "keys",
+        "label",
+        "compression",
+        "verify_incoming",
+        "verify_outgoing",
+        "skip_inbound_label_check",
+    ];
     for setting in config.as_object().unwrap().keys() {
         assert!(known.contains(&setting.as_str()), "{setting}");
     }
     let flag = |name: &str, default| config[name].as_bool().unwrap_or(default);
-    let keys = config["keys"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let keys = config["keys"]
+        .as_array()
+        .map(Vec::as_slice)
+        .unwrap_or_default();
     Codec::new(CodecConfig {
         label: config["label"].as_str().unwrap_or_default().to_owned(),
-        keyring: Keyring::new(keys.iter().map(|key| Key::new(&hex(key.as_str().unwrap())).unwrap())),
+        keyring: Keyring::new(
+            keys.iter()
+                .map(|key| Key::new(&hex(key.as_str().unwrap())).unwrap()),
+        ),
         verify_incoming: flag("verify_incoming", true),
         verify_outgoing: flag("verify_outgoing", true),
         compression: flag("compression", false),
@@ -53,7 +73,9 @@ fn codec(row: &Value) -> Codec {
 
 /// The nonce of the recorded envelope, or an arbitrary one.
 fn nonce(row: &Value) -> [u8; 12] {
-    row["envelope"]["nonce"].as_str().map_or([0; 12], |nonce| hex(nonce).try_into().unwrap())
+    row["envelope"]["nonce"]
+        .as_str()
+        .map_or([0; 12], |nonce| hex(nonce).try_into().unwrap())
 }
 
 /// Formats bytes as the recordings do.
@@ -65,7 +87,9 @@ fn shown(bytes: Option<&[u8]>) -> Value {
 fn describe(message: &Message<'_>) -> Value {
     let filled = |fields: Value| -> Value {
         // A ping's source fields are omitted when empty.
-        let Value::Object(mut fields) = fields else { panic!("not an object") };
+        let Value::Object(mut fields) = fields else {
+            panic!("not an object")
+        };
         fields.retain(|name, value| {
             let empty = *value == json!("") || *value == json!(0) || *value == json!({"hex": ""});
             !(name.starts_with("Source") && empty)
@@ -92,7 +116,14 @@ fn describe(message: &Message<'_>) -> Value {
         Message::Dead(dead) => json!({"type": "dead", "fields": {
             "From": dead.from, "Incarnation": dead.incarnation, "Node": dead.node,
         }}),
-        Message::Alive(Alive { incarnation, node, addr, port, meta, versions }) => {
+        Message::Alive(Alive {
+            incarnation,
+            node,
+            addr,
+            port,
+            meta,
+            versions,
+        }) => {
             json!({"type": "alive", "fields": {
                 "Addr": shown(Some(addr)), "Incarnation": incarnation, "Meta": shown(*meta), "Node": node,
                 "Port": port, "Vsn": shown(Some(versions)),

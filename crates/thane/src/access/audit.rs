@@ -122,7 +122,9 @@ struct RefusalLog {
 
 impl Refusals {
     pub(super) fn add(&self, reason: Reason, origin: &Origin, explanation: &dyn fmt::Display) {
-        let Some(suppressed) = lock(&self.0).add(reason, origin, Instant::now()) else { return };
+        let Some(suppressed) = lock(&self.0).add(reason, origin, Instant::now()) else {
+            return;
+        };
         let interface = origin.interface.name();
         let client = &origin.client;
         tracing::warn!(target: "thane::access", kind = "request_refused", suppressed, "refused a request from {client} ({interface}): {explanation}");
@@ -141,7 +143,10 @@ impl RefusalLog {
             Reason::Unauthenticated => self.counts.unauthenticated += 1,
             Reason::Denied => self.counts.denied += 1,
         }
-        if self.interval_start.is_none_or(|start| now.duration_since(start) >= LOG_INTERVAL) {
+        if self
+            .interval_start
+            .is_none_or(|start| now.duration_since(start) >= LOG_INTERVAL)
+        {
             self.interval_start = Some(now);
             self.logged.clear();
         }
@@ -168,9 +173,20 @@ mod tests {
         assert_eq!(log.add(Reason::Unauthenticated, &from(0), start), Some(0));
         assert_eq!(log.add(Reason::Unauthenticated, &from(0), start), None);
         assert_eq!(log.add(Reason::Denied, &from(0), start), Some(1));
-        let logged = (1..=100).filter_map(|host| log.add(Reason::Denied, &from(host), start)).count();
+        let logged = (1..=100)
+            .filter_map(|host| log.add(Reason::Denied, &from(host), start))
+            .count();
         assert_eq!(logged, LOG_LINES_MAX - 2);
-        assert_eq!(log.add(Reason::Denied, &from(100), start + LOG_INTERVAL), Some(86));
-        assert_eq!(log.counts, RefusalCounts { unauthenticated: 2, denied: 102 });
+        assert_eq!(
+            log.add(Reason::Denied, &from(100), start + LOG_INTERVAL),
+            Some(86)
+        );
+        assert_eq!(
+            log.counts,
+            RefusalCounts {
+                unauthenticated: 2,
+                denied: 102
+            }
+        );
     }
 }

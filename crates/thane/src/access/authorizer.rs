@@ -11,8 +11,8 @@ use super::audit::{Reason, Refusals};
 use super::keys::key_of_login;
 use super::principal::Identity;
 use super::{
-    Access, Audit, AuditEntry, Grant, Kind, Origin, Principal, RefusalCounts, Rule, Rules, Scope, Token,
-    TokenId,
+    Access, Audit, AuditEntry, Grant, Kind, Origin, Principal, RefusalCounts, Rule, Rules, Scope,
+    Token, TokenId,
 };
 use crate::{Error, ErrorCode, Freshness};
 
@@ -41,7 +41,10 @@ pub struct AuthorizerSettings {
 impl AuthorizerSettings {
     /// Settings with only a root token. An empty token counts as none.
     pub fn with_root_token(token: Option<&str>) -> Self {
-        Self { root_token: token.filter(|token| !token.is_empty()).map(str::to_owned), ..Self::default() }
+        Self {
+            root_token: token.filter(|token| !token.is_empty()).map(str::to_owned),
+            ..Self::default()
+        }
     }
 
     /// The name of the policy that applies to DNS.
@@ -52,7 +55,10 @@ impl AuthorizerSettings {
     fn is_root_token(&self, secret: &str) -> bool {
         let secret = secret.trim();
         !secret.is_empty()
-            && self.root_token.as_ref().is_some_and(|token| is_same_secret(token.trim(), secret))
+            && self
+                .root_token
+                .as_ref()
+                .is_some_and(|token| is_same_secret(token.trim(), secret))
     }
 }
 
@@ -102,7 +108,11 @@ impl Authorizer {
     /// the root token.
     pub fn new(access: Option<Access>, settings: AuthorizerSettings) -> Self {
         let settings = watch::Sender::new(Arc::new(settings));
-        Self(Arc::new(Shared { access, settings, refusals: Refusals::default() }))
+        Self(Arc::new(Shared {
+            access,
+            settings,
+            refusals: Refusals::default(),
+        }))
     }
 
     /// The current settings.
@@ -168,19 +178,31 @@ impl Authorizer {
         host_token: Option<&str>,
         origin: &Origin,
     ) -> Result<Principal, Error> {
-        let Some(access) = &self.0.access else { return self.authenticate(secret, origin) };
-        let is_trusted = |key: &_| access.snapshot().keys().contains(key);
-        let (identity, rules) = if let Some(key) = key_of_login(secret, challenge).filter(is_trusted) {
-            (Identity::Operator(key), policy(access, "admin")?)
-        } else if host_token.is_some_and(|token| is_same_secret(token, secret)) {
-            let grants =
-                [(Kind::Node, Grant::Read), (Kind::Operator, Grant::Read), (Kind::Agent, Grant::Write)];
-            let rules = grants.map(|(kind, grant)| Rule::new(kind, Scope::Prefix, "", grant));
-            (Identity::Host, Arc::new(rules.into_iter().collect()))
-        } else {
+        let Some(access) = &self.0.access else {
             return self.authenticate(secret, origin);
         };
-        Ok(Principal::new(self.clone(), self.settings(), identity, Some(rules), origin.clone()))
+        let is_trusted = |key: &_| access.snapshot().keys().contains(key);
+        let (identity, rules) =
+            if let Some(key) = key_of_login(secret, challenge).filter(is_trusted) {
+                (Identity::Operator(key), policy(access, "admin")?)
+            } else if host_token.is_some_and(|token| is_same_secret(token, secret)) {
+                let grants = [
+                    (Kind::Node, Grant::Read),
+                    (Kind::Operator, Grant::Read),
+                    (Kind::Agent, Grant::Write),
+                ];
+                let rules = grants.map(|(kind, grant)| Rule::new(kind, Scope::Prefix, "", grant));
+                (Identity::Host, Arc::new(rules.into_iter().collect()))
+            } else {
+                return self.authenticate(secret, origin);
+            };
+        Ok(Principal::new(
+            self.clone(),
+            self.settings(),
+            identity,
+            Some(rules),
+            origin.clone(),
+        ))
     }
 
     /// Returns the principal of a DNS query.
@@ -202,17 +224,28 @@ impl Authorizer {
         settings: Arc<AuthorizerSettings>,
         origin: &Origin,
     ) -> Result<Principal, Error> {
-        self.resolve(credential, settings, origin).inspect_err(|error| {
-            let token = if credential == Credential::Anonymous { "anonymous" } else { "unknown" };
-            self.report_unauthenticated(token, origin, error);
-        })
+        self.resolve(credential, settings, origin)
+            .inspect_err(|error| {
+                let token = if credential == Credential::Anonymous {
+                    "anonymous"
+                } else {
+                    "unknown"
+                };
+                self.report_unauthenticated(token, origin, error);
+            })
     }
 
     /// Counts, logs and audits a request whose sender could not be authenticated.
     pub(super) fn report_unauthenticated(&self, token: &str, origin: &Origin, error: &Error) {
         self.0.refusals.add(Reason::Unauthenticated, origin, error);
         if let Some(audit) = &self.settings().audit {
-            audit.record(AuditEntry { token, origin, action: "authenticate", resource: "", allowed: false });
+            audit.record(AuditEntry {
+                token,
+                origin,
+                action: "authenticate",
+                resource: "",
+                allowed: false,
+            });
         }
     }
 
@@ -225,13 +258,25 @@ impl Authorizer {
         let (identity, rules) = match (&self.0.access, credential) {
             (_, Credential::Root) => (Identity::Root, None),
             (None, Credential::Dns) => (Identity::Dns, None),
-            (None, Credential::Anonymous) if settings.root_token.is_none() => (Identity::Anonymous, None),
+            (None, Credential::Anonymous) if settings.root_token.is_none() => {
+                (Identity::Anonymous, None)
+            }
             (None, Credential::Anonymous) => return Err(authentication_required()),
-            (None, Credential::Token(_)) => return Err(Error::denied(error_text::INVALID_AUTH_TOKEN)),
-            (Some(access), Credential::Dns) => (Identity::Dns, Some(policy(access, settings.dns_policy())?)),
+            (None, Credential::Token(_)) => {
+                return Err(Error::denied(error_text::INVALID_AUTH_TOKEN));
+            }
+            (Some(access), Credential::Dns) => {
+                (Identity::Dns, Some(policy(access, settings.dns_policy())?))
+            }
             (Some(access), Credential::Anonymous) => {
-                let rules = settings.anonymous_policy.as_deref().map(|name| policy(access, name));
-                (Identity::Anonymous, Some(rules.transpose()?.unwrap_or_default()))
+                let rules = settings
+                    .anonymous_policy
+                    .as_deref()
+                    .map(|name| policy(access, name));
+                (
+                    Identity::Anonymous,
+                    Some(rules.transpose()?.unwrap_or_default()),
+                )
             }
             (Some(access), Credential::Token(id)) => {
                 let token = token(access, &id)?;
@@ -239,7 +284,13 @@ impl Authorizer {
                 (Identity::Token(token), Some(rules))
             }
         };
-        Ok(Principal::new(self.clone(), settings, identity, rules, origin.clone()))
+        Ok(Principal::new(
+            self.clone(),
+            settings,
+            identity,
+            rules,
+            origin.clone(),
+        ))
     }
 }
 
@@ -251,12 +302,23 @@ fn token(access: &Access, id: &TokenId) -> Result<Arc<Token>, Error> {
     let snapshot = access.snapshot();
     let now = access.now();
     let token = match snapshot.token_by_id(id, now) {
-        Some(token) if token.policies.iter().all(|name| snapshot.policy(name).is_some()) => Arc::clone(token),
+        Some(token)
+            if token
+                .policies
+                .iter()
+                .all(|name| snapshot.policy(name).is_some()) =>
+        {
+            Arc::clone(token)
+        }
         None if snapshot.knows(id) => return Err(Error::denied(UNKNOWN_TOKEN)),
         _ => {
             ensure_loaded(access)?;
             // The records may have arrived since the first lookup.
-            access.snapshot().token_by_id(id, now).cloned().ok_or_else(|| Error::denied(UNKNOWN_TOKEN))?
+            access
+                .snapshot()
+                .token_by_id(id, now)
+                .cloned()
+                .ok_or_else(|| Error::denied(UNKNOWN_TOKEN))?
         }
     };
     if token.expires.is_some() && token.signed > now + SIGNED_AHEAD_MAX {

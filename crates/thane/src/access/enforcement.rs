@@ -36,9 +36,16 @@ impl Enforcement {
         if announced.has(Capabilities::ENFORCES_ACL) {
             Some(Self::Enforced)
         } else if runs(operator::NUMBER) {
-            Some(if announced.has(Capabilities::IGNORES_ACL) { Self::Open } else { Self::Unknown })
+            Some(if announced.has(Capabilities::IGNORES_ACL) {
+                Self::Open
+            } else {
+                Self::Unknown
+            })
         } else {
-            [calls::NUMBER, kv::NUMBER, services::NUMBER].into_iter().any(runs).then_some(Self::Open)
+            [calls::NUMBER, kv::NUMBER, services::NUMBER]
+                .into_iter()
+                .any(runs)
+                .then_some(Self::Open)
         }
     }
 }
@@ -56,9 +63,14 @@ impl Node {
         self.enforcement_of(|status| status != Status::Alive).await
     }
 
-    async fn enforcement_of(&self, is_wanted: fn(Status) -> bool) -> BTreeMap<Arc<str>, Enforcement> {
+    async fn enforcement_of(
+        &self,
+        is_wanted: fn(Status) -> bool,
+    ) -> BTreeMap<Arc<str>, Enforcement> {
         let members = self.read(move |core| {
-            let wanted = core.member_capabilities().filter(|(member, _)| is_wanted(member.status));
+            let wanted = core
+                .member_capabilities()
+                .filter(|(member, _)| is_wanted(member.status));
             wanted
                 .filter_map(|(member, announced)| Some((member.name, Enforcement::of(announced)?)))
                 .collect()
@@ -80,8 +92,14 @@ mod tests {
             (Capabilities::CORE, None),
             (with_store, Some(Enforcement::Open)),
             (with_policies, Some(Enforcement::Unknown)),
-            (with_policies | Capabilities::IGNORES_ACL, Some(Enforcement::Open)),
-            (with_policies | Capabilities::ENFORCES_ACL, Some(Enforcement::Enforced)),
+            (
+                with_policies | Capabilities::IGNORES_ACL,
+                Some(Enforcement::Open),
+            ),
+            (
+                with_policies | Capabilities::ENFORCES_ACL,
+                Some(Enforcement::Enforced),
+            ),
         ] {
             assert_eq!(Enforcement::of(announced), expected, "{announced:?}");
         }

@@ -27,13 +27,19 @@ impl Access {
     /// are signed and contain no secrets.
     pub(crate) fn serve_fleet(&self) {
         let node = Arc::downgrade(&self.node.inner);
-        let serving = self.node.cells().serve(service::OPERATOR_RECORDS, move |request| {
-            let access = Self::upgrade(&node);
-            async move {
-                let access = access.ok_or("the member has stopped")?;
-                access.respond(request).await.map_err(|error| error.to_string())
-            }
-        });
+        let serving = self
+            .node
+            .cells()
+            .serve(service::OPERATOR_RECORDS, move |request| {
+                let access = Self::upgrade(&node);
+                async move {
+                    let access = access.ok_or("the member has stopped")?;
+                    access
+                        .respond(request)
+                        .await
+                        .map_err(|error| error.to_string())
+                }
+            });
         _ = self.replica.serving.set(serving);
     }
 
@@ -48,10 +54,15 @@ impl Access {
     /// between two cells, which could then never pass the revocation on. Its response proves nothing, so the regular
     /// delivery follows in any case.
     pub(super) async fn send_revocations_ahead(&self, records: &[Record]) {
-        let revocations: Vec<_> =
-            records.iter().filter(|it| it.kind() == kind::REVOKED_MEMBER).cloned().collect();
+        let revocations: Vec<_> = records
+            .iter()
+            .filter(|it| it.kind() == kind::REVOKED_MEMBER)
+            .cloned()
+            .collect();
         if !revocations.is_empty() {
-            self.node.within(AHEAD_MAX, self.deliver_to_fleet(&revocations)).await;
+            self.node
+                .within(AHEAD_MAX, self.deliver_to_fleet(&revocations))
+                .await;
         }
     }
 
@@ -59,19 +70,27 @@ impl Access {
     pub(super) async fn deliver_to_fleet(&self, records: &[Record]) -> BTreeMap<String, String> {
         let cells = self.node.cells();
         let mut missed = BTreeMap::new();
-        let Some(own) = cells.own() else { return missed };
+        let Some(own) = cells.own() else {
+            return missed;
+        };
         let mut remaining = match cells.all().await {
             Ok(all) => all,
             Err(error) => return [("*".to_owned(), error.to_string())].into(),
         };
         for page in Record::pages(records) {
             remaining.retain(|cell| *cell != own.name && !missed.contains_key(cell));
-            let mut responses =
-                cells.ask(&remaining, service::OPERATOR_RECORDS, Session::delivery(page), CALL_MAX);
+            let mut responses = cells.ask(
+                &remaining,
+                service::OPERATOR_RECORDS,
+                Session::delivery(page),
+                CALL_MAX,
+            );
             while let Some((cell, response)) = responses.next().await {
                 let reason = match response.map(|response| Session::rejected(&response)) {
                     Ok(Ok(0)) => continue,
-                    Ok(Ok(_)) => "it rejected the records; check its operator_public_keys".to_owned(),
+                    Ok(Ok(_)) => {
+                        "it rejected the records; check its operator_public_keys".to_owned()
+                    }
                     Ok(Err(malformed)) => malformed.to_string(),
                     Err(failed) => failed.to_string(),
                 };
@@ -85,11 +104,23 @@ impl Access {
     pub(super) async fn reconcile_with_fleet(&self, lot: u32) {
         let cells = self.node.cells();
         let is_other = |listing: &Listing| cells.own().is_some_and(|own| own.name != listing.name);
-        let others: Vec<_> =
-            cells.list().into_iter().filter(|cell| is_other(cell) && !cell.is_silent()).collect();
+        let others: Vec<_> = cells
+            .list()
+            .into_iter()
+            .filter(|cell| is_other(cell) && !cell.is_silent())
+            .collect();
         let first = lot as usize % others.len().max(1);
-        for cell in others.iter().cycle().skip(first).take(others.len().min(ATTEMPTS_MAX)) {
-            match self.node.within(SESSION_MAX, self.reconcile_with(&cell.name)).await {
+        for cell in others
+            .iter()
+            .cycle()
+            .skip(first)
+            .take(others.len().min(ATTEMPTS_MAX))
+        {
+            match self
+                .node
+                .within(SESSION_MAX, self.reconcile_with(&cell.name))
+                .await
+            {
                 Some(Err(error)) => {
                     tracing::debug!(target: "thane::serf", kind = "operator_cell", "cannot compare operator records with the cell {}: {error}", cell.name);
                 }
@@ -106,7 +137,11 @@ impl Access {
         let (mut session, first) = Session::begin(&self.replica.view);
         let mut next = Some(first);
         while let Some(request) = next {
-            let response = self.node.cells().call(cell, service::OPERATOR_RECORDS, request, CALL_MAX).await;
+            let response = self
+                .node
+                .cells()
+                .call(cell, service::OPERATOR_RECORDS, request, CALL_MAX)
+                .await;
             let response = response.map_err(|error| Error::unreachable(error.to_string()))?;
             let step = session
                 .step(&self.replica.view, &response)

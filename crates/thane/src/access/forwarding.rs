@@ -52,14 +52,26 @@ impl ClientService {
     /// Sets whether a request [may be executed more than once](Cells::call_repeatable).
     #[must_use]
     pub const fn repeatable(self, is_repeatable: bool) -> Self {
-        Self { execution: Execution { is_repeatable, ..self.execution }, ..self }
+        Self {
+            execution: Execution {
+                is_repeatable,
+                ..self.execution
+            },
+            ..self
+        }
     }
 
     /// Sets whether a request is about consistent keys, sessions or locks. If [identities](crate::identity) are required,
     /// such a request is never sent to a member with the role `member`.
     #[must_use]
     pub const fn for_locks(self, needs_locks_role: bool) -> Self {
-        Self { execution: Execution { needs_locks_role, ..self.execution }, ..self }
+        Self {
+            execution: Execution {
+                needs_locks_role,
+                ..self.execution
+            },
+            ..self
+        }
     }
 }
 
@@ -98,7 +110,11 @@ impl Cells {
         if !principal.is_under_acl() {
             return call(service.plain, body).await;
         }
-        let request = [&encode_header(principal.credential(), self.node.name())[..], &body].concat();
+        let request = [
+            &encode_header(principal.credential(), self.node.name())[..],
+            &body,
+        ]
+        .concat();
         match call(service.with_principal, request.into()).await {
             Err(CallError::Unreached(_)) if may_do_everything(principal) => {
                 call(service.plain, encode(Attempt::Fallback)).await
@@ -123,7 +139,11 @@ impl Cells {
         self.for_each(cells, |cells, cell| {
             let principal = principal.clone();
             let encode = Arc::clone(&encode);
-            async move { cells.call_as(&principal, &cell, service, &*encode, timeout).await }
+            async move {
+                cells
+                    .call_as(&principal, &cell, service, &*encode, timeout)
+                    .await
+            }
         })
     }
 
@@ -147,7 +167,10 @@ impl Cells {
             let authorizer = authorizer.clone();
             self.serve_with_role(service.with_principal, move |request, role| {
                 let executed = decode_header(&request).map(|(credential, member, rest)| {
-                    let origin = Origin { interface: Interface::Cell, client: Client::Member(member.into()) };
+                    let origin = Origin {
+                        interface: Interface::Cell,
+                        client: Client::Member(member.into()),
+                    };
                     execute(
                         authorizer
                             .admit(credential, authorizer.settings(), &origin)
@@ -156,14 +179,19 @@ impl Cells {
                     )
                 });
                 async {
-                    executed.ok_or("cannot decode the principal of the request; upgrade this cell")?.await
+                    executed
+                        .ok_or("cannot decode the principal of the request; upgrade this cell")?
+                        .await
                 }
             })
         });
         self.serve_with_role(service.plain, move |request, role| {
             // Capture the other service's guard, so that dropping the returned guard stops both services.
             let _ = &with_principal;
-            execute(unidentified(&authorizer).map(|principal| principal.forwarded_by(role)), request)
+            execute(
+                unidentified(&authorizer).map(|principal| principal.forwarded_by(role)),
+                request,
+            )
         })
     }
 }
@@ -172,17 +200,28 @@ impl Cells {
 /// client. If ACLs are not enforced, every cell that has the gossip key gets full access.
 fn unidentified(authorizer: &Authorizer) -> Result<Principal, Error> {
     let settings = authorizer.settings();
-    let origin = Origin { interface: Interface::Cell, client: Client::Unknown };
+    let origin = Origin {
+        interface: Interface::Cell,
+        client: Client::Unknown,
+    };
     if authorizer.is_enforcing() {
         authorizer.admit(Credential::Anonymous, settings, &origin)
     } else {
-        Ok(Principal::new(authorizer.clone(), settings, Identity::Anonymous, None, origin))
+        Ok(Principal::new(
+            authorizer.clone(),
+            settings,
+            Identity::Anonymous,
+            None,
+            origin,
+        ))
     }
 }
 
 /// Whether the client may do everything, so that it is safe to forward its requests to a cell that checks no rules.
 fn may_do_everything(principal: &Principal) -> bool {
-    Kind::ALL.iter().all(|kind| principal.meets(&Need::prefix(*kind, "", Level::Write)))
+    Kind::ALL
+        .iter()
+        .all(|kind| principal.meets(&Need::prefix(*kind, "", Level::Write)))
 }
 
 fn encode_header(credential: Credential, member: &str) -> Vec<u8> {
@@ -205,9 +244,9 @@ fn decode_header(request: &[u8]) -> Option<(Credential, &str, &[u8])> {
     let (credential, rest) = match request {
         [VERSION, 0, rest @ ..] => (Credential::Root, rest),
         [VERSION, 1, rest @ ..] => (Credential::Anonymous, rest),
-        [VERSION, 2, rest @ ..] => {
-            rest.split_first_chunk().map(|(id, rest)| (Credential::Token(TokenId(*id)), rest))?
-        }
+        [VERSION, 2, rest @ ..] => rest
+            .split_first_chunk()
+            .map(|(id, rest)| (Credential::Token(TokenId(*id)), rest))?,
         [VERSION, 3, rest @ ..] => (Credential::Dns, rest),
         _ => return None,
     };
@@ -223,7 +262,10 @@ fn decode_header(request: &[u8]) -> Option<(Credential, &str, &[u8])> {
 #[doc(hidden)]
 pub fn fuzz_header(request: &[u8]) {
     if let Some((credential, member, rest)) = decode_header(request) {
-        assert_eq!([&encode_header(credential, member)[..], rest].concat(), request);
+        assert_eq!(
+            [&encode_header(credential, member)[..], rest].concat(),
+            request
+        );
     }
 }
 
@@ -241,7 +283,10 @@ mod tests {
             (Credential::Dns, b"\x01\x03\x02db"),
         ] {
             assert_eq!(encode_header(credential, "db"), bytes);
-            assert_eq!(decode_header(&[bytes, b"body"].concat()), Some((credential, "db", &b"body"[..])));
+            assert_eq!(
+                decode_header(&[bytes, b"body"].concat()),
+                Some((credential, "db", &b"body"[..]))
+            );
             assert!((0..bytes.len()).all(|length| decode_header(&bytes[..length]).is_none()));
         }
         for invalid in [&b"\x02\x00\x00"[..], b"\x01\x04\x00", b"\x01\x00\x01\xff"] {

@@ -37,7 +37,13 @@ pub(super) struct Replica {
 }
 
 pub(crate) fn register(registry: &mut Registry, view: View) {
-    registry.layer_state(NUMBER, Replica { view, ..Replica::default() });
+    registry.layer_state(
+        NUMBER,
+        Replica {
+            view,
+            ..Replica::default()
+        },
+    );
 }
 
 impl Replica {
@@ -60,7 +66,8 @@ impl Replica {
     fn build_snapshot(&self) -> Arc<Snapshot> {
         let generation = self.view.generation();
         let (keys, records, removals) = self.view.listing();
-        let mut snapshot = Snapshot::new(keys.into_iter().map(OperatorPublicKey).collect(), records);
+        let mut snapshot =
+            Snapshot::new(keys.into_iter().map(OperatorPublicKey).collect(), records);
         snapshot.removals = removals;
         let snapshot = Arc::new(snapshot);
         *write_lock(&self.cached) = Some((generation, Arc::clone(&snapshot)));
@@ -112,9 +119,16 @@ impl Submitted {
     /// # Errors
     /// If this member rejected any of the records.
     pub fn ensure_accepted(self) -> Result<Self, Error> {
-        let Tally { untrusted, forged, full, .. } = self.tally;
+        let Tally {
+            untrusted,
+            forged,
+            full,
+            ..
+        } = self.tally;
         if forged > 0 {
-            Err(Error::invalid(format!("{forged} of the records have an invalid signature")))
+            Err(Error::invalid(format!(
+                "{forged} of the records have an invalid signature"
+            )))
         } else if untrusted > 0 {
             Err(Error::invalid(format!(
                 "{untrusted} of the records are signed by a key that is not in this member's operator_public_keys"
@@ -134,7 +148,10 @@ impl Submitted {
 impl Node {
     /// The policies and tokens of the cluster, or `None` without [`Builder::operator_keys`](crate::Builder::operator_keys).
     pub fn access(&self) -> Option<Access> {
-        self.optional_feature().map(|replica| Access { node: self.clone(), replica })
+        self.optional_feature().map(|replica| Access {
+            node: self.clone(),
+            replica,
+        })
     }
 }
 
@@ -167,7 +184,10 @@ impl Access {
     /// be sure that a token is invalid, call this first and [`Access::snapshot`] second.
     pub fn freshness(&self) -> Freshness {
         let now = self.node.now();
-        self.node.inner.admission.limit(self.replica.view.freshness(now), now)
+        self.node
+            .inner
+            .admission
+            .limit(self.replica.view.freshness(now), now)
     }
 
     /// Waits until the records are no longer [loading](Access::freshness), for at most [`LOADING_WAIT_MAX`].
@@ -176,11 +196,18 @@ impl Access {
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if they are still loading, or the node has stopped.
     pub async fn loaded(&self) -> Result<(), Error> {
         let ensure_loaded = || {
-            let loading =
-                || Error::unavailable("this member is still loading the operator records; try again");
-            self.freshness().is_loaded().then_some(()).ok_or_else(loading)
+            let loading = || {
+                Error::unavailable("this member is still loading the operator records; try again")
+            };
+            self.freshness()
+                .is_loaded()
+                .then_some(())
+                .ok_or_else(loading)
         };
-        loading::wait(LOADING_WAIT_MAX, ensure_loaded, |until| self.node.pause_until(until)).await
+        loading::wait(LOADING_WAIT_MAX, ensure_loaded, |until| {
+            self.node.pause_until(until)
+        })
+        .await
     }
 
     /// Returns a receiver that is woken when the records, the trusted keys or the freshness change. The expiry of a
@@ -210,7 +237,9 @@ impl Access {
                 "{count} operator keys were given, but the maximum is {KEYS_MAX}"
             )));
         }
-        Ok(OperatorCommand::Trust { keys: keys.iter().map(|key| key.0).collect() })
+        Ok(OperatorCommand::Trust {
+            keys: keys.iter().map(|key| key.0).collect(),
+        })
     }
 
     /// Stores signed records, and spreads them to all members of all cells. Each record is accepted or rejected
@@ -237,8 +266,12 @@ impl Access {
             submitted.is_durable = true;
         }
         if (submitted.tally.rejected() as usize) < records.len() {
-            let failed =
-                self.node.members().await.into_iter().filter(|member| member.status == crate::Status::Failed);
+            let failed = self
+                .node
+                .members()
+                .await
+                .into_iter()
+                .filter(|member| member.status == crate::Status::Failed);
             submitted.failed_members = failed.map(|member| member.name.to_string()).collect();
             submitted.failed_members.sort_unstable();
             submitted.missed_cells = self.deliver_to_fleet(records).await;

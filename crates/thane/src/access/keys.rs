@@ -25,7 +25,9 @@ impl FromStr for OperatorPublicKey {
     /// The error never quotes the text, which may be a secret that was put in the wrong place.
     fn from_str(text: &str) -> Result<Self, Error> {
         if text.contains(PRIVATE_PREFIX) {
-            return Err(Error::invalid("this is a private operator key; use its public key instead"));
+            return Err(Error::invalid(
+                "this is a private operator key; use its public key instead",
+            ));
         }
         decode(text).map(Self).ok_or_else(|| {
             Error::invalid(
@@ -63,7 +65,10 @@ impl OperatorKey {
     }
 
     fn from_seed(seed: [u8; 32]) -> Result<Self, Error> {
-        Ok(Self { seed, signing: SigningKey::from_seed(&seed)? })
+        Ok(Self {
+            seed,
+            signing: SigningKey::from_seed(&seed)?,
+        })
     }
 
     /// Returns the key for members to trust.
@@ -73,13 +78,21 @@ impl OperatorKey {
 
     /// Returns the secret that proves possession of this key to [`Authorizer::log_in`](super::Authorizer::log_in).
     pub fn login(&self, challenge: &[u8]) -> String {
-        let proof = [&self.public_key().0[..], &self.signing.sign_login(challenge)].concat();
+        let proof = [
+            &self.public_key().0[..],
+            &self.signing.sign_login(challenge),
+        ]
+        .concat();
         format!("{LOGIN_PREFIX}{}", STANDARD.encode(proof))
     }
 
     /// Returns the contents of a key file, which [`str::parse`] reads. The public key is in a comment.
     pub fn to_secret_text(&self) -> String {
-        format!("# public key: {}\n{PRIVATE_PREFIX}{}\n", self.public_key(), STANDARD.encode(self.seed))
+        format!(
+            "# public key: {}\n{PRIVATE_PREFIX}{}\n",
+            self.public_key(),
+            STANDARD.encode(self.seed)
+        )
     }
 }
 
@@ -87,9 +100,14 @@ impl FromStr for OperatorKey {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let seed = text.lines().find_map(|line| line.trim().strip_prefix(PRIVATE_PREFIX)).and_then(decode);
+        let seed = text
+            .lines()
+            .find_map(|line| line.trim().strip_prefix(PRIVATE_PREFIX))
+            .and_then(decode);
         Self::from_seed(seed.ok_or_else(|| {
-            Error::invalid("not a private operator key; use the file that 'thane operator keygen' wrote")
+            Error::invalid(
+                "not a private operator key; use the file that 'thane operator keygen' wrote",
+            )
         })?)
     }
 }
@@ -97,7 +115,9 @@ impl FromStr for OperatorKey {
 /// Hides the private key from logs.
 impl fmt::Debug for OperatorKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OperatorKey").field("public", &self.public_key()).finish_non_exhaustive()
+        f.debug_struct("OperatorKey")
+            .field("public", &self.public_key())
+            .finish_non_exhaustive()
     }
 }
 

@@ -32,7 +32,11 @@ impl LastLogin {
         if secret.is_empty() {
             return authorizer.authenticate(secret, origin);
         }
-        let generation = authorizer.0.access.as_ref().map_or(0, |access| access.replica.view.generation());
+        let generation = authorizer
+            .0
+            .access
+            .as_ref()
+            .map_or(0, |access| access.replica.view.generation());
         // A proxy may send the requests of several clients over one connection.
         if let Some(last) = &mut self.0
             && last.generation == generation
@@ -43,13 +47,19 @@ impl LastLogin {
         }
         self.0 = None;
         let principal = authorizer.authenticate(secret, origin)?;
-        self.0 = Some(Box::new(Login { secret: secret.into(), generation, principal: principal.clone() }));
+        self.0 = Some(Box::new(Login {
+            secret: secret.into(),
+            generation,
+            principal: principal.clone(),
+        }));
         Ok(principal)
     }
 }
 
 impl fmt::Debug for LastLogin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("LastLogin").field(&self.0.as_ref().map(|last| last.principal.name())).finish()
+        f.debug_tuple("LastLogin")
+            .field(&self.0.as_ref().map(|last| last.principal.name()))
+            .finish()
     }
 }

@@ -30,7 +30,11 @@ enum Demand {
 
 impl<'a> Need<'a> {
     fn of(demand: Demand, name: impl Into<Cow<'a, str>>) -> Self {
-        Self { demand, name: name.into(), is_routine: false }
+        Self {
+            demand,
+            name: name.into(),
+            is_routine: false,
+        }
     }
 
     /// Access to one resource. The name is empty for `operator`, `keyring` and `acl`.
@@ -65,7 +69,11 @@ impl<'a> Need<'a> {
 
     /// Permission to send a user event.
     pub fn send_event(name: &'a str) -> Self {
-        if name == ENVELOPE_EVENT { Self::root(name) } else { Self::write(Kind::Event, name) }
+        if name == ENVELOPE_EVENT {
+            Self::root(name)
+        } else {
+            Self::write(Kind::Event, name)
+        }
     }
 
     /// The permissions to save or restore a backup: read or write access to every kind of data that it contains.
@@ -79,12 +87,19 @@ impl<'a> Need<'a> {
     /// Keeps a frequent request, such as a heartbeat, out of the audit log as long as it is allowed.
     #[must_use]
     pub fn routine(self) -> Self {
-        Self { is_routine: true, ..self }
+        Self {
+            is_routine: true,
+            ..self
+        }
     }
 
     /// Copies the name, so that the result can outlive the request.
     pub fn into_owned(self) -> Need<'static> {
-        Need { demand: self.demand, name: self.name.into_owned().into(), is_routine: self.is_routine }
+        Need {
+            demand: self.demand,
+            name: self.name.into_owned().into(),
+            is_routine: self.is_routine,
+        }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -96,7 +111,10 @@ impl<'a> Need<'a> {
     }
 
     pub(super) fn is_change(&self) -> bool {
-        matches!(self.demand, Demand::Name(_, Level::Write) | Demand::Prefix(_, Level::Write) | Demand::Root)
+        matches!(
+            self.demand,
+            Demand::Name(_, Level::Write) | Demand::Prefix(_, Level::Write) | Demand::Root
+        )
     }
 
     /// The `action` in the audit log, such as `key write`.
@@ -120,7 +138,9 @@ impl<'a> Need<'a> {
             {
                 rules.allows_prefix(Kind::Key, "", level)
             }
-            Demand::Prefix(Kind::Key, level) => rules.allows_prefix(Kind::Key, ruling_key(name), level),
+            Demand::Prefix(Kind::Key, level) => {
+                rules.allows_prefix(Kind::Key, ruling_key(name), level)
+            }
             Demand::Prefix(kind, level) => rules.allows_prefix(kind, name, level),
             Demand::List(_) => true,
             Demand::Root => false,
@@ -135,7 +155,9 @@ impl fmt::Display for Need<'_> {
             Demand::Name(kind, _) | Demand::Prefix(kind, _) if !kind.is_named() => {
                 f.write_str(&self.action())
             }
-            Demand::Prefix(kind, level) => write!(f, "{kind} {level} on everything below {:?}", self.name),
+            Demand::Prefix(kind, level) => {
+                write!(f, "{kind} {level} on everything below {:?}", self.name)
+            }
             _ => write!(f, "{} on {:?}", self.action(), self.name),
         }
     }

@@ -11,8 +11,8 @@ use thane_wire::rpc::error_text;
 use super::audit::Reason;
 use super::authorizer::{Credential, authentication_required};
 use super::{
-    Access, AuditEntry, Authorizer, AuthorizerSettings, Kind, Level, Need, OperatorPublicKey, Origin, Rules,
-    Token, TokenId,
+    Access, AuditEntry, Authorizer, AuthorizerSettings, Kind, Level, Need, OperatorPublicKey,
+    Origin, Rules, Token, TokenId,
 };
 use crate::Error;
 
@@ -56,14 +56,20 @@ pub(super) enum Identity {
 impl Principal {
     /// The application itself. It may do everything, never changes, and is not audited.
     pub const fn internal() -> Self {
-        Self { client: None, role: None }
+        Self {
+            client: None,
+            role: None,
+        }
     }
 
     /// Returns a principal for executing a request whose permissions have already been checked. It is
     /// [internal](Self::internal), but keeps the limits of a forwarding member's role.
     #[must_use]
     pub const fn for_steps(&self) -> Self {
-        Self { client: None, role: self.role }
+        Self {
+            client: None,
+            role: self.role,
+        }
     }
 
     pub(super) fn forwarded_by(self, role: Option<Role>) -> Self {
@@ -75,13 +81,18 @@ impl Principal {
     /// # Errors
     /// `Denied` if one of them has the role `member`.
     pub fn require_locks_role(&self) -> Result<(), Error> {
-        let Some(role) = self.role.filter(|role| *role < Role::Locks) else { return Ok(()) };
+        let Some(role) = self.role.filter(|role| *role < Role::Locks) else {
+            return Ok(());
+        };
         let error = Error::denied(format!(
             "Permission denied: the request came through a member with the role {role}, but consistent keys, sessions and locks in \
              another cell require the role locks on the agent and on the gateways"
         ));
         if let Some(this) = &self.client {
-            this.authorizer.0.refusals.add(Reason::Denied, &this.origin, &format_args!("{error}"));
+            this.authorizer
+                .0
+                .refusals
+                .add(Reason::Denied, &this.origin, &format_args!("{error}"));
         }
         Err(error)
     }
@@ -94,14 +105,28 @@ impl Principal {
         origin: Origin,
     ) -> Self {
         let has_hidden = AtomicBool::new(false);
-        let client = Authenticated { authorizer, settings, identity, rules, origin, has_hidden };
-        Self { client: Some(Arc::new(client)), role: None }
+        let client = Authenticated {
+            authorizer,
+            settings,
+            identity,
+            rules,
+            origin,
+            has_hidden,
+        };
+        Self {
+            client: Some(Arc::new(client)),
+            role: None,
+        }
     }
 
     /// Returns this principal for another request, unless the settings have changed or the token has expired. The previous
     /// request must have released it, because the two would share the record of what was hidden.
     pub(super) fn for_next_request(&mut self) -> Option<Self> {
-        if self.token().and_then(|token| token.expires).is_some_and(|expires| expires <= self.now()) {
+        if self
+            .token()
+            .and_then(|token| token.expires)
+            .is_some_and(|expires| expires <= self.now())
+        {
             return None;
         }
         let this = Arc::get_mut(self.client.as_mut()?)?;
@@ -111,12 +136,17 @@ impl Principal {
     }
 
     fn now(&self) -> SystemTime {
-        let access = self.client.as_ref().and_then(|this| this.authorizer.0.access.as_ref());
+        let access = self
+            .client
+            .as_ref()
+            .and_then(|this| this.authorizer.0.access.as_ref());
         access.map_or_else(SystemTime::now, Access::now)
     }
 
     fn identity(&self) -> &Identity {
-        self.client.as_ref().map_or(&Identity::Root, |this| &this.identity)
+        self.client
+            .as_ref()
+            .map_or(&Identity::Root, |this| &this.identity)
     }
 
     fn rules(&self) -> Option<&Rules> {
@@ -171,12 +201,16 @@ impl Principal {
 
     /// Whether [`Principal::require`] has any effect. If not, a caller can skip working out what a request needs.
     pub fn is_checked(&self) -> bool {
-        self.client.as_ref().is_some_and(|this| this.rules.is_some() || this.settings.audit.is_some())
+        self.client
+            .as_ref()
+            .is_some_and(|this| this.rules.is_some() || this.settings.audit.is_some())
     }
 
     /// Whether the member that authenticated this principal enforces ACLs.
     pub(super) fn is_under_acl(&self) -> bool {
-        self.client.as_ref().is_some_and(|this| this.authorizer.is_enforcing())
+        self.client
+            .as_ref()
+            .is_some_and(|this| this.authorizer.is_enforcing())
     }
 
     /// Whether the rules grant the required permission. Unlike [`Principal::require`], this records nothing.
@@ -191,7 +225,8 @@ impl Principal {
 
     /// Whether the rules allow this access to at least one resource of a kind.
     pub fn may_some(&self, kind: Kind, level: Level) -> bool {
-        self.rules().is_none_or(|rules| rules.allows_any(kind, level))
+        self.rules()
+            .is_none_or(|rules| rules.allows_any(kind, level))
     }
 
     /// Whether this principal may see an element of a list. If not, the next call to [`Principal::take_hidden`] returns
@@ -206,7 +241,9 @@ impl Principal {
 
     /// Returns whether [`Principal::sees`] has hidden anything since the last call.
     pub fn take_hidden(&self) -> bool {
-        self.client.as_ref().is_some_and(|this| this.has_hidden.swap(false, Ordering::Relaxed))
+        self.client
+            .as_ref()
+            .is_some_and(|this| this.has_hidden.swap(false, Ordering::Relaxed))
     }
 
     /// Extends the key of a cached response, so that only principals with identical rules share that response.
@@ -228,9 +265,14 @@ impl Principal {
     /// # Errors
     /// `Denied`, with a message that names the first missing permission.
     pub fn require_all(&self, needs: &[Need<'_>]) -> Result<(), Error> {
-        let Some(this) = &self.client else { return Ok(()) };
+        let Some(this) = &self.client else {
+            return Ok(());
+        };
         if let Some(missing) = needs.iter().find(|need| !self.meets(need)) {
-            let error = Error::denied(format!("Permission denied: token {:?} lacks {missing}", self.name()));
+            let error = Error::denied(format!(
+                "Permission denied: token {:?} lacks {missing}",
+                self.name()
+            ));
             // The client chooses the name, so its length must not decide the length of a log line.
             this.authorizer.0.refusals.add(
                 Reason::Denied,
@@ -246,7 +288,10 @@ impl Principal {
             let is_notable = |need: &&Need<'_>| {
                 is_migrating || !need.is_routine() && (need.is_change() || self.is_anonymous())
             };
-            needs.iter().filter(is_notable).for_each(|need| self.audit(need, true));
+            needs
+                .iter()
+                .filter(is_notable)
+                .for_each(|need| self.audit(need, true));
         }
         Ok(())
     }
@@ -258,7 +303,13 @@ impl Principal {
             let token = self.name();
             let origin = &this.origin;
             let resource = need.name();
-            audit.record(AuditEntry { token, origin, action: &need.action(), resource, allowed });
+            audit.record(AuditEntry {
+                token,
+                origin,
+                action: &need.action(),
+                resource,
+                allowed,
+            });
         }
     }
 
@@ -275,7 +326,8 @@ impl Principal {
                     && this.settings.anonymous_policy.is_none() =>
             {
                 let error = authentication_required();
-                this.authorizer.report_unauthenticated(self.name(), &this.origin, &error);
+                this.authorizer
+                    .report_unauthenticated(self.name(), &this.origin, &error);
                 Err(error)
             }
             _ => Ok(()),
@@ -287,10 +339,14 @@ impl Principal {
     /// # Errors
     /// If the client would no longer be authenticated. The refusal is logged and audited.
     pub fn refresh(&mut self) -> Result<(), Error> {
-        let Some(this) = &self.client else { return Ok(()) };
+        let Some(this) = &self.client else {
+            return Ok(());
+        };
         let newer = self.newer();
-        let newer = newer
-            .inspect_err(|error| this.authorizer.report_unauthenticated(self.name(), &this.origin, error));
+        let newer = newer.inspect_err(|error| {
+            this.authorizer
+                .report_unauthenticated(self.name(), &this.origin, error)
+        });
         if let Some(newer) = newer? {
             self.client = newer.client;
         }
@@ -299,7 +355,9 @@ impl Principal {
 
     /// Returns the client's current principal, or `None` if `self` is certain to be up to date.
     fn newer(&self) -> Result<Option<Self>, Error> {
-        let Some(this) = &self.client else { return Ok(None) };
+        let Some(this) = &self.client else {
+            return Ok(None);
+        };
         match (&this.identity, &this.authorizer.0.access) {
             (Identity::Operator(key), Some(access)) if !access.snapshot().keys().contains(key) => {
                 return Err(Error::denied("the operator key is no longer trusted"));
@@ -319,7 +377,9 @@ impl Principal {
         if !this.authorizer.is_enforcing() && this.origin.interface == super::Interface::Cell {
             return Ok(None);
         }
-        this.authorizer.resolve(credential, settings, &this.origin).map(Some)
+        this.authorizer
+            .resolve(credential, settings, &this.origin)
+            .map(Some)
     }
 
     /// Returns the principal of a token that was stored for use on behalf of this client, such as that of a prepared query. Without ACLs,
@@ -333,8 +393,15 @@ impl Principal {
         };
         let settings = this.authorizer.settings();
         let is_root = settings.root_token.as_deref().map(TokenId::of) == Some(id);
-        let credential = if is_root { Credential::Root } else { Credential::Token(id) };
-        Ok(this.authorizer.admit(credential, settings, &this.origin)?.forwarded_by(self.role))
+        let credential = if is_root {
+            Credential::Root
+        } else {
+            Credential::Token(id)
+        };
+        Ok(this
+            .authorizer
+            .admit(credential, settings, &this.origin)?
+            .forwarded_by(self.role))
     }
 
     /// Whether two principals have the same rules.
@@ -344,10 +411,17 @@ impl Principal {
 
     /// Completes when this principal is out of date: its token has expired, was revoked or replaced, or its rules have changed.
     pub async fn changed(&self) {
-        let Some(this) = &self.client else { return pending().await };
+        let Some(this) = &self.client else {
+            return pending().await;
+        };
         let mut settings = this.authorizer.0.settings.subscribe();
-        let mut records =
-            this.authorizer.0.access.as_ref().filter(|_| self.is_restricted()).map(Access::changes);
+        let mut records = this
+            .authorizer
+            .0
+            .access
+            .as_ref()
+            .filter(|_| self.is_restricted())
+            .map(Access::changes);
         loop {
             let expires = match self.newer() {
                 Ok(None) => None,

@@ -153,8 +153,17 @@ pub struct Rule {
 impl Rule {
     /// Creates a rule. A kind without names ignores `scope` and `name`.
     pub fn new(kind: Kind, scope: Scope, name: &str, grant: Grant) -> Self {
-        let (scope, name) = if kind.is_named() { (scope, name) } else { (Scope::Prefix, "") };
-        Self { kind, scope, name: name.to_owned(), grant }
+        let (scope, name) = if kind.is_named() {
+            (scope, name)
+        } else {
+            (Scope::Prefix, "")
+        };
+        Self {
+            kind,
+            scope,
+            name: name.to_owned(),
+            grant,
+        }
     }
 
     fn target(&self) -> (Kind, Scope, &[u8]) {
@@ -191,11 +200,19 @@ impl Rules {
         use Kind::{Agent, Event, Node, Operator, Service, Session};
         let (kinds, grant): (&[Kind], _) = match name {
             "admin" => (&Kind::ALL, Grant::Write),
-            "dashboard" => (&[Service, Node, Agent, Session, Event, Operator], Grant::Read),
+            "dashboard" => (
+                &[Service, Node, Agent, Session, Event, Operator],
+                Grant::Read,
+            ),
             "discovery" => (&[Service, Node], Grant::Read),
             _ => return None,
         };
-        Some(kinds.iter().map(|kind| Rule::new(*kind, Scope::Prefix, "", grant)).collect())
+        Some(
+            kinds
+                .iter()
+                .map(|kind| Rule::new(*kind, Scope::Prefix, "", grant))
+                .collect(),
+        )
     }
 
     /// Adds a rule. If there is one for the same name already, the greater [`Grant`] stays.
@@ -223,16 +240,22 @@ impl Rules {
     /// Returns whether these rules allow access to one resource. A kind without names ignores `name`.
     pub fn allows(&self, kind: Kind, name: impl AsRef<[u8]>, level: Level) -> bool {
         let name = name.as_ref();
-        let exact = self.at_or_before(kind, Scope::Exact, name).filter(|rule| rule.name.as_bytes() == name);
-        exact.or_else(|| self.longest_prefix(kind, name)).is_some_and(|rule| rule.grant.allows(level))
+        let exact = self
+            .at_or_before(kind, Scope::Exact, name)
+            .filter(|rule| rule.name.as_bytes() == name);
+        exact
+            .or_else(|| self.longest_prefix(kind, name))
+            .is_some_and(|rule| rule.grant.allows(level))
     }
 
     /// Returns whether these rules allow access to every possible name that starts with `prefix`.
     pub fn allows_prefix(&self, kind: Kind, prefix: impl AsRef<[u8]>, level: Level) -> bool {
         let prefix = prefix.as_ref();
-        let mut narrower =
-            [Scope::Exact, Scope::Prefix].into_iter().flat_map(|scope| self.below(kind, scope, prefix));
-        self.longest_prefix(kind, prefix).is_some_and(|rule| rule.grant.allows(level))
+        let mut narrower = [Scope::Exact, Scope::Prefix]
+            .into_iter()
+            .flat_map(|scope| self.below(kind, scope, prefix));
+        self.longest_prefix(kind, prefix)
+            .is_some_and(|rule| rule.grant.allows(level))
             && narrower.all(|rule| rule.grant.allows(level))
     }
 
@@ -240,26 +263,35 @@ impl Rules {
     pub fn lifted_by<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Rule> {
         self.iter().filter(|rule| {
             // No rule's name contains this byte, so it stands for the names that no narrower rule covers.
-            let rest: &[u8] = if rule.scope == Scope::Prefix { &[0xff] } else { &[] };
+            let rest: &[u8] = if rule.scope == Scope::Prefix {
+                &[0xff]
+            } else {
+                &[]
+            };
             let name = [rule.name.as_bytes(), rest].concat();
-            let is_gained = |level| other.allows(rule.kind, &name, level) && !rule.grant.allows(level);
+            let is_gained =
+                |level| other.allows(rule.kind, &name, level) && !rule.grant.allows(level);
             is_gained(Level::Read) || is_gained(Level::Write)
         })
     }
 
     /// Returns whether these rules allow access to at least one resource of a kind.
     pub fn allows_any(&self, kind: Kind, level: Level) -> bool {
-        self.iter().any(|rule| rule.kind == kind && rule.grant.allows(level))
+        self.iter()
+            .any(|rule| rule.kind == kind && rule.grant.allows(level))
     }
 
     /// Returns a hash that two sets of rules share if and only if they are equal. It is computed only once.
     pub fn digest(&self) -> [u8; 32] {
-        *self.digest.get_or_init(|| super::snapshot::sha256(&self.encode()))
+        *self
+            .digest
+            .get_or_init(|| super::snapshot::sha256(&self.encode()))
     }
 
     /// The digest in hexadecimal, which every cached read appends to its key.
     pub(super) fn digest_text(&self) -> &str {
-        self.digest_text.get_or_init(|| super::snapshot::hex(&self.digest()))
+        self.digest_text
+            .get_or_init(|| super::snapshot::hex(&self.digest()))
     }
 
     /// Returns the canonical encoding: a version, and then the kind, scope, grant and name of each rule.
@@ -267,8 +299,18 @@ impl Rules {
         let mut encoded = Vec::new();
         let mut writer = Writer::rpc(&mut encoded);
         writer.uint(VERSION);
-        for Rule { kind, scope, name, grant } in self.iter() {
-            writer.uint(*kind as u8).bool(*scope == Scope::Prefix).uint(*grant as u8).str(name);
+        for Rule {
+            kind,
+            scope,
+            name,
+            grant,
+        } in self.iter()
+        {
+            writer
+                .uint(*kind as u8)
+                .bool(*scope == Scope::Prefix)
+                .uint(*grant as u8)
+                .str(name);
         }
         encoded
     }
@@ -279,21 +321,30 @@ impl Rules {
     /// # Errors
     /// If the bytes are malformed, or have a later version.
     pub fn decode(encoded: &[u8]) -> Result<Self, Error> {
-        Self::read(&mut Reader::new(encoded))
-            .map_err(|error| Error::invalid(format!("cannot decode the rules of a policy: {error}")))
+        Self::read(&mut Reader::new(encoded)).map_err(|error| {
+            Error::invalid(format!("cannot decode the rules of a policy: {error}"))
+        })
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         if reader.u8("version")? != VERSION {
-            return Err(DecodeError::Malformed("they were written by a later release"));
+            return Err(DecodeError::Malformed(
+                "they were written by a later release",
+            ));
         }
         let mut rules = Vec::new();
         while !reader.is_empty() {
             let kind = reader.u8("kind")?;
-            let scope = if reader.bool("scope")? { Scope::Prefix } else { Scope::Exact };
+            let scope = if reader.bool("scope")? {
+                Scope::Prefix
+            } else {
+                Scope::Exact
+            };
             let grant = reader.u8("grant")?;
             let name = reader.str("name")?;
-            let Some(kind) = Kind::ALL.into_iter().find(|known| *known as u8 == kind) else { continue };
+            let Some(kind) = Kind::ALL.into_iter().find(|known| *known as u8 == kind) else {
+                continue;
+            };
             let grant = Grant::ALL.into_iter().find(|known| *known as u8 == grant);
             let grant = grant.ok_or(DecodeError::Malformed("a rule has an unknown grant"))?;
             rules.push(Rule::new(kind, scope, name, grant));
@@ -303,14 +354,23 @@ impl Rules {
 
     /// Returns the last rule of this kind and scope whose name does not sort after `name`.
     fn at_or_before(&self, kind: Kind, scope: Scope, name: &[u8]) -> Option<&Rule> {
-        let end = self.sorted.partition_point(|rule| rule.target() <= (kind, scope, name));
-        self.sorted[..end].last().filter(|rule| (rule.kind, rule.scope) == (kind, scope))
+        let end = self
+            .sorted
+            .partition_point(|rule| rule.target() <= (kind, scope, name));
+        self.sorted[..end]
+            .last()
+            .filter(|rule| (rule.kind, rule.scope) == (kind, scope))
     }
 
     fn longest_prefix(&self, kind: Kind, mut name: &[u8]) -> Option<&Rule> {
         loop {
             let nearest = self.at_or_before(kind, Scope::Prefix, name)?;
-            let shared = nearest.name.bytes().zip(name).take_while(|(left, right)| left == *right).count();
+            let shared = nearest
+                .name
+                .bytes()
+                .zip(name)
+                .take_while(|(left, right)| left == *right)
+                .count();
             if shared == nearest.name.len() {
                 return Some(nearest);
             }
@@ -321,7 +381,9 @@ impl Rules {
 
     /// Returns the rules of this kind and scope whose names start with `prefix`.
     fn below(&self, kind: Kind, scope: Scope, prefix: &[u8]) -> impl Iterator<Item = &Rule> {
-        let start = self.sorted.partition_point(|rule| rule.target() < (kind, scope, prefix));
+        let start = self
+            .sorted
+            .partition_point(|rule| rule.target() < (kind, scope, prefix));
         self.sorted[start..].iter().take_while(move |rule| {
             (rule.kind, rule.scope) == (kind, scope) && rule.name.as_bytes().starts_with(prefix)
         })

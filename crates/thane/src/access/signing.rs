@@ -3,7 +3,9 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use thane_core::operator::bodies::{POLICIES_MAX, PolicyBody, RevocationBody, TokenBody, last_expiry};
+use thane_core::operator::bodies::{
+    POLICIES_MAX, PolicyBody, RevocationBody, TokenBody, last_expiry,
+};
 use thane_core::operator::checkpoint::{Checkpoint, Plan};
 use thane_core::operator::{Record, kind};
 use thane_wire::wire::{self, Wire};
@@ -45,12 +47,19 @@ impl NewToken {
         policies: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<Self, Error> {
         let policies = policies.into_iter().map(Into::into).collect();
-        Ok(Self { name: name.into(), policies, secret: hex(&random::<32>()?), ttl: None })
+        Ok(Self {
+            name: name.into(),
+            policies,
+            secret: hex(&random::<32>()?),
+            ttl: None,
+        })
     }
 
     fn validate(&self) -> Result<(), Error> {
         validate_name("token", &self.name)?;
-        self.policies.iter().try_for_each(|policy| validate_name("policy", policy))?;
+        self.policies
+            .iter()
+            .try_for_each(|policy| validate_name("policy", policy))?;
         let name = &self.name;
         let policies = self.policies.len();
         let length = self.secret.len();
@@ -76,7 +85,12 @@ impl NewToken {
 /// Hides the secret from logs.
 impl fmt::Debug for NewToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, policies, ttl, .. } = self;
+        let Self {
+            name,
+            policies,
+            ttl,
+            ..
+        } = self;
         f.debug_struct("NewToken")
             .field("name", name)
             .field("policies", policies)
@@ -103,7 +117,9 @@ impl OperatorKey {
             known,
             kind::POLICY,
             name.as_bytes(),
-            &PolicyBody { rules: Some(rules.encode().into()) },
+            &PolicyBody {
+                rules: Some(rules.encode().into()),
+            },
             now,
         )
     }
@@ -112,19 +128,37 @@ impl OperatorKey {
     ///
     /// # Errors
     /// If the policy is built in, or unknown.
-    pub fn delete_policy(&self, known: &Snapshot, name: &str, now: SystemTime) -> Result<Record, Error> {
+    pub fn delete_policy(
+        &self,
+        known: &Snapshot,
+        name: &str,
+        now: SystemTime,
+    ) -> Result<Record, Error> {
         validate_own_policy(name)?;
         if find(known, kind::POLICY, name.as_bytes()).is_none() {
-            return Err(Error::not_found(format!("there is no policy named {name:?}")));
+            return Err(Error::not_found(format!(
+                "there is no policy named {name:?}"
+            )));
         }
-        self.sign(known, kind::POLICY, name.as_bytes(), &PolicyBody { rules: None }, now)
+        self.sign(
+            known,
+            kind::POLICY,
+            name.as_bytes(),
+            &PolicyBody { rules: None },
+            now,
+        )
     }
 
     /// Creates a token. If one with the same name and secret exists, this replaces its policies and expiry.
     ///
     /// # Errors
     /// If the token is invalid, its secret was revoked, or another valid token has its name or secret.
-    pub fn create_token(&self, known: &Snapshot, token: &NewToken, now: SystemTime) -> Result<Record, Error> {
+    pub fn create_token(
+        &self,
+        known: &Snapshot,
+        token: &NewToken,
+        now: SystemTime,
+    ) -> Result<Record, Error> {
         token.validate()?;
         let id = TokenId::of(&token.secret);
         let name = &token.name;
@@ -135,7 +169,10 @@ impl OperatorKey {
         }
         for other in known.tokens().filter(|other| !other.is_expired(now)) {
             if other.id == id && other.name != *name {
-                return Err(Error::conflict(format!("the token {:?} already has this secret", other.name)));
+                return Err(Error::conflict(format!(
+                    "the token {:?} already has this secret",
+                    other.name
+                )));
             }
             if other.id != id && other.name == *name {
                 return Err(Error::conflict(format!(
@@ -146,8 +183,14 @@ impl OperatorKey {
         let mut policies = token.policies.clone();
         policies.sort_unstable();
         policies.dedup();
-        let expires = token.ttl.map(|ttl| unix_ms(now).saturating_add(milliseconds(ttl)));
-        let body = TokenBody { name: name.clone(), policies, expires };
+        let expires = token
+            .ttl
+            .map(|ttl| unix_ms(now).saturating_add(milliseconds(ttl)));
+        let body = TokenBody {
+            name: name.clone(),
+            policies,
+            expires,
+        };
         // If this version were forgotten before an earlier one expires, a member that returns would revive that one.
         match find(known, kind::TOKEN, &id.0)
             .map(last_expiry)
@@ -163,7 +206,12 @@ impl OperatorKey {
     ///
     /// # Errors
     /// If no known token has this name.
-    pub fn revoke_token(&self, known: &Snapshot, name: &str, now: SystemTime) -> Result<Vec<Record>, Error> {
+    pub fn revoke_token(
+        &self,
+        known: &Snapshot,
+        name: &str,
+        now: SystemTime,
+    ) -> Result<Vec<Record>, Error> {
         let named = |kind| {
             known
                 .records()
@@ -175,9 +223,14 @@ impl OperatorKey {
             targets.extend(named(kind::REVOKED_TOKEN));
         }
         if targets.is_empty() {
-            return Err(Error::not_found(format!("there is no token named {name:?}")));
+            return Err(Error::not_found(format!(
+                "there is no token named {name:?}"
+            )));
         }
-        targets.into_iter().map(|token| self.revoke(known, token, now)).collect()
+        targets
+            .into_iter()
+            .map(|token| self.revoke(known, token, now))
+            .collect()
     }
 
     /// Replaces every token with this name by a token with a new secret. Returns the new token's record first.
@@ -190,17 +243,30 @@ impl OperatorKey {
         token: &NewToken,
         now: SystemTime,
     ) -> Result<Vec<Record>, Error> {
-        let is_replaced = |it: &Record| it.kind() == kind::TOKEN && Snapshot::name_in(it) == token.name;
-        let (replaced, others): (Vec<_>, _) = known.records().iter().cloned().partition(is_replaced);
+        let is_replaced =
+            |it: &Record| it.kind() == kind::TOKEN && Snapshot::name_in(it) == token.name;
+        let (replaced, others): (Vec<_>, _) =
+            known.records().iter().cloned().partition(is_replaced);
         let created = self.create_token(&Snapshot::new(known.keys().to_vec(), others), token, now);
-        [created].into_iter().chain(replaced.iter().map(|it| self.revoke(known, it, now))).collect()
+        [created]
+            .into_iter()
+            .chain(replaced.iter().map(|it| self.revoke(known, it, now)))
+            .collect()
     }
 
     fn revoke(&self, known: &Snapshot, token: &Record, now: SystemTime) -> Result<Record, Error> {
-        let body = RevocationBody { name: Snapshot::name_in(token) };
+        let body = RevocationBody {
+            name: Snapshot::name_in(token),
+        };
         match last_expiry(token) {
             u64::MAX => self.sign(known, kind::REVOKED_TOKEN, token.id(), &body, now),
-            expires => self.sign(known, kind::REVOKED_TOKEN, token.id(), &(body, expires), now),
+            expires => self.sign(
+                known,
+                kind::REVOKED_TOKEN,
+                token.id(),
+                &(body, expires),
+                now,
+            ),
         }
     }
 
@@ -213,7 +279,10 @@ impl OperatorKey {
     /// If a record's present signature is invalid.
     pub fn resign(&self, known: &Snapshot) -> Result<Vec<Record>, Error> {
         self.ensure_trusted(known)?;
-        let in_effect = known.records().iter().filter(|record| known.is_in_effect(record));
+        let in_effect = known
+            .records()
+            .iter()
+            .filter(|record| known.is_in_effect(record));
         let resign = |record: &Record| {
             if !record.has_valid_signature() {
                 return Err(Error::invalid(format!(
@@ -222,9 +291,17 @@ impl OperatorKey {
                     Snapshot::name_in(record)
                 )));
             }
-            self.signing.sign(record.kind(), record.id(), record.serial().saturating_add(1), record.body())
+            self.signing.sign(
+                record.kind(),
+                record.id(),
+                record.serial().saturating_add(1),
+                record.body(),
+            )
         };
-        in_effect.filter(|record| *record.signer() != self.public_key().0).map(resign).collect()
+        in_effect
+            .filter(|record| *record.signer() != self.public_key().0)
+            .map(resign)
+            .collect()
     }
 
     /// Signs the checkpoints of a [plan](Snapshot::plan_checkpoint). There are none if the plan forgets nothing.
@@ -244,7 +321,12 @@ impl OperatorKey {
         body: &impl Wire,
         now: SystemTime,
     ) -> Result<Record, Error> {
-        self.signing.sign(kind, id, self.next_serial(known, kind, id, now)?, &wire::encode(body))
+        self.signing.sign(
+            kind,
+            id,
+            self.next_serial(known, kind, id, now)?,
+            &wire::encode(body),
+        )
     }
 
     /// Returns the serial number that a new version of a record needs in order to replace the known version. Even
@@ -258,13 +340,19 @@ impl OperatorKey {
         now: SystemTime,
     ) -> Result<u64, Error> {
         self.ensure_trusted(known)?;
-        let token = (kind == kind::REVOKED_TOKEN).then(|| find(known, kind::TOKEN, id)).flatten();
+        let token = (kind == kind::REVOKED_TOKEN)
+            .then(|| find(known, kind::TOKEN, id))
+            .flatten();
         let replaced = find(known, kind, id).or(token);
-        let replaced = replaced.filter(|record| known.trusts(record) || record.has_plausible_serial());
+        let replaced =
+            replaced.filter(|record| known.trusts(record) || record.has_plausible_serial());
         let own = self.public_key().0;
         let trusted = known.keys().iter().map(|key| key.0).collect();
-        let horizons =
-            known.checkpoints().iter().filter(|it| it.binds(&own, &trusted)).map(Checkpoint::horizon);
+        let horizons = known
+            .checkpoints()
+            .iter()
+            .filter(|it| it.binds(&own, &trusted))
+            .map(Checkpoint::horizon);
         let latest = horizons.chain(replaced.map(Record::serial)).max();
         Ok(unix_ms(now).max(latest.map_or(0, |serial| serial.saturating_add(1))))
     }
@@ -281,12 +369,17 @@ impl OperatorKey {
 }
 
 fn find<'a>(known: &'a Snapshot, kind: &str, id: &[u8]) -> Option<&'a Record> {
-    known.records().iter().find(|record| record.kind() == kind && record.id() == id)
+    known
+        .records()
+        .iter()
+        .find(|record| record.kind() == kind && record.id() == id)
 }
 
 fn validate_own_policy(name: &str) -> Result<(), Error> {
     if BUILT_IN_POLICIES.contains(&name) {
-        return Err(Error::invalid(format!("the policy {name:?} is built in, and cannot be changed")));
+        return Err(Error::invalid(format!(
+            "the policy {name:?} is built in, and cannot be changed"
+        )));
     }
     validate_name("policy", name)
 }

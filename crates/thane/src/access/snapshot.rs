@@ -29,7 +29,9 @@ impl TokenId {
     /// Returns a public identifier in the form of a UUID, like Consul's accessor IDs.
     pub fn accessor_id(&self) -> String {
         let hash = sha256(&self.0);
-        [0..4, 4..6, 6..8, 8..10, 10..16].map(|group| hex(&hash[group])).join("-")
+        [0..4, 4..6, 6..8, 8..10, 10..16]
+            .map(|group| hex(&hash[group]))
+            .join("-")
     }
 
     pub(super) fn of_record(record: &Record) -> Option<Self> {
@@ -96,7 +98,10 @@ impl Snapshot {
         };
         let (policies, unusable) = snapshot.read_policies();
         snapshot.policies = policies;
-        snapshot.revoked = snapshot.in_effect(kind::REVOKED_TOKEN).filter_map(read_revocation).collect();
+        snapshot.revoked = snapshot
+            .in_effect(kind::REVOKED_TOKEN)
+            .filter_map(read_revocation)
+            .collect();
         snapshot.tokens = snapshot.read_tokens(&unusable);
         snapshot
     }
@@ -123,7 +128,9 @@ impl Snapshot {
 
     /// Returns all policies, including the built-in ones, sorted by name.
     pub fn policies(&self) -> impl Iterator<Item = (&str, &Arc<Rules>)> {
-        self.policies.iter().map(|(name, rules)| (name.as_str(), rules))
+        self.policies
+            .iter()
+            .map(|(name, rules)| (name.as_str(), rules))
     }
 
     /// Returns the tokens that have not been revoked, including expired ones, in no particular order.
@@ -186,7 +193,9 @@ impl Snapshot {
     pub fn name_in(record: &Record) -> String {
         let name = match record.kind() {
             kind::POLICY => String::from_utf8(record.id().to_vec()).ok(),
-            kind::TOKEN => wire::decode(record.body()).ok().map(|TokenBody { name, .. }| name),
+            kind::TOKEN => wire::decode(record.body())
+                .ok()
+                .map(|TokenBody { name, .. }| name),
             kind::REVOKED_TOKEN => read_revocation(record).map(|(_, name)| name),
             kind::JOIN_TOKEN => Grant::of(record).map(|grant| grant.names().to_owned()),
             _ => None,
@@ -195,7 +204,10 @@ impl Snapshot {
     }
 
     fn in_effect(&self, kind: &'static str) -> impl Iterator<Item = &Record> {
-        let of_kind = self.records.iter().filter(move |record| record.kind() == kind);
+        let of_kind = self
+            .records
+            .iter()
+            .filter(move |record| record.kind() == kind);
         of_kind.filter(|record| self.is_in_effect(record))
     }
 
@@ -204,11 +216,17 @@ impl Snapshot {
     fn read_policies(&self) -> (BTreeMap<String, Arc<Rules>>, Vec<String>) {
         let mut policies = BTreeMap::new();
         let mut unusable = Vec::new();
-        for record in self.records.iter().filter(|record| record.kind() == kind::POLICY) {
+        for record in self
+            .records
+            .iter()
+            .filter(|record| record.kind() == kind::POLICY)
+        {
             let name = Self::name_in(record);
             let body = wire::decode::<PolicyBody>(record.body());
             match body.map(|body| body.rules.map(|rules| Rules::decode(&rules))) {
-                Ok(Some(Ok(rules))) if self.trusts(record) => _ = policies.insert(name, Arc::new(rules)),
+                Ok(Some(Ok(rules))) if self.trusts(record) => {
+                    _ = policies.insert(name, Arc::new(rules))
+                }
                 Ok(None) => {}
                 Ok(Some(_)) | Err(_) => unusable.push(name),
             }
@@ -223,11 +241,27 @@ impl Snapshot {
         let mut merged: HashMap<Vec<String>, Arc<Rules>> = HashMap::new();
         let read = |record: &Record| {
             let id = TokenId::of_record(record).filter(|id| !self.revoked.contains_key(id))?;
-            let TokenBody { name, policies, expires } = wire::decode(record.body()).ok()?;
+            let TokenBody {
+                name,
+                policies,
+                expires,
+            } = wire::decode(record.body()).ok()?;
             let expires = expires.and_then(time_at);
             let signed = time_at(record.serial()).unwrap_or(SystemTime::UNIX_EPOCH);
-            let rules = merged.entry(policies.clone()).or_insert_with(|| self.merge(&policies, unusable));
-            Some((id, Arc::new(Token { id, name, policies, expires, signed, rules: Arc::clone(rules) })))
+            let rules = merged
+                .entry(policies.clone())
+                .or_insert_with(|| self.merge(&policies, unusable));
+            Some((
+                id,
+                Arc::new(Token {
+                    id,
+                    name,
+                    policies,
+                    expires,
+                    signed,
+                    rules: Arc::clone(rules),
+                }),
+            ))
         };
         self.in_effect(kind::TOKEN).filter_map(read).collect()
     }
@@ -253,7 +287,9 @@ fn time_at(unix_ms: u64) -> Option<SystemTime> {
 
 /// A revocation counts even if its body is unreadable.
 fn read_revocation(record: &Record) -> Option<(TokenId, String)> {
-    let name = wire::decode(record.body()).map(|RevocationBody { name }| name).unwrap_or_default();
+    let name = wire::decode(record.body())
+        .map(|RevocationBody { name }| name)
+        .unwrap_or_default();
     Some((TokenId::of_record(record)?, name))
 }
 

@@ -21,7 +21,14 @@ pub(super) fn start(
     transport: Transport,
     files: Files,
 ) -> Result<(Node, Events), StartError> {
-    let Restored { core, stores, services, operator, storage, identity } = restored;
+    let Restored {
+        core,
+        stores,
+        services,
+        operator,
+        storage,
+        identity,
+    } = restored;
     let (admission, tls) = identity.unzip();
     let mut registry = Registry::new(core.host.clone(), admission.unwrap_or_default());
     calls::register(&mut registry);
@@ -56,10 +63,13 @@ pub(super) fn start(
 fn write_behind(mut storage: Box<dyn Storage>, pacer: Option<Arc<WritePacer>>) -> Keep {
     Box::new(move |records: &[Record]| {
         let mut write = || {
-            let decode =
-                |record: &Record| changes(&record.bytes).map(|rows| Changes::new(record.layer, rows));
+            let decode = |record: &Record| {
+                changes(&record.bytes).map(|rows| Changes::new(record.layer, rows))
+            };
             let changes: Result<Vec<_>, _> = records.iter().map(decode).collect();
-            changes.map_err(|error| error.to_string()).and_then(|changes| storage.write(&changes))
+            changes
+                .map_err(|error| error.to_string())
+                .and_then(|changes| storage.write(&changes))
         };
         let can_wait = records.iter().all(|record| record.layer == PACED_LAYER);
         match &pacer {

@@ -100,7 +100,11 @@ pub(super) fn restore(
     if layers.has_typed_errors {
         core.use_typed_errors();
     }
-    let mut loader = Loader { core, storage: layers.storage, epoch };
+    let mut loader = Loader {
+        core,
+        storage: layers.storage,
+        epoch,
+    };
     if has_topics {
         loader.load_topics()?;
     }
@@ -116,7 +120,9 @@ pub(super) fn restore(
     if has_operator {
         loader.load_operator_records(&layers.operator_keys)?;
     }
-    let Loader { mut core, storage, .. } = loader;
+    let Loader {
+        mut core, storage, ..
+    } = loader;
     let identity = begin_identity(&mut core, &layers.identity, has_operator)?;
     let replicas = [
         (has_kv, kv::NUMBER),
@@ -125,11 +131,26 @@ pub(super) fn restore(
         (has_operator, operator::NUMBER),
         (has_topics, topics::NUMBER),
     ];
-    let replica = replicas.into_iter().find_map(|(is_on, layer)| is_on.then_some(layer));
+    let replica = replicas
+        .into_iter()
+        .find_map(|(is_on, layer)| is_on.then_some(layer));
     if let (Some(layer), Some(timeout)) = (replica, layers.join_timeout) {
-        apply(&mut core, Input::Layer { layer, command: kv::expect_join(timeout) })?;
+        apply(
+            &mut core,
+            Input::Layer {
+                layer,
+                command: kv::expect_join(timeout),
+            },
+        )?;
     }
-    Ok(Restored { core, stores, services, operator, storage, identity })
+    Ok(Restored {
+        core,
+        stores,
+        services,
+        operator,
+        storage,
+        identity,
+    })
 }
 
 /// Starts the built-in layers, and passes them their persisted rows.
@@ -145,27 +166,71 @@ impl Loader {
         use TopicCommand::{Begin, Keep, Key, Restore};
         let epoch = self.epoch;
         let command = calls::DEFER_TO_VOTERS.into();
-        apply(&mut self.core, Input::Layer { layer: calls::NUMBER, command })?;
+        apply(
+            &mut self.core,
+            Input::Layer {
+                layer: calls::NUMBER,
+                command,
+            },
+        )?;
         let command = topics::TRACK_FRESHNESS.into();
-        apply(&mut self.core, Input::Layer { layer: topics::NUMBER, command })?;
-        self.load(topics::NUMBER, Input::Topics, Begin { epoch }, |rows| Restore { rows }, Keep)?;
-        let seed = self.core.host.random().map_err(|_unavailable| StartError::NoRandomness)?;
-        apply(&mut self.core, Input::Topics(Key { seed, made: epoch, renews: false }))
+        apply(
+            &mut self.core,
+            Input::Layer {
+                layer: topics::NUMBER,
+                command,
+            },
+        )?;
+        self.load(
+            topics::NUMBER,
+            Input::Topics,
+            Begin { epoch },
+            |rows| Restore { rows },
+            Keep,
+        )?;
+        let seed = self
+            .core
+            .host
+            .random()
+            .map_err(|_unavailable| StartError::NoRandomness)?;
+        apply(
+            &mut self.core,
+            Input::Topics(Key {
+                seed,
+                made: epoch,
+                renews: false,
+            }),
+        )
     }
 
     fn load_store(&mut self, layer: u8) -> Result<(), StartError> {
         use KvCommand::{Begin, Keep, Restore};
         let input = |command: KvCommand| match layer {
             kv::NUMBER => Input::Kv(command),
-            _ => Input::Layer { layer, command: command.encode() },
+            _ => Input::Layer {
+                layer,
+                command: command.encode(),
+            },
         };
-        self.load(layer, input, Begin { epoch: self.epoch }, |rows| Restore { rows }, Keep)
+        self.load(
+            layer,
+            input,
+            Begin { epoch: self.epoch },
+            |rows| Restore { rows },
+            Keep,
+        )
     }
 
     fn load_services(&mut self) -> Result<(), StartError> {
         use ServicesCommand::{Begin, Keep, Restore};
         let epoch = self.epoch;
-        self.load(services::NUMBER, Input::Services, Begin { epoch }, |rows| Restore { rows }, Keep)?;
+        self.load(
+            services::NUMBER,
+            Input::Services,
+            Begin { epoch },
+            |rows| Restore { rows },
+            Keep,
+        )?;
         self.load_store(kv::SYSTEM_NUMBER)
     }
 
@@ -174,10 +239,17 @@ impl Loader {
         let trust = Access::trust_command(keys).map_err(|_too_many| {
             let value = format!("{} keys", keys.len());
             let rule = "must have at most 16 keys";
-            StartError::Config(vec![ConfigError { field: "operator_keys", value, rule }])
+            StartError::Config(vec![ConfigError {
+                field: "operator_keys",
+                value,
+                rule,
+            }])
         })?;
         let layer = operator::NUMBER;
-        let input = |command: OperatorCommand| Input::Layer { layer, command: command.encode() };
+        let input = |command: OperatorCommand| Input::Layer {
+            layer,
+            command: command.encode(),
+        };
         self.load(layer, input, trust, |rows| Restore { rows }, Keep)
     }
 
@@ -193,11 +265,17 @@ impl Loader {
     ) -> Result<(), StartError> {
         let mut send = |command| apply(&mut self.core, input(command));
         send(begin)?;
-        let Some(storage) = &mut self.storage else { return Ok(()) };
+        let Some(storage) = &mut self.storage else {
+            return Ok(());
+        };
         let mut from = Vec::new();
         loop {
-            let rows = storage.rows_from(layer, &from, COMMAND_BYTES).map_err(unreadable)?;
-            let Some((last, _)) = rows.last() else { return send(keep) };
+            let rows = storage
+                .rows_from(layer, &from, COMMAND_BYTES)
+                .map_err(unreadable)?;
+            let Some((last, _)) = rows.last() else {
+                return send(keep);
+            };
             from = [&last[..], &[0]].concat();
             send(restore(rows))?;
         }
@@ -230,12 +308,17 @@ fn begin_identity(
         return Ok(None);
     }
     if !has_operator_keys {
-        return Err(failed("identities require at least one operator key".to_owned()));
+        return Err(failed(
+            "identities require at least one operator key".to_owned(),
+        ));
     }
     let identity = settings.load(&core.config().name)?;
     let tls = Tls::new(identity.seed()).map_err(|error| failed(error.to_string()))?;
     let admission = Admission::new(identity.credential().clone(), mode);
-    match core.handle(Time::ZERO, Input::Identity(IdentityInput::Start { identity, mode })) {
+    match core.handle(
+        Time::ZERO,
+        Input::Identity(IdentityInput::Start { identity, mode }),
+    ) {
         Answer::Identity(Err(error)) => Err(failed(error.to_string())),
         _ => Ok(Some((admission, tls))),
     }
@@ -247,9 +330,13 @@ fn claim_for_cell(
     config: &Config,
     voters: Option<&[String]>,
 ) -> Result<(), StartError> {
-    let Plan { set_aside, changes, .. } =
-        Plan::new(config, voters, |layer| storage.rows(layer)).map_err(unreadable)?;
-    let changes: Vec<_> = changes.into_iter().map(|(layer, changes)| Changes::new(layer, changes)).collect();
+    let Plan {
+        set_aside, changes, ..
+    } = Plan::new(config, voters, |layer| storage.rows(layer)).map_err(unreadable)?;
+    let changes: Vec<_> = changes
+        .into_iter()
+        .map(|(layer, changes)| Changes::new(layer, changes))
+        .collect();
     let Some(origin) = set_aside else {
         if !changes.is_empty() {
             // A member must start even on a full disk, which the store reports. The next start retries this write.
@@ -259,11 +346,15 @@ fn claim_for_cell(
     };
     let what = match &origin {
         Origin::Cell(name) => format!("the store, topics and external services of cell {name}"),
-        Origin::FormerVoters => "the totally ordered messages of the undivided cluster's voters".to_owned(),
+        Origin::FormerVoters => {
+            "the totally ordered messages of the undivided cluster's voters".to_owned()
+        }
         _ => "the store, topics and external services of another cell".to_owned(),
     };
     let cell = config.cell.as_ref().map_or("", |cell| &cell.name);
-    let copy = storage.set_aside(origin.label()).and_then(|copy| storage.write(&changes).map(|()| copy));
+    let copy = storage
+        .set_aside(origin.label())
+        .and_then(|copy| storage.write(&changes).map(|()| copy));
     let copy = copy.map_err(|problem| {
         unreadable(format!(
             "it contains {what}, which must be set aside before this member starts in cell {cell}, but {problem}; \

@@ -17,7 +17,10 @@ impl Builder {
         self
     }
 
-    pub(super) async fn start_on(mut self, network: &Network) -> Result<(Node, Events), StartError> {
+    pub(super) async fn start_on(
+        mut self,
+        network: &Network,
+    ) -> Result<(Node, Events), StartError> {
         let machine = network.boot(self.name.get_or_insert_with(|| "node".to_owned()));
         self.bind = Some(machine.addr.to_string());
         self.advertise = None;

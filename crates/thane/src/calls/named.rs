@@ -46,8 +46,14 @@ pub(super) struct Envelope {
 /// The body of its response. Kinds and codes are sent by name, so that later releases can add more.
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
-    Done { body: Bytes },
-    Failed { kind: String, code: String, message: String },
+    Done {
+        body: Bytes,
+    },
+    Failed {
+        kind: String,
+        code: String,
+        message: String,
+    },
 }
 
 wire! {
@@ -69,14 +75,20 @@ fn encode(result: Result<Bytes, Error>) -> Vec<u8> {
 fn decode(response: &Bytes) -> Result<Bytes, Error> {
     match wire::decode(response) {
         Ok(Outcome::Done { body }) => Ok(body),
-        Ok(Outcome::Failed { kind, code, message }) => {
+        Ok(Outcome::Failed {
+            kind,
+            code,
+            message,
+        }) => {
             let error = match ErrorCode::from_name(&code) {
                 Some(code) => Error::coded(code, message),
                 None => Error::internal(message),
             };
             Err(error.with_kind(ErrorKind::from_name(&kind).unwrap_or(ErrorKind::Internal)))
         }
-        Err(error) => Err(Error::in_doubt(format!("cannot decode the handler's response: {error}"))),
+        Err(error) => Err(Error::in_doubt(format!(
+            "cannot decode the handler's response: {error}"
+        ))),
     }
 }
 
@@ -137,7 +149,11 @@ impl Node {
     {
         self.ensure_running()?;
         let layer = Capabilities::layer(thane_core::calls::NUMBER);
-        if self.read(move |core| core.config().abilities.has(layer)).await == Some(false) {
+        if self
+            .read(move |core| core.config().abilities.has(layer))
+            .await
+            == Some(false)
+        {
             return Err(Error::disabled(DISABLED));
         }
         let runtime = Handle::try_current().unwrap_or_else(|_none| self.inner.runtime.clone());
@@ -147,8 +163,14 @@ impl Node {
         let timers = self.inner.runtime.clone();
         let start = move |call: Call, timeout| {
             // Dropping the call reports that this member is busy.
-            let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { return };
-            let request = Request { caller: call.by.clone(), role: call.role, body: call.body.clone() };
+            let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
+                return;
+            };
+            let request = Request {
+                caller: call.by.clone(),
+                role: call.role,
+                body: call.body.clone(),
+            };
             let handler = Arc::clone(&handler);
             let mut stopped = stopped.clone();
             // The application's runtime may have no timers.
@@ -169,7 +191,9 @@ impl Node {
         };
         let mut state = self.feature::<PendingCalls>().state();
         if !state.is_closed {
-            state.handlers.insert(name.to_owned(), Handler(Arc::new(start)));
+            state
+                .handlers
+                .insert(name.to_owned(), Handler(Arc::new(start)));
         }
         Ok(())
     }
@@ -186,23 +210,33 @@ impl Node {
         body: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.ensure_running().map_err(|stopped| CallError::Rejected(stopped.into()))?;
+        self.ensure_running()
+            .map_err(|stopped| CallError::Rejected(stopped.into()))?;
         let timeout_ms = milliseconds(timeout).saturating_add(CANCEL_DELAY_MS);
-        let request = wire::encode(&Envelope { name: name.to_owned(), body: body.into(), timeout_ms });
+        let request = wire::encode(&Envelope {
+            name: name.to_owned(),
+            body: body.into(),
+            timeout_ms,
+        });
         if request.len() > BODY_BYTES_MAX {
-            let message =
-                format!("the request has {} bytes, and the maximum is {BODY_BYTES_MAX}", request.len());
+            let message = format!(
+                "the request has {} bytes, and the maximum is {BODY_BYTES_MAX}",
+                request.len()
+            );
             return Err(CallError::Rejected(Error::invalid(message)));
         }
         match self.call(member, SERVICE, request, timeout).await {
             Ok(response) => decode(&response).map_err(CallError::Failed),
-            Err(CallError::NoService(member)) => {
-                Err(CallError::UnknownName { member, name: name.to_owned() })
-            }
+            Err(CallError::NoService(member)) => Err(CallError::UnknownName {
+                member,
+                name: name.to_owned(),
+            }),
             Err(CallError::NotSent(reason)) if reason == DISABLED => {
                 Err(CallError::Rejected(Error::disabled(reason)))
             }
-            Err(CallError::NotSent(_)) if member != self.name() && self.awaits_first_join().await => {
+            Err(CallError::NotSent(_))
+                if member != self.name() && self.awaits_first_join().await =>
+            {
                 Err(CallError::NotSent(NOT_JOINED.to_owned()))
             }
             Err(error) => Err(error),
@@ -216,24 +250,45 @@ mod tests {
 
     #[test]
     fn the_encoding_is_stable() {
-        let request = Envelope { name: "get".into(), body: "k".into(), timeout_ms: 5 };
+        let request = Envelope {
+            name: "get".into(),
+            body: "k".into(),
+            timeout_ms: 5,
+        };
         assert_eq!(wire::encode(&request), b"\x93\xa3get\xc4\x01k\x05");
         assert_eq!(encode(Ok("v".into())), b"\x00\xc4\x01v");
-        assert_eq!(encode(Err(Error::denied("no"))), b"\x01\xa6denied\xa0\xa2no");
+        assert_eq!(
+            encode(Err(Error::denied("no"))),
+            b"\x01\xa6denied\xa0\xa2no"
+        );
     }
 
     #[test]
     fn errors_keep_their_kind_and_code() {
         let held = Error::coded(ErrorCode::LockHeld, "held");
-        for error in [Error::not_found("gone"), held.clone(), held.with_kind(ErrorKind::InDoubt)] {
+        for error in [
+            Error::not_found("gone"),
+            held.clone(),
+            held.with_kind(ErrorKind::InDoubt),
+        ] {
             assert_eq!(decode(&encode(Err(error.clone())).into()), Err(error));
         }
     }
 
     #[test]
     fn unknown_kinds_are_internal_and_malformed_responses_are_in_doubt() {
-        let later = Outcome::Failed { kind: "new".into(), code: "new".into(), message: "why".into() };
-        assert_eq!(decode(&wire::encode(&later).into()), Err(Error::internal("why")));
-        assert_eq!(decode(&Bytes::new()).unwrap_err().kind(), ErrorKind::InDoubt);
+        let later = Outcome::Failed {
+            kind: "new".into(),
+            code: "new".into(),
+            message: "why".into(),
+        };
+        assert_eq!(
+            decode(&wire::encode(&later).into()),
+            Err(Error::internal("why"))
+        );
+        assert_eq!(
+            decode(&Bytes::new()).unwrap_err().kind(),
+            ErrorKind::InDoubt
+        );
     }
 }

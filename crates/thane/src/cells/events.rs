@@ -33,20 +33,45 @@ impl Cells {
         payload: impl Into<Bytes>,
         coalesce: Coalesce,
     ) -> Answers<()> {
-        let event =
-            UserEvent { name: name.to_owned(), payload: payload.into(), coalesce: coalesce == Coalesce::Yes };
+        let event = UserEvent {
+            name: name.to_owned(),
+            payload: payload.into(),
+            coalesce: coalesce == Coalesce::Yes,
+        };
         let body = Bytes::from(wire::encode(&event));
         self.for_each(cells, |cells, cell| {
-            let retry_for =
-                if cells.get(&cell).is_some_and(|it| it.is_silent()) { Duration::ZERO } else { RETRY_FOR };
-            let request = Request { cell, service: service::EVENTS, body: body.clone(), retry_for };
+            let retry_for = if cells.get(&cell).is_some_and(|it| it.is_silent()) {
+                Duration::ZERO
+            } else {
+                RETRY_FOR
+            };
+            let request = Request {
+                cell,
+                service: service::EVENTS,
+                body: body.clone(),
+                retry_for,
+            };
             async move { cells.send(request, CALL_TIMEOUT).await.map(drop) }
         })
     }
 }
 
 pub(super) async fn execute(node: &Node, request: &Bytes) -> Result<Bytes, CallError> {
-    let UserEvent { name, payload, coalesce } = decode(request)?;
-    let sent = node.user_event(&name, payload, if coalesce { Coalesce::Yes } else { Coalesce::No }).await;
+    let UserEvent {
+        name,
+        payload,
+        coalesce,
+    } = decode(request)?;
+    let sent = node
+        .user_event(
+            &name,
+            payload,
+            if coalesce {
+                Coalesce::Yes
+            } else {
+                Coalesce::No
+            },
+        )
+        .await;
     sent.map(|_ltime| Bytes::new()).map_err(failed)
 }

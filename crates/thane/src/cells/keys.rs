@@ -37,25 +37,34 @@ impl Report {
     /// Checks a command against this cell's key list. If it is unsafe, returns the number of affected members and the
     /// reason.
     fn objection(&self, command: &KeyCommand) -> Option<(u32, String)> {
-        let holders =
-            |counts: &BTreeMap<String, u32>, key: &Key| counts.get(&key.to_base64()).copied().unwrap_or(0);
+        let holders = |counts: &BTreeMap<String, u32>, key: &Key| {
+            counts.get(&key.to_base64()).copied().unwrap_or(0)
+        };
         let (members, error) = match command {
-            KeyCommand::Use(key) => {
-                (self.responses.saturating_sub(holders(&self.keys, key)), KeyError::NotInRing)
-            }
+            KeyCommand::Use(key) => (
+                self.responses.saturating_sub(holders(&self.keys, key)),
+                KeyError::NotInRing,
+            ),
             KeyCommand::Remove(key) => (holders(&self.primary_keys, key), KeyError::RemovesPrimary),
             KeyCommand::Install(_) | KeyCommand::List => return None,
         };
-        (members > 0 && self.errors == 0).then(|| (members, format!("{error}, on {members} of its members")))
+        (members > 0 && self.errors == 0)
+            .then(|| (members, format!("{error}, on {members} of its members")))
     }
 
     fn add_to(self, all: &mut KeyReport, cell: &str) {
         all.nodes += self.nodes as usize;
         all.responses += self.responses as usize;
         all.errors += self.errors as usize;
-        all.messages
-            .extend(self.messages.into_iter().map(|(member, text)| (format!("{cell}/{member}"), text)));
-        for (sums, counts) in [(&mut all.keys, self.keys), (&mut all.primary_keys, self.primary_keys)] {
+        all.messages.extend(
+            self.messages
+                .into_iter()
+                .map(|(member, text)| (format!("{cell}/{member}"), text)),
+        );
+        for (sums, counts) in [
+            (&mut all.keys, self.keys),
+            (&mut all.primary_keys, self.primary_keys),
+        ] {
             for (key, count) in counts {
                 *sums.entry(key).or_default() += count as usize;
             }
@@ -77,14 +86,23 @@ impl Cells {
         if matches!(command, KeyCommand::Use(_) | KeyCommand::Remove(_)) {
             let check = self.key_round(&cells, &KeyCommand::List, command).await;
             if check.result().is_err() {
-                return Ok(KeyReport { keys: BTreeMap::new(), primary_keys: BTreeMap::new(), ..check });
+                return Ok(KeyReport {
+                    keys: BTreeMap::new(),
+                    primary_keys: BTreeMap::new(),
+                    ..check
+                });
             }
         }
         Ok(self.key_round(&cells, command, &KeyCommand::List).await)
     }
 
     /// Runs a command in each cell. If the `planned` command would be unsafe in a cell, that counts as an error.
-    async fn key_round(&self, cells: &[String], command: &KeyCommand, planned: &KeyCommand) -> KeyReport {
+    async fn key_round(
+        &self,
+        cells: &[String],
+        command: &KeyCommand,
+        planned: &KeyCommand,
+    ) -> KeyReport {
         let mut answers = self.for_each(cells, |cells, cell| {
             let request = match command {
                 KeyCommand::List => Request::List,
@@ -92,15 +110,19 @@ impl Cells {
                 KeyCommand::Use(key) => Request::Use(key.as_bytes().to_vec()),
                 KeyCommand::Remove(key) => Request::Remove(key.as_bytes().to_vec()),
             };
-            async move { cells.call_with::<Report>(&cell, service::KEYS, &request).await }
+            async move {
+                cells
+                    .call_with::<Report>(&cell, service::KEYS, &request)
+                    .await
+            }
         });
         let mut all = KeyReport::default();
         while let Some((cell, answer)) = answers.next().await {
             match (answer, self.get(&cell)) {
                 (Ok(report), _) => {
                     let silent = report.nodes.saturating_sub(report.responses);
-                    let silent =
-                        (silent > 0).then(|| (0, format!("no response from {silent} of its members")));
+                    let silent = (silent > 0)
+                        .then(|| (0, format!("no response from {silent} of its members")));
                     if let Some((errors, reason)) = report.objection(planned).or(silent) {
                         all.errors += errors as usize;
                         all.messages.insert(cell.clone(), reason);
@@ -125,9 +147,15 @@ pub(super) async fn execute(node: &Node, request: &Bytes) -> Result<Bytes, CallE
         Request::Use(key) => Key::new(&key).map(KeyCommand::Use),
         Request::Remove(key) => Key::new(&key).map(KeyCommand::Remove),
     };
-    let report = node.keys(command.map_err(failed)?, 0).await.map_err(failed)?;
+    let report = node
+        .keys(command.map_err(failed)?, 0)
+        .await
+        .map_err(failed)?;
     let narrow = |counts: BTreeMap<String, usize>| {
-        counts.into_iter().map(|(key, count)| (key, count as u32)).collect()
+        counts
+            .into_iter()
+            .map(|(key, count)| (key, count as u32))
+            .collect()
     };
     let report = Report {
         nodes: report.nodes as u32,

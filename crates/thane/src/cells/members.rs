@@ -52,8 +52,22 @@ wire! {
 }
 
 impl Record {
-    fn of(Member { name, addr, meta, status, status_ltime, incarnation, versions, .. }: Member) -> Self {
-        let status = STATUSES.iter().position(|(it, _)| *it == status).unwrap_or_default() as u32;
+    fn of(
+        Member {
+            name,
+            addr,
+            meta,
+            status,
+            status_ltime,
+            incarnation,
+            versions,
+            ..
+        }: Member,
+    ) -> Self {
+        let status = STATUSES
+            .iter()
+            .position(|(it, _)| *it == status)
+            .unwrap_or_default() as u32;
         Self {
             name,
             addr: addr.to_string(),
@@ -66,7 +80,13 @@ impl Record {
     }
 
     fn member(self, now: Time) -> Option<Member> {
-        let Self { name, meta, status_ltime, incarnation, .. } = self;
+        let Self {
+            name,
+            meta,
+            status_ltime,
+            incarnation,
+            ..
+        } = self;
         let (status, state) = *STATUSES.get(self.status as usize)?;
         let addr = self.addr.parse::<SocketAddr>().ok()?;
         let versions = Versions::from_bytes(self.versions);
@@ -98,20 +118,42 @@ impl Cells {
         self.for_each(cells, |cells, cell| cells.members_of(cell, filter.clone()))
     }
 
-    async fn members_of(self, cell: String, filter: MemberFilter) -> Result<Vec<Member>, CallError> {
-        let mut request = PageRequest { filter, after: "".into() };
+    async fn members_of(
+        self,
+        cell: String,
+        filter: MemberFilter,
+    ) -> Result<Vec<Member>, CallError> {
+        let mut request = PageRequest {
+            filter,
+            after: "".into(),
+        };
         let mut members = Vec::new();
         for _ in 0..PAGES_MAX {
-            let page =
-                self.call_repeatable(&cell, service::MEMBERS, wire::encode(&request), CALL_TIMEOUT).await?;
+            let page = self
+                .call_repeatable(
+                    &cell,
+                    service::MEMBERS,
+                    wire::encode(&request),
+                    CALL_TIMEOUT,
+                )
+                .await?;
             let Page { records, is_last } = decode(&page)?;
-            request.after = records.last().map(|it| Arc::clone(&it.name)).unwrap_or_default();
-            members.extend(records.into_iter().filter_map(|it| it.member(self.node.now())));
+            request.after = records
+                .last()
+                .map(|it| Arc::clone(&it.name))
+                .unwrap_or_default();
+            members.extend(
+                records
+                    .into_iter()
+                    .filter_map(|it| it.member(self.node.now())),
+            );
             if is_last {
                 return Ok(members);
             }
         }
-        Err(CallError::Failed("its member list has too many pages".to_owned()))
+        Err(CallError::Failed(
+            "its member list has too many pages".to_owned(),
+        ))
     }
 }
 
@@ -119,16 +161,25 @@ pub(super) async fn execute(node: &Node, request: &Bytes) -> Result<Bytes, CallE
     let request = decode(request)?;
     let members = node.members().await;
     // A slow pattern from another cell must not block the thread that sends probes.
-    let page =
-        tokio::task::spawn_blocking(move || page(members, &request).map(|it| wire::encode(&it).into()));
+    let page = tokio::task::spawn_blocking(move || {
+        page(members, &request).map(|it| wire::encode(&it).into())
+    });
     page.await.map_err(failed)?
 }
 
-fn page(members: Vec<Member>, PageRequest { filter, after }: &PageRequest) -> Result<Page, CallError> {
+fn page(
+    members: Vec<Member>,
+    PageRequest { filter, after }: &PageRequest,
+) -> Result<Page, CallError> {
     let matches = filter.compile().map_err(failed)?;
-    let mut rest = members.into_iter().filter(|member| member.name > *after && matches(member));
+    let mut rest = members
+        .into_iter()
+        .filter(|member| member.name > *after && matches(member));
     let records = rest.by_ref().take(PAGE_MAX).map(Record::of).collect();
-    Ok(Page { records, is_last: rest.next().is_none() })
+    Ok(Page {
+        records,
+        is_last: rest.next().is_none(),
+    })
 }
 
 #[cfg(test)]
@@ -139,14 +190,23 @@ mod tests {
     #[test]
     fn a_large_cell_comes_whole_in_pages_that_fit_an_answer() {
         let tags = [("note", &*"x".repeat(500))];
-        let all: Vec<_> = (0..2500).map(|it| member(&format!("{it:0255}"), &tags)).collect();
-        let mut request = PageRequest { filter: MemberFilter::default(), after: "".into() };
+        let all: Vec<_> = (0..2500)
+            .map(|it| member(&format!("{it:0255}"), &tags))
+            .collect();
+        let mut request = PageRequest {
+            filter: MemberFilter::default(),
+            after: "".into(),
+        };
         let mut received = Vec::new();
         for is_last in [false, false, true] {
             let bytes = Bytes::from(wire::encode(&page(all.clone(), &request).unwrap()));
             let page = decode::<Page>(&bytes).unwrap();
             assert!(bytes.len() < 1 << 20 && page.is_last == is_last);
-            received.extend(page.records.into_iter().filter_map(|it| it.member(Time::ZERO)));
+            received.extend(
+                page.records
+                    .into_iter()
+                    .filter_map(|it| it.member(Time::ZERO)),
+            );
             request.after = received.last().unwrap().name.clone();
         }
         assert!(received == all);

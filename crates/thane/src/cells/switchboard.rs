@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::cells::{CallError, Command, NUMBER, Notification, RESPONSE_BYTES_MAX, Request, Transfer};
+use thane_core::cells::{
+    CallError, Command, NUMBER, Notification, RESPONSE_BYTES_MAX, Request, Transfer,
+};
 use thane_core::identity::Role;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
@@ -43,8 +45,14 @@ pub(crate) struct Execution {
 }
 
 impl Execution {
-    pub(crate) const AT_MOST_ONCE: Self = Self { is_repeatable: false, needs_locks_role: false };
-    pub(super) const REPEATABLE: Self = Self { is_repeatable: true, ..Self::AT_MOST_ONCE };
+    pub(crate) const AT_MOST_ONCE: Self = Self {
+        is_repeatable: false,
+        needs_locks_role: false,
+    };
+    pub(super) const REPEATABLE: Self = Self {
+        is_repeatable: true,
+        ..Self::AT_MOST_ONCE
+    };
 }
 
 /// The core bounds the number of calls in both directions.
@@ -83,10 +91,14 @@ impl State {
     fn transfer(&mut self, transfer: Transfer) {
         match transfer {
             Transfer::Part { id, bytes } => {
-                self.waiting.entry(id).and_modify(|call| call.parts.push(bytes));
+                self.waiting
+                    .entry(id)
+                    .and_modify(|call| call.parts.push(bytes));
             }
             Transfer::Drained { stream } => {
-                self.executing.entry(stream).and_modify(|call| call.drained.notify_one());
+                self.executing
+                    .entry(stream)
+                    .and_modify(|call| call.drained.notify_one());
             }
             _ => {}
         }
@@ -103,14 +115,19 @@ pub struct Serving {
 
 impl fmt::Debug for Serving {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Serving").field("service", &self.service).finish_non_exhaustive()
+        f.debug_struct("Serving")
+            .field("service", &self.service)
+            .finish_non_exhaustive()
     }
 }
 
 impl Drop for Serving {
     fn drop(&mut self) {
         // Keep any handler that has since replaced this one.
-        self.switchboard.state().services.retain(|_, (_, it)| !Arc::ptr_eq(it, &self.execute));
+        self.switchboard
+            .state()
+            .services
+            .retain(|_, (_, it)| !Arc::ptr_eq(it, &self.execute));
     }
 }
 
@@ -120,8 +137,14 @@ impl Switchboard {
     }
 
     pub(super) fn register(&self, service: u8, execute: Execute) -> Serving {
-        self.state().services.insert(service, (Handle::current(), Arc::clone(&execute)));
-        Serving { switchboard: self.clone(), service, execute }
+        self.state()
+            .services
+            .insert(service, (Handle::current(), Arc::clone(&execute)));
+        Serving {
+            switchboard: self.clone(),
+            service,
+            execute,
+        }
     }
 }
 
@@ -141,9 +164,23 @@ impl LayerHandle for Switchboard {
                 }
             }
             (Ok((Notification::Abandoned { stream }, _)), _) => {
-                state.executing.remove(&stream).iter().for_each(|call| call.task.abort());
+                state
+                    .executing
+                    .remove(&stream)
+                    .iter()
+                    .for_each(|call| call.task.abort());
             }
-            (Ok((Notification::Called { stream, service, body }, role)), Some(node)) => {
+            (
+                Ok((
+                    Notification::Called {
+                        stream,
+                        service,
+                        body,
+                    },
+                    role,
+                )),
+                Some(node),
+            ) => {
                 let drained = Arc::new(Notify::new());
                 let signal = Arc::clone(&drained);
                 let task = tokio::spawn(Box::pin(async move {
@@ -151,11 +188,22 @@ impl LayerHandle for Switchboard {
                         Ok(parts) => send_parts(&node, stream, parts, &signal).await,
                         Err(error) => Err(error),
                     };
-                    node.feature::<Switchboard>().state().executing.remove(&stream);
+                    node.feature::<Switchboard>()
+                        .state()
+                        .executing
+                        .remove(&stream);
                     // If the node has stopped, the caller sees the stream break.
-                    _ = node.command_layer(NUMBER, Command::Answer { stream, answer }.encode()).await;
+                    _ = node
+                        .command_layer(NUMBER, Command::Answer { stream, answer }.encode())
+                        .await;
                 }));
-                state.executing.insert(stream, Incoming { task: task.abort_handle(), drained });
+                state.executing.insert(
+                    stream,
+                    Incoming {
+                        task: task.abort_handle(),
+                        drained,
+                    },
+                );
             }
             (Ok((Notification::Called { .. }, _)), None) => {}
             (Err(error), _) => {
@@ -171,7 +219,12 @@ impl LayerHandle for Switchboard {
 }
 
 /// Passes a response to the core as fast as the link takes it, and returns its last part.
-async fn send_parts(node: &Node, stream: u64, parts: Parts, drained: &Notify) -> Result<Bytes, CallError> {
+async fn send_parts(
+    node: &Node,
+    stream: u64,
+    parts: Parts,
+    drained: &Notify,
+) -> Result<Bytes, CallError> {
     if parts.iter().map(Bytes::len).sum::<usize>() > RESPONSE_BYTES_MAX {
         return Err(CallError::too_large());
     }
@@ -179,8 +232,14 @@ async fn send_parts(node: &Node, stream: u64, parts: Parts, drained: &Notify) ->
     for mut part in parts {
         while buffer.len() + part.len() > PART_BYTES {
             buffer.extend_from_slice(&part.split_to(PART_BYTES - buffer.len()));
-            let command = Command::Part { stream, bytes: std::mem::take(&mut buffer).into() }.encode();
-            node.command_layer(NUMBER, command).await.map_err(|_stopped| CallError::Uncertain)?;
+            let command = Command::Part {
+                stream,
+                bytes: std::mem::take(&mut buffer).into(),
+            }
+            .encode();
+            node.command_layer(NUMBER, command)
+                .await
+                .map_err(|_stopped| CallError::Uncertain)?;
             drained.notified().await;
         }
         buffer.extend_from_slice(&part);
@@ -192,20 +251,37 @@ fn join(parts: Parts) -> Bytes {
     <[Bytes; 1]>::try_from(parts).map_or_else(|parts| parts.concat().into(), |[whole]| whole)
 }
 
-async fn execute(node: &Node, service: u8, body: Bytes, role: Option<Role>) -> Result<Parts, CallError> {
+async fn execute(
+    node: &Node,
+    service: u8,
+    body: Bytes,
+    role: Option<Role>,
+) -> Result<Parts, CallError> {
     let executed = match service {
         service::EVENTS => events::execute(node, &body).await,
         service::MEMBERS => members::execute(node, &body).await,
         service::KEYS => keys::execute(node, &body).await,
         service::INSTANCES => node.feature::<InstanceLookup>().0(node, &body).await,
         _ => {
-            let found = node.feature::<Switchboard>().state().services.get(&service).cloned();
+            let found = node
+                .feature::<Switchboard>()
+                .state()
+                .services
+                .get(&service)
+                .cloned();
             let (runtime, execute) = found.ok_or_else(|| {
-                CallError::Unreached(format!("{} does not handle this kind of request", node.name()))
+                CallError::Unreached(format!(
+                    "{} does not handle this kind of request",
+                    node.name()
+                ))
             })?;
             let mut task = JoinSet::new();
             task.spawn_on(async move { execute(body, role).await }, &runtime);
-            return task.join_next().await.and_then(Result::ok).ok_or(CallError::Uncertain)?;
+            return task
+                .join_next()
+                .await
+                .and_then(Result::ok)
+                .ok_or(CallError::Uncertain)?;
         }
     };
     executed.map(|body| vec![body])
@@ -218,7 +294,11 @@ pub(crate) fn is_cut_off(reason: &str) -> bool {
 
 /// Converts a handler's error. A request that was declined may be sent to another contact.
 pub(super) fn call_error(reason: String) -> CallError {
-    if is_cut_off(&reason) { CallError::Unreached(reason) } else { CallError::Failed(reason) }
+    if is_cut_off(&reason) {
+        CallError::Unreached(reason)
+    } else {
+        CallError::Failed(reason)
+    }
 }
 
 /// Cancels a call when its caller stops waiting.
@@ -229,22 +309,39 @@ struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        if self.node.feature::<Switchboard>().state().waiting.remove(&self.id).is_some() {
+        if self
+            .node
+            .feature::<Switchboard>()
+            .state()
+            .waiting
+            .remove(&self.id)
+            .is_some()
+        {
             let node = self.node.clone();
             let cancel = Command::Cancel { id: self.id }.encode();
-            self.node.inner.runtime.spawn(async move { node.command_layer(NUMBER, cancel).await });
+            self.node
+                .inner
+                .runtime
+                .spawn(async move { node.command_layer(NUMBER, cancel).await });
         }
     }
 }
 
 impl Cells {
     pub(super) async fn send(&self, request: Request, timeout: Duration) -> Timed {
-        self.send_as(Execution::AT_MOST_ONCE, request, timeout).await
+        self.send_as(Execution::AT_MOST_ONCE, request, timeout)
+            .await
     }
 
-    pub(super) async fn send_as(&self, execution: Execution, request: Request, timeout: Duration) -> Timed {
+    pub(super) async fn send_as(
+        &self,
+        execution: Execution,
+        request: Request,
+        timeout: Duration,
+    ) -> Timed {
         let node = &self.node;
-        self.own().ok_or_else(|| CallError::Unreached(FleetError::NoCell.to_string()))?;
+        self.own()
+            .ok_or_else(|| CallError::Unreached(FleetError::NoCell.to_string()))?;
         let call = async {
             if self.is_own(&request.cell) {
                 return Ok((
@@ -257,21 +354,38 @@ impl Cells {
                 let mut state = node.feature::<Switchboard>().state();
                 state.last_id += 1;
                 let id = state.last_id;
-                state.waiting.insert(id, Outgoing { parts: Vec::new(), reply });
+                state.waiting.insert(
+                    id,
+                    Outgoing {
+                        parts: Vec::new(),
+                        reply,
+                    },
+                );
                 Waiting { node, id }
             };
             let id = waiting.id;
             let is_repeatable = execution.is_repeatable;
             let command = if execution.needs_locks_role && node.enforced_role().is_some() {
-                Command::StreamForLocks { id, request, is_repeatable }
+                Command::StreamForLocks {
+                    id,
+                    request,
+                    is_repeatable,
+                }
             } else {
-                Command::Stream { id, request, is_repeatable }
+                Command::Stream {
+                    id,
+                    request,
+                    is_repeatable,
+                }
             };
             let begun = node.command_layer(NUMBER, command.encode()).await;
             begun.map_err(|refused| CallError::Unreached(refused.to_string()))?;
             answer.await.unwrap_or(Err(CallError::Uncertain))
         };
-        let (parts, took) = node.within(timeout, Box::pin(call)).await.ok_or(CallError::Uncertain)??;
+        let (parts, took) = node
+            .within(timeout, Box::pin(call))
+            .await
+            .ok_or(CallError::Uncertain)??;
         Ok((join(parts), took))
     }
 }

@@ -38,7 +38,12 @@ impl ConsistentKv {
     ) -> Result<Holder, ConsistentError> {
         let deadline = wait.and_then(deadline_after);
         let contender = Contender::new(key, session, value, deadline);
-        let mut attempt = Attempt { kv: self, contender, watched: None, removal: None };
+        let mut attempt = Attempt {
+            kv: self,
+            contender,
+            watched: None,
+            removal: None,
+        };
         let mut failure = None;
         loop {
             self.node().ensure_running()?;
@@ -47,9 +52,10 @@ impl ConsistentKv {
                 .read_with_time(|store, time| attempt.contender.next(store, time, Instant::now()));
             let result = match action {
                 Action::Submit(purpose, steps) => attempt.submit(purpose, steps).await,
-                Action::CatchUp => {
-                    self.catch_up().await.map(|()| attempt.contender.caught_up(Instant::now()))
-                }
+                Action::CatchUp => self
+                    .catch_up()
+                    .await
+                    .map(|()| attempt.contender.caught_up(Instant::now())),
                 Action::Watch(key, pause) => {
                     attempt.watch(key, pause).await;
                     continue;
@@ -60,7 +66,9 @@ impl ConsistentKv {
                 }
                 Action::TimedOut => {
                     attempt.linger();
-                    return Err(failure.unwrap_or(ConsistentError::TimedOut(wait.unwrap_or_default())));
+                    return Err(
+                        failure.unwrap_or(ConsistentError::TimedOut(wait.unwrap_or_default()))
+                    );
                 }
                 Action::SessionEnded => {
                     let why = Why::NoSession(session);
@@ -95,8 +103,10 @@ pub(super) fn deadline_after(wait: Duration) -> Option<Instant> {
 /// Whether the request may succeed once the voters are available again.
 pub(super) fn is_transient(error: &ConsistentError) -> bool {
     let classified = Error::from(error.clone());
-    let is_permanent =
-        matches!(classified.kind(), ErrorKind::Invalid | ErrorKind::Denied | ErrorKind::Disabled);
+    let is_permanent = matches!(
+        classified.kind(),
+        ErrorKind::Invalid | ErrorKind::Denied | ErrorKind::Disabled
+    );
     error.refusal().is_none() && !is_permanent && classified.code() != Some(ErrorCode::Stopped)
 }
 
@@ -124,8 +134,10 @@ impl Attempt<'_> {
         let result = if purpose == Purpose::Join {
             self.removal = Some(Duration::ZERO);
             // `transact` would skip an identical entry, but only a new revision cancels its pending removal.
-            let revision =
-                self.kv.node().decide(vec![Command::Transact(steps).encode()], self.contender.slack());
+            let revision = self.kv.node().decide(
+                vec![Command::Transact(steps).encode()],
+                self.contender.slack(),
+            );
             self.kv.outcome(revision.await?).await
         } else {
             self.kv.transact(steps).await
@@ -133,7 +145,9 @@ impl Attempt<'_> {
         match result {
             Ok(written) => self.contender.committed(purpose, written),
             Err(error) => match (error.refusal(), purpose) {
-                (None | Some(Why::Invalid), _) | (Some(Why::Full), Purpose::Acquire) => return Err(error),
+                (None | Some(Why::Invalid), _) | (Some(Why::Full), Purpose::Acquire) => {
+                    return Err(error);
+                }
                 (Some(_), _) => self.contender.refused(),
             },
         }
@@ -146,7 +160,11 @@ impl Attempt<'_> {
             let subscribe = |key: &str| self.kv.changes(Scope::Key(key.to_owned()));
             let changes = subscribe(&key);
             let own_entry = subscribe(self.contender.entry());
-            self.watched = Some(Watched { key, changes, own_entry });
+            self.watched = Some(Watched {
+                key,
+                changes,
+                own_entry,
+            });
             return;
         };
         let change = async {
@@ -174,9 +192,16 @@ impl Drop for Attempt<'_> {
             tokio::time::sleep(delay).await;
             // An entry that has changed belongs to a later request of the same session. A write that is still in flight is ordered before this deletion.
             let is_in_flight = joined.is_none() && delay.is_zero();
-            if is_in_flight || joined.is_some() && kv.get(&key).map(|entry| entry.modified) == joined {
+            if is_in_flight
+                || joined.is_some() && kv.get(&key).map(|entry| entry.modified) == joined
+            {
                 // If this fails, the entry expires with its session, or the next waiter removes it.
-                _ = kv.transact(vec![Step::Delete { key, expects: joined }]).await;
+                _ = kv
+                    .transact(vec![Step::Delete {
+                        key,
+                        expects: joined,
+                    }])
+                    .await;
             }
         });
     }

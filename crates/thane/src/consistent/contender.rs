@@ -91,7 +91,12 @@ struct Stall {
 }
 
 impl Contender {
-    pub(super) fn new(lock: Arc<str>, session: SessionId, value: Bytes, deadline: Option<Instant>) -> Self {
+    pub(super) fn new(
+        lock: Arc<str>,
+        session: SessionId,
+        value: Bytes,
+        deadline: Option<Instant>,
+    ) -> Self {
         let entry = queue::entry_key(&lock, session);
         Self {
             lock,
@@ -125,15 +130,26 @@ impl Contender {
     }
 
     /// Decides the next action from the local replica. `leader_time` is the current time on the clock of its timestamps.
-    pub(super) fn next(&mut self, store: &ConsistentStore, leader_time: u64, now: Instant) -> Action {
+    pub(super) fn next(
+        &mut self,
+        store: &ConsistentStore,
+        leader_time: u64,
+        now: Instant,
+    ) -> Action {
         let queue = queue::entries(store, &self.lock);
         if let Some(holder) = self.taken.as_ref().and_then(|pair| pair.holder) {
             return self.keep_or_yield(holder, &queue);
         }
         if store.session(self.session).is_none() {
-            return if self.is_current { Action::SessionEnded } else { Action::CatchUp };
+            return if self.is_current {
+                Action::SessionEnded
+            } else {
+                Action::CatchUp
+            };
         }
-        let place = queue.iter().position(|entry| entry.holder.session == self.session);
+        let place = queue
+            .iter()
+            .position(|entry| entry.holder.session == self.session);
         self.ticket = place.map(|place| queue[place].ticket()).or(self.ticket);
         let ahead = &queue[..place.unwrap_or(queue.len())];
         let holder = store.get(&self.lock).and_then(|pair| pair.holder);
@@ -146,17 +162,31 @@ impl Contender {
         if is_free && ahead.is_empty() || self.was_holder {
             return self.acquire(store);
         }
-        let deadline = self.deadline.map(|deadline| if is_free { deadline + OVERTIME } else { deadline });
+        let deadline = self.deadline.map(|deadline| {
+            if is_free {
+                deadline + OVERTIME
+            } else {
+                deadline
+            }
+        });
         if deadline.is_some_and(|deadline| now >= deadline) {
             if self.has_claimed && place.is_some() {
                 // The entry outlives the timeout, and the lock must not go to a caller that has stopped waiting.
                 return self.join(None, Duration::ZERO);
             }
-            return if self.is_current { Action::TimedOut } else { Action::CatchUp };
+            return if self.is_current {
+                Action::TimedOut
+            } else {
+                Action::CatchUp
+            };
         }
         let is_overdue = self.deadline.is_some_and(|deadline| now >= deadline);
         // An entry from an earlier request is written again, which cancels its pending removal.
-        let must_join = if place.is_some() { self.joined.is_none() } else { self.has_room(store, 0) };
+        let must_join = if place.is_some() {
+            self.joined.is_none()
+        } else {
+            self.has_room(store, 0)
+        };
         let age_ms = |holder: Holder| leader_time.saturating_sub(holder.since);
         let is_busy = holder.is_none_or(|holder| age_ms(holder) <= CHANGING_HANDS_MS);
         if must_join && !is_overdue {
@@ -176,7 +206,11 @@ impl Contender {
         {
             return self.renew(claim, own.pair.modified);
         }
-        let stagger = if is_overdue { Duration::ZERO } else { STAGGER * ahead.len() as u32 };
+        let stagger = if is_overdue {
+            Duration::ZERO
+        } else {
+            STAGGER * ahead.len() as u32
+        };
         let mut pause = STALL + stagger;
         if let Some(first) = ahead.first().filter(|_| is_free) {
             let (due, action) = self.time_turn(first, stagger, now);
@@ -188,11 +222,17 @@ impl Contender {
             self.stall = None;
         }
         // In a long queue, this waiter first has to wake when it reaches the places for a renewal.
-        let predecessor = ahead.iter().nth_back(*RENEWAL_PLACES.end()).or(ahead.last());
+        let predecessor = ahead
+            .iter()
+            .nth_back(*RENEWAL_PLACES.end())
+            .or(ahead.last());
         let predecessor = predecessor.filter(|_| place.is_some() && !is_overdue);
         let watched = predecessor.map_or(&self.lock, |entry| &entry.pair.key);
         let wake = if is_overdue { deadline } else { self.deadline };
-        Action::Watch(Arc::clone(watched), wake.map_or(pause, |wake| pause.min(wake - now)))
+        Action::Watch(
+            Arc::clone(watched),
+            wake.map_or(pause, |wake| pause.min(wake - now)),
+        )
     }
 
     /// Records the result of a transaction.
@@ -226,7 +266,10 @@ impl Contender {
     fn join(&mut self, claim: Option<Bytes>, slack: Duration) -> Action {
         self.has_claimed = claim.is_some();
         self.slack = slack;
-        Action::Submit(Purpose::Join, vec![self.write_entry(claim.unwrap_or_default())])
+        Action::Submit(
+            Purpose::Join,
+            vec![self.write_entry(claim.unwrap_or_default())],
+        )
     }
 
     /// Replaces the entry with a new one in the same place, because only a new entry starts a claim. The check fails if the lock
@@ -236,15 +279,26 @@ impl Contender {
         self.joined = None;
         self.has_claimed = true;
         self.slack = SLACK_MAX;
-        let check = Step::Check { key: Arc::clone(&self.entry), is: Check::Modified(joined) };
-        let delete = Step::Delete { key: Arc::clone(&self.entry), expects: None };
+        let check = Step::Check {
+            key: Arc::clone(&self.entry),
+            is: Check::Modified(joined),
+        };
+        let delete = Step::Delete {
+            key: Arc::clone(&self.entry),
+            expects: None,
+        };
         Action::Submit(Purpose::Join, vec![check, delete, self.write_entry(claim)])
     }
 
     fn write_entry(&self, value: Bytes) -> Step {
         let key = Arc::clone(&self.entry);
         let flags = self.ticket.unwrap_or_default();
-        Step::Acquire { key, value, flags, session: self.session }
+        Step::Acquire {
+            key,
+            value,
+            flags,
+            session: self.session,
+        }
     }
 
     fn claim(&self, store: &ConsistentStore) -> Option<Bytes> {
@@ -253,25 +307,46 @@ impl Contender {
 
     fn acquire(&self, store: &ConsistentStore) -> Action {
         let own = store.get(&self.entry).map(|entry| Arc::clone(&entry.key));
-        let obsolete = own.into_iter().chain(queue::orphans(store, &self.lock)).take(STEPS_MAX - 1);
+        let obsolete = own
+            .into_iter()
+            .chain(queue::orphans(store, &self.lock))
+            .take(STEPS_MAX - 1);
         // Deletions come first, because they free up space if the store is full.
-        let mut steps: Vec<Step> = obsolete.map(|key| Step::Delete { key, expects: None }).collect();
+        let mut steps: Vec<Step> = obsolete
+            .map(|key| Step::Delete { key, expects: None })
+            .collect();
         let key = Arc::clone(&self.lock);
         let value = self.value.clone();
-        steps.push(Step::Acquire { key, value, flags: 0, session: self.session });
+        steps.push(Step::Acquire {
+            key,
+            value,
+            flags: 0,
+            session: self.session,
+        });
         Action::Submit(Purpose::Acquire, steps)
     }
 
     /// A transaction cannot be made conditional on an empty queue. A new contender therefore takes the lock if its
     /// replica shows no waiters, which saves a round trip, and checks afterward that it has not overtaken any.
     fn keep_or_yield(&mut self, holder: Holder, queue: &[Entry<'_>]) -> Action {
-        let is_new = self.taken.take().is_some_and(|pair| pair.modified == holder.fence) && !self.was_holder;
-        let is_earlier =
-            |entry: &Entry<'_>| entry.holder.session != self.session && entry.holder.fence < holder.fence;
+        let is_new = self
+            .taken
+            .take()
+            .is_some_and(|pair| pair.modified == holder.fence)
+            && !self.was_holder;
+        let is_earlier = |entry: &Entry<'_>| {
+            entry.holder.session != self.session && entry.holder.fence < holder.fence
+        };
         if is_new && self.ticket.is_none() && queue.iter().any(is_earlier) {
             let key = Arc::clone(&self.lock);
-            let check = Step::Check { key: Arc::clone(&key), is: Check::HeldBy(self.session) };
-            return Action::Submit(Purpose::Yield, vec![check, Step::Delete { key, expects: None }]);
+            let check = Step::Check {
+                key: Arc::clone(&key),
+                is: Check::HeldBy(self.session),
+            };
+            return Action::Submit(
+                Purpose::Yield,
+                vec![check, Step::Delete { key, expects: None }],
+            );
         }
         Action::Acquired(holder)
     }
@@ -283,15 +358,30 @@ impl Contender {
     }
 
     /// Tracks how long the first waiter has had its turn. Returns the next step toward removing it, and when that step is due.
-    fn time_turn(&mut self, first: &Entry<'_>, stagger: Duration, now: Instant) -> (Instant, Action) {
+    fn time_turn(
+        &mut self,
+        first: &Entry<'_>,
+        stagger: Duration,
+        now: Instant,
+    ) -> (Instant, Action) {
         let revision = first.pair.modified;
         self.stall.take_if(|stall| stall.first != revision);
-        let stall = self.stall.get_or_insert(Stall { first: revision, since: now, is_confirmed: false });
+        let stall = self.stall.get_or_insert(Stall {
+            first: revision,
+            since: now,
+            is_confirmed: false,
+        });
         if !stall.is_confirmed {
             return (stall.since + STALL, Action::CatchUp);
         }
-        let step = Step::Delete { key: Arc::clone(&first.pair.key), expects: Some(revision) };
-        (stall.since + TURN + stagger, Action::Submit(Purpose::Evict, vec![step]))
+        let step = Step::Delete {
+            key: Arc::clone(&first.pair.key),
+            expects: Some(revision),
+        };
+        (
+            stall.since + TURN + stagger,
+            Action::Submit(Purpose::Evict, vec![step]),
+        )
     }
 }
 

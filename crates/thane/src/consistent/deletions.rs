@@ -29,7 +29,10 @@ fn directory(key: &str) -> Option<&str> {
 impl Deletions {
     /// Creates an empty history, which assumes that any key may have been deleted at or before this revision.
     pub(super) fn unknown_until(revision: u64) -> Self {
-        Self { elsewhere: revision, ..Self::default() }
+        Self {
+            elsewhere: revision,
+            ..Self::default()
+        }
     }
 
     pub(super) fn record(&mut self, key: &Arc<str>, revision: u64) {
@@ -38,7 +41,9 @@ impl Deletions {
         if self.oldest_first.len() <= KEYS_MAX {
             return;
         }
-        let Some((key, revision)) = self.oldest_first.pop_front() else { return };
+        let Some((key, revision)) = self.oldest_first.pop_front() else {
+            return;
+        };
         if self.keys.get(&key) != Some(&revision) {
             // The key has been deleted again since.
             return;
@@ -63,11 +68,16 @@ impl Deletions {
     /// Returns a revision at or after the last deletion of a key with this prefix.
     pub(super) fn of_prefix(&self, prefix: &str) -> u64 {
         let from = |start| (Bound::Included(start), Bound::Unbounded);
-        let keys = self.keys.range::<str, _>(from(prefix)).take_while(|(key, _)| key.starts_with(prefix));
+        let keys = self
+            .keys
+            .range::<str, _>(from(prefix))
+            .take_while(|(key, _)| key.starts_with(prefix));
         let start = directory(prefix).unwrap_or(prefix);
         let directories = self.directories.range::<str, _>(from(start));
         let directories = directories.take_while(|(name, _)| name.starts_with(start));
-        let revisions = keys.map(|(_, revision)| *revision).chain(directories.map(|(_, revision)| *revision));
+        let revisions = keys
+            .map(|(_, revision)| *revision)
+            .chain(directories.map(|(_, revision)| *revision));
         revisions.fold(self.elsewhere, u64::max)
     }
 }
@@ -89,9 +99,13 @@ mod tests {
             assert!(deletions.of_key(&format!("locks/{}", revision % 5000)) >= revision);
         }
         assert_eq!(deletions.of_key("config/old"), 1);
-        for (prefix, last) in
-            [("config/o", 1), ("conf", 1), ("db/", 0), ("locks/", count - 1), ("", count - 1)]
-        {
+        for (prefix, last) in [
+            ("config/o", 1),
+            ("conf", 1),
+            ("db/", 0),
+            ("locks/", count - 1),
+            ("", count - 1),
+        ] {
             assert_eq!(deletions.of_prefix(prefix), last, "{prefix:?}");
         }
     }

@@ -64,7 +64,8 @@ impl Election {
     /// # Errors
     /// See [`Lock::acquire`].
     pub async fn campaign(&self, value: impl Into<Bytes>) -> Result<Lock, ConsistentError> {
-        self.campaign_with(LockOptions::default().value(value)).await
+        self.campaign_with(LockOptions::default().value(value))
+            .await
     }
 
     /// Like [`Election::campaign`], but with custom options.
@@ -80,7 +81,10 @@ impl Election {
     pub fn leader(&self) -> Option<Leader> {
         self.kv.node().ensure_running().ok()?;
         let pair = self.kv.get(&self.key)?;
-        Some(Leader { value: pair.value, fence: pair.holder?.fence })
+        Some(Leader {
+            value: pair.value,
+            fence: pair.holder?.fence,
+        })
     }
 
     /// Waits for the leader to change, and returns the new leader, or `None` if there currently is none. Cancel-safe.

@@ -44,7 +44,9 @@ impl Replicas {
 
 impl Node {
     /// Makes this node's applications read the given replica instead of the node's own. Pass `None` to switch back.
-    #[deprecated(note = "every node keeps its own replica, whose watchers survive a voter's restart")]
+    #[deprecated(
+        note = "every node keeps its own replica, whose watchers survive a voter's restart"
+    )]
     #[doc(hidden)]
     pub fn provide_replica(&self, replica: Option<Replica>) {
         *write_lock(&self.feature::<Replicas>().provided) = replica;
@@ -98,14 +100,16 @@ impl Node {
     }
 
     pub(super) fn has_replica(&self) -> bool {
-        self.consistent_freshness().is_some_and(Freshness::is_loaded)
+        self.consistent_freshness()
+            .is_some_and(Freshness::is_loaded)
             || self.feature::<Replicas>().provided().is_some()
     }
 
     /// Waits up to `limit` until this node's replica may be read.
     pub(super) async fn wait_for_replica(&self, limit: Duration) -> Result<(), ConsistentError> {
         self.ensure_running()?;
-        self.ensure_may_lock().map_err(|denied| self.layer_error(denied))?;
+        self.ensure_may_lock()
+            .map_err(|denied| self.layer_error(denied))?;
         if self.has_replica() {
             return Ok(());
         }
@@ -116,12 +120,16 @@ impl Node {
     async fn load_replica(&self, limit: Duration) -> Result<(), ConsistentError> {
         self.ensure_admitted()?;
         if self.read(|core| core.config().topics).await == Some(false) {
-            let message =
-                "locks and consistent keys are disabled on this node; enable them with Builder::locks";
+            let message = "locks and consistent keys are disabled on this node; enable them with Builder::locks";
             return Err(CommandError::Typed(Error::disabled(message)).into());
         }
-        self.within(limit.min(UPGRADE_NOTICED), self.view().loaded()).await;
-        self.within(limit.saturating_sub(UPGRADE_NOTICED), self.view().loaded_or_refused()).await;
+        self.within(limit.min(UPGRADE_NOTICED), self.view().loaded())
+            .await;
+        self.within(
+            limit.saturating_sub(UPGRADE_NOTICED),
+            self.view().loaded_or_refused(),
+        )
+        .await;
         if self.has_replica() {
             return Ok(());
         }
@@ -141,7 +149,8 @@ impl Node {
         }
         let is_voter_too_old = problem.kind() == ErrorKind::Disabled;
         self.layer_error(if is_voter_too_old {
-            let message = "the voters run a version of thane without locks and consistent keys; upgrade them";
+            let message =
+                "the voters run a version of thane without locks and consistent keys; upgrade them";
             problem.with_message(message)
         } else {
             problem.with_kind(ErrorKind::Unavailable)
@@ -157,15 +166,23 @@ impl Link for NodeLink {
     async fn voters(&self) -> Option<Vec<String>> {
         match Node::upgrade(&self.0)?.authority().await {
             Err(CommandError::Stopped) => None,
-            card => Some(card.ok().flatten().map(|card| card.voters).unwrap_or_default()),
+            card => Some(
+                card.ok()
+                    .flatten()
+                    .map(|card| card.voters)
+                    .unwrap_or_default(),
+            ),
         }
     }
 
     async fn call(&self, lane: Lane, voter: String, request: Bytes) -> Result<Bytes, CallError> {
-        let node =
-            Node::upgrade(&self.0).ok_or_else(|| CallError::NotSent(CommandError::Stopped.to_string()))?;
+        let node = Node::upgrade(&self.0)
+            .ok_or_else(|| CallError::NotSent(CommandError::Stopped.to_string()))?;
         match lane {
-            Lane::Poll => node.call_out_of_band(&voter, service(0), request, CALL_TIMEOUT).await,
+            Lane::Poll => {
+                node.call_out_of_band(&voter, service(0), request, CALL_TIMEOUT)
+                    .await
+            }
             Lane::Confirm => node.call(&voter, service(0), request, CALL_TIMEOUT).await,
         }
     }

@@ -82,7 +82,11 @@ pub enum Lane {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Action {
     /// Send a request, and pass the result to [`Follower::receive`].
-    Call { lane: Lane, voter: String, request: Bytes },
+    Call {
+        lane: Lane,
+        voter: String,
+        request: Bytes,
+    },
     /// Pass the current voters to [`Follower::set_voters`].
     FetchVoters,
     /// Rejoin these voters. After a restart they may not know this member, and gossip would take half a minute to retry.
@@ -242,7 +246,8 @@ impl Follower {
 
     /// The time since the replica was last known to be complete.
     pub(super) fn age(&self, now: Instant) -> Option<Duration> {
-        self.current_as_of.map(|as_of| now.saturating_duration_since(as_of))
+        self.current_as_of
+            .map(|as_of| now.saturating_duration_since(as_of))
     }
 
     /// The leader, unless the replica is not current or every voter has failed since the last confirmation.
@@ -317,7 +322,8 @@ impl Follower {
     pub(super) fn set_voters(&mut self, voters: Vec<String>, now: Instant) {
         self.voters = voters;
         self.review_at = now + REVIEW_INTERVAL;
-        let is_settled = self.failures.rounds == 0 && self.failures.in_round == 0 && self.download.is_none();
+        let is_settled =
+            self.failures.rounds == 0 && self.failures.in_round == 0 && self.download.is_none();
         if is_settled && self.voters.contains(&self.name) {
             if self.follows_local_voter() {
                 self.local_backoff.reset();
@@ -336,10 +342,19 @@ impl Follower {
     /// switches to a voter that is not marked. Both requests only read, so they are safe to repeat.
     pub(super) fn set_marks(&mut self, marks: Marks, now: Instant) {
         let before = std::mem::replace(&mut self.marks, marks);
-        let Some(source) = self.source.as_deref() else { return };
-        let has_choice = self.voters.iter().any(|voter| !self.marks.contains(voter.as_str()));
+        let Some(source) = self.source.as_deref() else {
+            return;
+        };
+        let has_choice = self
+            .voters
+            .iter()
+            .any(|voter| !self.marks.contains(voter.as_str()));
         if has_choice && self.marks.contains(source) && !before.contains(source) {
-            self.fail(Error::unavailable(format!("voter {source} is unreachable")), None, now);
+            self.fail(
+                Error::unavailable(format!("voter {source} is unreachable")),
+                None,
+                now,
+            );
         }
     }
 
@@ -348,7 +363,9 @@ impl Follower {
         let count = self.voters.len();
         let is_usable = |step: &usize| {
             self.failures.has_unreachable
-                || !self.marks.contains(self.voters[(self.rotation + step) % count].as_str())
+                || !self
+                    .marks
+                    .contains(self.voters[(self.rotation + step) % count].as_str())
         };
         self.rotation += (1..=count).find(is_usable).unwrap_or(1);
         self.voters[self.rotation % count].clone()
@@ -362,7 +379,10 @@ impl Follower {
             return Action::Reconnect(self.voters.clone());
         }
         if let Some(until) = self.paused_until().filter(|until| now < *until) {
-            return Action::Wait(self.next_deadline(now).map_or(until, |deadline| deadline.min(until)));
+            return Action::Wait(
+                self.next_deadline(now)
+                    .map_or(until, |deadline| deadline.min(until)),
+            );
         }
         self.paused_since = None;
         if now >= self.review_at || self.voters.is_empty() {
@@ -372,12 +392,23 @@ impl Follower {
         self.source = Some(voter.clone());
         self.next_poll.take_if(|due| *due <= now);
         if self.poll.is_none() && self.next_poll.is_none() {
-            return Action::Call { lane: Lane::Poll, voter, request: self.start_poll(now) };
+            return Action::Call {
+                lane: Lane::Poll,
+                voter,
+                request: self.start_poll(now),
+            };
         }
         if self.needs_confirmation(now) {
-            return Action::Call { lane: Lane::Confirm, voter, request: self.start_confirmation(now) };
+            return Action::Call {
+                lane: Lane::Confirm,
+                voter,
+                request: self.start_confirmation(now),
+            };
         }
-        Action::Wait(self.next_deadline(now).map_or(self.review_at, |deadline| deadline.min(self.review_at)))
+        Action::Wait(
+            self.next_deadline(now)
+                .map_or(self.review_at, |deadline| deadline.min(self.review_at)),
+        )
     }
 
     /// Handles the result of the request that is in flight on a lane.
@@ -396,7 +427,9 @@ impl Follower {
                 return self.fail(Error::unavailable(error.to_string()), None, now);
             }
             Err(CallError::NoAnswer(_)) => return self.fail_unreachable("did not respond", now),
-            Err(CallError::NoService(_)) => return self.fail_unreachable("is not running as a voter", now),
+            Err(CallError::NoService(_)) => {
+                return self.fail_unreachable("is not running as a voter", now);
+            }
             Err(CallError::NotSent(reason)) => {
                 return self.fail_unreachable(&format!("is unreachable: {reason}"), now);
             }
@@ -418,9 +451,24 @@ impl Follower {
                 }
                 Error::unavailable(format!("{voter} is still starting"))
             }
-            (Lane::Poll, Ok((Answer::Snapshot { revision, offset, size, part }, assurance))) => {
-                let progress =
-                    Download::add(self.download.take(), (revision, offset, size), &part, assurance.as_ref());
+            (
+                Lane::Poll,
+                Ok((
+                    Answer::Snapshot {
+                        revision,
+                        offset,
+                        size,
+                        part,
+                    },
+                    assurance,
+                )),
+            ) => {
+                let progress = Download::add(
+                    self.download.take(),
+                    (revision, offset, size),
+                    &part,
+                    assurance.as_ref(),
+                );
                 match progress.and_then(|progress| self.advance(progress, now)) {
                     Ok(()) => return,
                     Err(problem) => Error::unavailable(format!("{voter}: {problem}")),
@@ -457,7 +505,10 @@ impl Follower {
                 self.local_retry_at = self.local_retry_at.min(now + REVIEW_INTERVAL);
             }
             // The local voter is keeping up again, and is much cheaper to follow.
-            Some(local) if self.voters.contains(&self.name) && local.read(|store| store.includes(before)) => {
+            Some(local)
+                if self.voters.contains(&self.name)
+                    && local.read(|store| store.includes(before)) =>
+            {
                 self.review_at = self.review_at.min(self.local_retry_at);
             }
             _ => {}
@@ -491,27 +542,44 @@ impl Follower {
         let position = self.replica.read(ConsistentStore::position);
         let is_due = self.download.is_some() || position.revision < self.wanted_revision;
         let due = if is_due { now } else { now + POLL_WAIT };
-        self.poll = Some(Poll { due, is_probed: false, after: position.revision });
-        let follow = || Question::Follow { position, wait_ms: POLL_WAIT.as_millis() as u64 };
-        self.hints().after(&self.download.as_ref().map_or_else(follow, Download::next_question))
+        self.poll = Some(Poll {
+            due,
+            is_probed: false,
+            after: position.revision,
+        });
+        let follow = || Question::Follow {
+            position,
+            wait_ms: POLL_WAIT.as_millis() as u64,
+        };
+        self.hints().after(
+            &self
+                .download
+                .as_ref()
+                .map_or_else(follow, Download::next_question),
+        )
     }
 
     fn end_poll(&mut self, assurance: Option<Assurance>, now: Instant) {
-        let Some(Poll { due, .. }) = self.poll.take() else { return };
+        let Some(Poll { due, .. }) = self.poll.take() else {
+            return;
+        };
         if now <= due + POLL_GRACE {
             self.poll_timeout.reset();
         }
         self.is_diverged = false;
         let revision = self.replica.revision();
         self.highest_revision = self.highest_revision.max(revision);
-        self.stuck_since = (revision < self.wanted_revision).then(|| self.stuck_since.unwrap_or(now));
+        self.stuck_since =
+            (revision < self.wanted_revision).then(|| self.stuck_since.unwrap_or(now));
         // Only a confirmation ends loading, because the assurance in a poll response may be older than the data that
         // this member served before it restarted.
-        if let Some(assurance) =
-            assurance.filter(|assurance| assurance.revision <= revision && self.current_as_of.is_some())
+        if let Some(assurance) = assurance
+            .filter(|assurance| assurance.revision <= revision && self.current_as_of.is_some())
         {
             // The response may have waited in a socket while this process was paused.
-            let as_of = now.min(due).checked_sub(Duration::from_millis(assurance.age_ms));
+            let as_of = now
+                .min(due)
+                .checked_sub(Duration::from_millis(assurance.age_ms));
             if as_of > self.current_as_of {
                 self.current_as_of = as_of;
                 self.leader = Some(assurance.leader);
@@ -534,7 +602,9 @@ impl Follower {
         };
         let position = self.replica.read(ConsistentStore::position);
         if !is_assured && store.revision() <= position.revision {
-            return Err(Error::invalid("its snapshot is older than the local replica"));
+            return Err(Error::invalid(
+                "its snapshot is older than the local replica",
+            ));
         }
         if self.replica.is_mirror()
             && self.replica.read(|own| own.includes(store.position()))
@@ -557,11 +627,16 @@ impl Follower {
     }
 
     const fn can_confirm(&self) -> bool {
-        self.confirming.is_none() && self.confirmed.is_none() && self.download.is_none() && !self.is_diverged
+        self.confirming.is_none()
+            && self.confirmed.is_none()
+            && self.download.is_none()
+            && !self.is_diverged
     }
 
     fn needs_confirmation(&self, now: Instant) -> bool {
-        let is_poll_late = self.poll.is_some_and(|poll| !poll.is_probed && now >= poll.due + POLL_GRACE);
+        let is_poll_late = self
+            .poll
+            .is_some_and(|poll| !poll.is_probed && now >= poll.due + POLL_GRACE);
         let is_old = self.age(now).is_none_or(|age| age >= CONFIRM_AFTER);
         self.can_confirm() && (self.waiting_since.is_some() || is_old || is_poll_late)
     }
@@ -572,18 +647,25 @@ impl Follower {
         }
         self.issued += 1;
         self.failures.first_ticket.get_or_insert(self.issued);
-        self.confirming = Some(Confirmation { ticket: self.issued, sent: now });
+        self.confirming = Some(Confirmation {
+            ticket: self.issued,
+            sent: now,
+        });
         self.hints().after(&Question::Ends(vec![KEYS_TOPIC]))
     }
 
     fn confirm(&mut self, revision: u64, assurance: Option<Assurance>, now: Instant) {
-        let Some(confirmation) = self.confirming.take() else { return };
+        let Some(confirmation) = self.confirming.take() else {
+            return;
+        };
         self.failures = Failures::default();
         if assurance.as_ref().is_some_and(|it| it.is_diverged) {
             self.is_diverged = true;
             return;
         }
-        self.leader = assurance.map(|it| it.leader).or_else(|| self.source.clone());
+        self.leader = assurance
+            .map(|it| it.leader)
+            .or_else(|| self.source.clone());
         self.problem = Error::unavailable("the local replica is still catching up");
         self.confirmed = Some((confirmation, revision));
         self.expect(revision, now);
@@ -592,7 +674,8 @@ impl Follower {
 
     fn complete_confirmation(&mut self, now: Instant) {
         let reached = self.replica.revision();
-        let Some((confirmation, _)) = self.confirmed.take_if(|(_, revision)| *revision <= reached) else {
+        let Some((confirmation, _)) = self.confirmed.take_if(|(_, revision)| *revision <= reached)
+        else {
             return;
         };
         self.current_as_of = self.current_as_of.max(Some(confirmation.sent));
@@ -607,25 +690,42 @@ impl Follower {
     }
 
     fn poll_deadline(&self) -> Option<Instant> {
-        let timeout = if self.download.is_some() { PART_TIMEOUT } else { self.poll_timeout.delay() };
+        let timeout = if self.download.is_some() {
+            PART_TIMEOUT
+        } else {
+            self.poll_timeout.delay()
+        };
         self.poll.map(|poll| poll.due + timeout)
     }
 
     fn confirm_deadline(&self) -> Option<Instant> {
-        self.confirming
-            .map(|confirmation| confirmation.sent + CONFIRM_TIMEOUTS[usize::from(self.failures.rounds > 0)])
+        self.confirming.map(|confirmation| {
+            confirmation.sent + CONFIRM_TIMEOUTS[usize::from(self.failures.rounds > 0)]
+        })
     }
 
     fn read_deadline(&self, now: Instant) -> Option<Instant> {
-        let is_outage = self.failures.rounds > 0 && matches!(self.freshness(now), Freshness::Stale { .. });
-        self.waiting_since.map(|since| since + if is_outage { OUTAGE_READ_TIMEOUT } else { REPLICA_TIMEOUT })
+        let is_outage =
+            self.failures.rounds > 0 && matches!(self.freshness(now), Freshness::Stale { .. });
+        self.waiting_since.map(|since| {
+            since
+                + if is_outage {
+                    OUTAGE_READ_TIMEOUT
+                } else {
+                    REPLICA_TIMEOUT
+                }
+        })
     }
 
     fn paused_until(&self) -> Option<Instant> {
-        let doublings_max =
-            if self.waiting_since.is_some() { PAUSE_DOUBLINGS_MAX[0] } else { PAUSE_DOUBLINGS_MAX[1] };
-        self.paused_since
-            .map(|since| since + PAUSE * (1 << self.failures.rounds.saturating_sub(1).min(doublings_max)))
+        let doublings_max = if self.waiting_since.is_some() {
+            PAUSE_DOUBLINGS_MAX[0]
+        } else {
+            PAUSE_DOUBLINGS_MAX[1]
+        };
+        self.paused_since.map(|since| {
+            since + PAUSE * (1 << self.failures.rounds.saturating_sub(1).min(doublings_max))
+        })
     }
 
     fn next_deadline(&self, now: Instant) -> Option<Instant> {
@@ -639,7 +739,11 @@ impl Follower {
             self.current_as_of.map(|as_of| as_of + CONFIRM_AFTER),
             self.current_as_of.map(|as_of| as_of + STALE_AFTER),
         ];
-        deadlines.into_iter().flatten().filter(|deadline| *deadline > now).min()
+        deadlines
+            .into_iter()
+            .flatten()
+            .filter(|deadline| *deadline > now)
+            .min()
     }
 
     fn expire(&mut self, now: Instant) {
@@ -649,7 +753,11 @@ impl Follower {
             self.tickets.failed = self.requested;
             self.waiting_since = None;
         }
-        if self.stuck_since.take_if(|since| now >= *since + REPLICA_TIMEOUT).is_some() {
+        if self
+            .stuck_since
+            .take_if(|since| now >= *since + REPLICA_TIMEOUT)
+            .is_some()
+        {
             self.abandoned_revision = self.wanted_revision;
         }
         let is_poll_lost = is_past(self.poll_deadline());
@@ -676,7 +784,11 @@ impl Follower {
     fn fail(&mut self, problem: Error, hint: Option<String>, now: Instant) {
         self.problem = problem;
         self.review_at = now;
-        if let Some(at) = self.voters.iter().position(|voter| Some(voter) == self.source.as_ref()) {
+        if let Some(at) = self
+            .voters
+            .iter()
+            .position(|voter| Some(voter) == self.source.as_ref())
+        {
             self.rotation = at;
         }
         let hint = hint.filter(|hint| Some(hint) != self.source.as_ref());
@@ -686,7 +798,13 @@ impl Follower {
             return;
         }
         let rounds = self.failures.rounds.saturating_add(1);
-        let round = std::mem::replace(&mut self.failures, Failures { rounds, ..Failures::default() });
+        let round = std::mem::replace(
+            &mut self.failures,
+            Failures {
+                rounds,
+                ..Failures::default()
+            },
+        );
         self.paused_since = Some(now);
         self.wants_reconnect = round.has_unreachable;
         // Until the replica is stale, the failure may just be an election, so reads keep waiting.

@@ -25,7 +25,8 @@ pub(super) fn claim(value: &[u8]) -> Option<Bytes> {
 
 /// Whether a client's transaction would store a claim. Permission to write queue entries must not grant a lock.
 pub(super) fn forges_claim(steps: &[Step]) -> bool {
-    let joins = |step: &Step| matches!(step, Step::Acquire { key, .. } if queue::parse(key).is_some());
+    let joins =
+        |step: &Step| matches!(step, Step::Acquire { key, .. } if queue::parse(key).is_some());
     let claims = |step: &Step| match step {
         Step::Put { value, .. } | Step::Acquire { value, .. } => value.starts_with(MARKER),
         _ => false,
@@ -34,17 +35,35 @@ pub(super) fn forges_claim(steps: &[Step]) -> bool {
 }
 
 /// Returns the acquisition that should follow this command, if the command frees a lock that the first waiter has claimed.
-pub(super) fn after(command: &Command, store: &ConsistentStore, leader_time: u64) -> Option<Command> {
+pub(super) fn after(
+    command: &Command,
+    store: &ConsistentStore,
+    leader_time: u64,
+) -> Option<Command> {
     let lock = freed_key(command, store)?;
     store.get(lock)?.holder?;
     let &Entry { pair, holder, .. } = queue::entries(store, lock).first()?;
     // Any later write to the entry withdraws the claim.
-    let is_valid = pair.modified == holder.fence && leader_time.saturating_sub(holder.since) < CLAIM_TTL_MS;
-    let value = pair.value.slice_ref(pair.value.strip_prefix(MARKER).filter(|_| is_valid)?);
+    let is_valid =
+        pair.modified == holder.fence && leader_time.saturating_sub(holder.since) < CLAIM_TTL_MS;
+    let value = pair
+        .value
+        .slice_ref(pair.value.strip_prefix(MARKER).filter(|_| is_valid)?);
     Some(Command::Transact(vec![
-        Step::Check { key: Arc::clone(&pair.key), is: Check::Modified(pair.modified) },
-        Step::Delete { key: Arc::clone(&pair.key), expects: None },
-        Step::Acquire { key: Arc::clone(lock), value, flags: 0, session: holder.session },
+        Step::Check {
+            key: Arc::clone(&pair.key),
+            is: Check::Modified(pair.modified),
+        },
+        Step::Delete {
+            key: Arc::clone(&pair.key),
+            expects: None,
+        },
+        Step::Acquire {
+            key: Arc::clone(lock),
+            value,
+            flags: 0,
+            session: holder.session,
+        },
     ]))
 }
 
@@ -52,7 +71,9 @@ fn freed_key<'a>(command: &'a Command, store: &'a ConsistentStore) -> Option<&'a
     match command {
         Command::End(session) => store.locks_of(*session).next(),
         Command::Transact(steps) => match &steps[..] {
-            [Step::Release { key, .. }] | [Step::Check { .. }, Step::Delete { key, .. }] => Some(key),
+            [Step::Release { key, .. }] | [Step::Check { .. }, Step::Delete { key, .. }] => {
+                Some(key)
+            }
             _ => None,
         },
         _ => None,

@@ -55,7 +55,8 @@ impl Node {
     /// Like [`Node::consistent_kv`], but returns `None` instead of starting a replica or waiting for it.
     #[doc(hidden)]
     pub fn consistent_kv_if_there(&self) -> Option<ConsistentKv> {
-        self.has_replica().then(|| ConsistentKv { node: self.clone() })
+        self.has_replica()
+            .then(|| ConsistentKv { node: self.clone() })
     }
 }
 
@@ -65,7 +66,10 @@ impl ConsistentKv {
     }
 
     pub(super) fn replica(&self) -> Replica {
-        self.node.feature::<Replicas>().provided().unwrap_or_else(|| self.node.view().replica().clone())
+        self.node
+            .feature::<Replicas>()
+            .provided()
+            .unwrap_or_else(|| self.node.view().replica().clone())
     }
 
     /// Returns how current this member's replica is. It becomes stale after 5 s without contact with a leader that has a quorum.
@@ -112,12 +116,20 @@ impl ConsistentKv {
     /// [`ConsistentError::Undecided`] if no leader with a quorum responds. The call waits for an election, but for no more than 10 s.
     pub async fn catch_up(&self) -> Result<(), ConsistentError> {
         self.node.ensure_admitted()?;
-        self.node.view().catch_up().await.map_err(|problem| self.node.view_error(problem))
+        self.node
+            .view()
+            .catch_up()
+            .await
+            .map_err(|problem| self.node.view_error(problem))
     }
 
     /// Reads at a single revision, and also returns the revision of the last change in `scope`. That revision may be
     /// too high if a deletion has been forgotten.
-    pub fn read_scope<T>(&self, scope: &Scope, read: impl FnOnce(&ConsistentStore) -> T) -> (T, u64) {
+    pub fn read_scope<T>(
+        &self,
+        scope: &Scope,
+        read: impl FnOnce(&ConsistentStore) -> T,
+    ) -> (T, u64) {
         self.replica().read_scope(scope, read)
     }
 
@@ -149,9 +161,23 @@ impl ConsistentKv {
         self.write(key, value.into(), Some(modified)).await
     }
 
-    async fn write(&self, key: &str, value: Bytes, expects: Option<u64>) -> Result<Pair, ConsistentError> {
-        let step = Step::Put { key: key.into(), value: value.clone(), flags: 0, expects };
-        let written = self.transact(vec![step]).await?.pop().ok_or(ConsistentError::OutcomeUnknown)?;
+    async fn write(
+        &self,
+        key: &str,
+        value: Bytes,
+        expects: Option<u64>,
+    ) -> Result<Pair, ConsistentError> {
+        let step = Step::Put {
+            key: key.into(),
+            value: value.clone(),
+            flags: 0,
+            expects,
+        };
+        let written = self
+            .transact(vec![step])
+            .await?
+            .pop()
+            .ok_or(ConsistentError::OutcomeUnknown)?;
         Ok(Pair { value, ..written })
     }
 
@@ -160,7 +186,12 @@ impl ConsistentKv {
     /// # Errors
     /// See [`ConsistentKv::put`].
     pub async fn delete(&self, key: &str) -> Result<(), ConsistentError> {
-        self.transact(vec![Step::Delete { key: key.into(), expects: None }]).await.map(drop)
+        self.transact(vec![Step::Delete {
+            key: key.into(),
+            expects: None,
+        }])
+        .await
+        .map(drop)
     }
 
     /// Applies these steps atomically: if one is rejected, none is applied. Returns the pairs that were read, and the
@@ -184,10 +215,16 @@ impl ConsistentKv {
         cas: IdenticalCas,
     ) -> Result<Vec<Pair>, ConsistentError> {
         if handover::forges_claim(&steps) {
-            return Err(ConsistentError::Refused(vec![Refusal { step: 0, why: Why::Invalid }]));
+            return Err(ConsistentError::Refused(vec![Refusal {
+                step: 0,
+                why: Why::Invalid,
+            }]));
         }
         if let Some(mut reduced) = self.read(|store| Reduced::of(store, &steps, cas)) {
-            match self.decide(&Command::Transact(std::mem::take(&mut reduced.steps))).await {
+            match self
+                .decide(&Command::Transact(std::mem::take(&mut reduced.steps)))
+                .await
+            {
                 Ok(pairs) => return Ok(reduced.results(pairs)),
                 Err(ConsistentError::Refused(_)) => {}
                 Err(error) => return Err(error),
@@ -207,11 +244,15 @@ impl ConsistentKv {
         steps: &[Step],
     ) -> Option<impl Future<Output = Result<Vec<Pair>, ConsistentError>> + Send + use<>> {
         if handover::forges_claim(steps)
-            || self.read(|store| Reduced::of(store, steps, IdenticalCas::Writes)).is_some()
+            || self
+                .read(|store| Reduced::of(store, steps, IdenticalCas::Writes))
+                .is_some()
         {
             return None;
         }
-        let revision = self.node.try_decide(self.encode(&Command::Transact(steps.to_vec())))?;
+        let revision = self
+            .node
+            .try_decide(self.encode(&Command::Transact(steps.to_vec())))?;
         let kv = self.clone();
         Some(async move { kv.outcome(revision.await?).await })
     }
@@ -250,12 +291,23 @@ impl ConsistentKv {
 
     /// Encodes a command, followed by the [`handover`] of the lock that it frees.
     fn encode(&self, command: &Command) -> Vec<Bytes> {
-        let handover = self.replica().read_with_time(|store, time| handover::after(command, store, time));
-        [command].into_iter().chain(&handover).map(Command::encode).collect()
+        let handover = self
+            .replica()
+            .read_with_time(|store, time| handover::after(command, store, time));
+        [command]
+            .into_iter()
+            .chain(&handover)
+            .map(Command::encode)
+            .collect()
     }
 
     pub(super) async fn decide(&self, command: &Command) -> Result<Vec<Pair>, ConsistentError> {
-        self.outcome(self.node.decide(self.encode(command), Duration::ZERO).await?).await
+        self.outcome(
+            self.node
+                .decide(self.encode(command), Duration::ZERO)
+                .await?,
+        )
+        .await
     }
 
     pub(super) async fn outcome(&self, revision: u64) -> Result<Vec<Pair>, ConsistentError> {

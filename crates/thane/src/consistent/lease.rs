@@ -47,15 +47,29 @@ impl Lease {
             ..Session::default()
         };
         let session = kv.open_session(session).await?;
-        let renewing = kv.node().inner.runtime.spawn(Box::pin(renew(kv.clone(), session, duration, report)));
+        let renewing =
+            kv.node()
+                .inner
+                .runtime
+                .spawn(Box::pin(renew(kv.clone(), session, duration, report)));
         let renewing = renewing.abort_handle();
-        Ok(Self { kv: kv.clone(), session, duration, renewed, renewing, has_ended: false })
+        Ok(Self {
+            kv: kv.clone(),
+            session,
+            duration,
+            renewed,
+            renewing,
+            has_ended: false,
+        })
     }
 
     /// Waits until at least two thirds of the lease are left. Returns false if the session has ended instead.
     pub(super) async fn refreshed(&mut self) -> bool {
         let interval = self.duration / RENEWALS;
-        self.renewed.wait_for(|renewed| now() < *renewed + interval).await.is_ok()
+        self.renewed
+            .wait_for(|renewed| now() < *renewed + interval)
+            .await
+            .is_ok()
     }
 
     /// Completes when the session has ended, or when only a third of the lease is left, which gives the application
@@ -70,7 +84,8 @@ impl Lease {
         async move {
             loop {
                 let left = (*renewed.borrow_and_update() + safe).saturating_duration_since(now());
-                let change = tokio::time::timeout(left.min(suspension::CHECK_INTERVAL), renewed.changed());
+                let change =
+                    tokio::time::timeout(left.min(suspension::CHECK_INTERVAL), renewed.changed());
                 if left.is_zero() || matches!(change.await, Ok(Err(_ended))) {
                     return renewing.abort();
                 }
@@ -110,7 +125,11 @@ impl Drop for Lease {
     fn drop(&mut self) {
         self.renewing.abort();
         if !self.has_ended {
-            self.kv.node().inner.runtime.spawn(Box::pin(end_abandoned(self.kv.clone(), self.session)));
+            self.kv
+                .node()
+                .inner
+                .runtime
+                .spawn(Box::pin(end_abandoned(self.kv.clone(), self.session)));
         }
     }
 }
@@ -120,16 +139,29 @@ impl Drop for Lease {
 async fn end_abandoned(mut kv: ConsistentKv, session: SessionId) {
     let node = Arc::downgrade(&kv.node().inner);
     let until = Instant::now() + END_TIMEOUT;
-    while kv.end_session(session).await.is_err_and(|error| is_transient(&error)) && Instant::now() < until {
+    while kv
+        .end_session(session)
+        .await
+        .is_err_and(|error| is_transient(&error))
+        && Instant::now() < until
+    {
         drop(kv);
         tokio::time::sleep(RETRY).await;
-        let Some(again) = Node::upgrade(&node).and_then(|node| node.consistent_kv_if_there()) else { return };
+        let Some(again) = Node::upgrade(&node).and_then(|node| node.consistent_kv_if_there())
+        else {
+            return;
+        };
         kv = again;
     }
 }
 
 /// Renews a session until it ends. Retries through outages, because a waiter's session survives them.
-async fn renew(kv: ConsistentKv, session: SessionId, lease: Duration, renewed: watch::Sender<Instant>) {
+async fn renew(
+    kv: ConsistentKv,
+    session: SessionId,
+    lease: Duration,
+    renewed: watch::Sender<Instant>,
+) {
     let mut next = *renewed.borrow() + lease / RENEWALS;
     loop {
         while now() < next {

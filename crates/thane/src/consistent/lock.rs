@@ -39,7 +39,11 @@ pub struct LockOptions {
 
 impl Default for LockOptions {
     fn default() -> Self {
-        Self { lease: Duration::from_secs(10), wait: None, value: Bytes::new() }
+        Self {
+            lease: Duration::from_secs(10),
+            wait: None,
+            value: Bytes::new(),
+        }
     }
 }
 
@@ -106,9 +110,18 @@ impl Lock {
         options: LockOptions,
     ) -> Result<Self, ConsistentError> {
         let deadline = options.deadline();
-        let limit = options.wait.map_or(REPLICA_TIMEOUT, |wait| wait.clamp(LOADING_MIN, REPLICA_TIMEOUT));
+        let limit = options.wait.map_or(REPLICA_TIMEOUT, |wait| {
+            wait.clamp(LOADING_MIN, REPLICA_TIMEOUT)
+        });
         let kv = node.consistent_kv_within(limit).await?;
-        acquire(&kv, &format!("lock {name}"), &lock_key(name), options, deadline).await
+        acquire(
+            &kv,
+            &format!("lock {name}"),
+            &lock_key(name),
+            options,
+            deadline,
+        )
+        .await
     }
 
     /// The fencing token. Each subsequent holder has a higher token.
@@ -155,7 +168,11 @@ pub(super) async fn acquire(
     let acquiring = Box::pin(wait_for_turn(kv, purpose, key, &options, deadline));
     let result = match deadline {
         // A request to unresponsive voters may take longer to fail than the caller wants to wait.
-        Some(deadline) => kv.node().within(deadline + OVERTIME - Instant::now(), acquiring).await,
+        Some(deadline) => {
+            kv.node()
+                .within(deadline + OVERTIME - Instant::now(), acquiring)
+                .await
+        }
         None => Some(acquiring.await),
     };
     let is_contended = |store: &ConsistentStore| {
@@ -163,7 +180,8 @@ pub(super) async fn acquire(
     };
     let (lease, holder) = match result {
         None if kv.freshness() != Freshness::Current || !kv.read(is_contended) => {
-            let message = "the voters did not respond in time; check that a majority of them is reachable";
+            let message =
+                "the voters did not respond in time; check that a majority of them is reachable";
             return Err(kv.node().view_error(Error::unavailable(message)));
         }
         None | Some(Err(ConsistentError::TimedOut(_))) => return Err(timed_out),
@@ -182,7 +200,11 @@ pub(super) async fn acquire(
         }
         drop(guard);
     });
-    Ok(Lock { lease, fence: holder.fence, held })
+    Ok(Lock {
+        lease,
+        fence: holder.fence,
+        held,
+    })
 }
 
 /// Returns once a session holds the lock and has most of its lease left. A session that expires while it waits is replaced.
@@ -197,7 +219,10 @@ async fn wait_for_turn(
     let mut lease = Lease::begin(kv, purpose, duration).await?;
     loop {
         let wait = deadline.map(|deadline| deadline - Instant::now());
-        match kv.acquire(Arc::clone(key), lease.session, options.value.clone(), wait).await {
+        match kv
+            .acquire(Arc::clone(key), lease.session, options.value.clone(), wait)
+            .await
+        {
             Ok(holder) => {
                 if lease.refreshed().await {
                     return Ok((lease, holder));
@@ -220,7 +245,8 @@ async fn revocation(kv: ConsistentKv, key: Arc<str>, holder: Holder) {
     let mut changes = kv.changes(Scope::Key(key.to_string()));
     let is_revoked = |store: &ConsistentStore| {
         // A replica from before the acquisition proves nothing.
-        store.revision() >= holder.fence && store.get(&key).and_then(|pair| pair.holder) != Some(holder)
+        store.revision() >= holder.fence
+            && store.get(&key).and_then(|pair| pair.holder) != Some(holder)
     };
     while !kv.read(is_revoked) {
         changes.next().await;

@@ -43,7 +43,10 @@ impl Need<'static> {
 
     fn session(kv: &ConsistentKv, id: SessionId, own_member: &str) -> Self {
         let member = kv.read(|store| store.session(id).map(|session| session.member.clone()));
-        Self::write(Kind::Session, member.unwrap_or_else(|| own_member.to_owned()))
+        Self::write(
+            Kind::Session,
+            member.unwrap_or_else(|| own_member.to_owned()),
+        )
     }
 }
 

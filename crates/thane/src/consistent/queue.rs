@@ -50,7 +50,9 @@ pub struct Waiter {
 /// ```
 pub fn locks(store: &ConsistentStore) -> Vec<LockStatus> {
     let mut queues: BTreeMap<&str, Vec<Entry<'_>>> = BTreeMap::new();
-    let held = store.sessions().flat_map(|(session, _)| store.locks_of(session));
+    let held = store
+        .sessions()
+        .flat_map(|(session, _)| store.locks_of(session));
     for pair in held.filter_map(|key| store.get(key)) {
         match Entry::of(pair) {
             Some(entry) => queues.entry(entry.lock).or_default().push(entry),
@@ -110,7 +112,11 @@ impl<'a> Entry<'a> {
     /// The revision at which the waiter first joined. A waiter that has to join again stores this revision in its
     /// entry's flags, and so gets its place back.
     pub(super) const fn ticket(&self) -> u64 {
-        if self.pair.flags == 0 { self.holder.fence } else { self.pair.flags }
+        if self.pair.flags == 0 {
+            self.holder.fence
+        } else {
+            self.pair.flags
+        }
     }
 
     const fn rank(&self) -> (u64, SessionId) {
@@ -118,7 +124,10 @@ impl<'a> Entry<'a> {
     }
 
     const fn waiter(&self) -> Waiter {
-        Waiter { session: self.holder.session, since: self.holder.since }
+        Waiter {
+            session: self.holder.session,
+            since: self.holder.since,
+        }
     }
 }
 
@@ -129,22 +138,29 @@ pub(super) fn entry_key(lock: &str, session: SessionId) -> Arc<str> {
 
 /// The queue of a lock, in order.
 pub(super) fn entries<'a>(store: &'a ConsistentStore, lock: &str) -> Vec<Entry<'a>> {
-    let mut entries: Vec<_> = pairs(store, lock).into_iter().filter_map(Entry::of).collect();
+    let mut entries: Vec<_> = pairs(store, lock)
+        .into_iter()
+        .filter_map(Entry::of)
+        .collect();
     entries.sort_unstable_by_key(Entry::rank);
     entries
 }
 
 /// Entries without a session. A Consul session that releases its keys instead of deleting them leaves these behind, and so does an import.
 pub(super) fn orphans(store: &ConsistentStore, lock: &str) -> Vec<Arc<str>> {
-    let orphans =
-        pairs(store, lock).into_iter().filter(|pair| pair.holder.is_none() && parse(&pair.key).is_some());
+    let orphans = pairs(store, lock)
+        .into_iter()
+        .filter(|pair| pair.holder.is_none() && parse(&pair.key).is_some());
     orphans.map(|pair| Arc::clone(&pair.key)).collect()
 }
 
 fn pairs<'a>(store: &'a ConsistentStore, lock: &str) -> Vec<&'a Pair> {
     let prefix = format!("{PREFIX}{lock}@");
     // The prefix also matches the queue of a lock whose name continues with an `@`.
-    store.list(&prefix, None).filter(|pair| !pair.key[prefix.len()..].contains('@')).collect()
+    store
+        .list(&prefix, None)
+        .filter(|pair| !pair.key[prefix.len()..].contains('@'))
+        .collect()
 }
 
 /// Splits the key of an entry into the key of its lock and its session.

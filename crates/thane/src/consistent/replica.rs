@@ -56,7 +56,8 @@ struct Shared {
 impl Shared {
     fn notify(&self, change: &Change, last: u64) {
         self.scopes.changed(&change.keys, change.has_new_sessions);
-        self.revision.send_if_modified(|revision| std::mem::replace(revision, last.max(*revision)) < last);
+        self.revision
+            .send_if_modified(|revision| std::mem::replace(revision, last.max(*revision)) < last);
     }
 }
 
@@ -103,9 +104,16 @@ fn pairs_of(outcome: &Outcome) -> usize {
 
 impl Contents {
     fn apply(&mut self, decided: Decided, change: &mut Change) {
-        let Decided { revision, time, command } = &decided;
-        let Applied { outcome, changed, has_new_sessions } =
-            self.store.apply_encoded(*revision, *time, command);
+        let Decided {
+            revision,
+            time,
+            command,
+        } = &decided;
+        let Applied {
+            outcome,
+            changed,
+            has_new_sessions,
+        } = self.store.apply_encoded(*revision, *time, command);
         for key in changed.iter().filter(|key| self.store.get(key).is_none()) {
             self.deleted.record(key, *revision);
         }
@@ -116,7 +124,11 @@ impl Contents {
         self.recent_pairs += pairs_of(&outcome);
         let position = self.store.position();
         let expired_before = time.saturating_sub(RECENT_AGE_MS_MAX);
-        self.recent.push_back(Recent { decided, outcome, position });
+        self.recent.push_back(Recent {
+            decided,
+            outcome,
+            position,
+        });
         self.retains_until.take_if(|until| *until < Instant::now());
         while self.recent.len() > RECENT_MAX
             || self.recent_bytes > RECENT_BYTES_MAX
@@ -127,7 +139,9 @@ impl Contents {
             if self.recent.len() == 1 || self.is_retained_for_download() {
                 break;
             }
-            let Some(oldest) = self.recent.pop_front() else { break };
+            let Some(oldest) = self.recent.pop_front() else {
+                break;
+            };
             self.recent_bytes -= oldest.decided.command.len();
             self.recent_pairs -= pairs_of(&oldest.outcome);
             self.before = oldest.position;
@@ -145,9 +159,10 @@ impl Contents {
     /// The revision of the last change in a scope. It may be too high if a deletion has been forgotten.
     fn changed(&self, scope: &Scope) -> u64 {
         match scope {
-            Scope::Key(key) => {
-                self.store.get(key).map_or_else(|| self.deleted.of_key(key), |pair| pair.modified)
-            }
+            Scope::Key(key) => self
+                .store
+                .get(key)
+                .map_or_else(|| self.deleted.of_key(key), |pair| pair.modified),
             Scope::Prefix(prefix) => self
                 .store
                 .list(prefix, None)
@@ -214,7 +229,10 @@ impl Replica {
     /// Applies commands in order, skipping those that were already applied.
     pub fn apply(&self, commands: impl IntoIterator<Item = Decided>) {
         let known = self.revision();
-        let mut commands = commands.into_iter().skip_while(|decided| decided.revision <= known).peekable();
+        let mut commands = commands
+            .into_iter()
+            .skip_while(|decided| decided.revision <= known)
+            .peekable();
         if commands.peek().is_none() {
             return;
         }
@@ -267,13 +285,26 @@ impl Replica {
     pub(super) fn read_with_time<T>(&self, read: impl FnOnce(&ConsistentStore, u64) -> T) -> T {
         self.contents(|contents| {
             let estimate = |(last, at): (&Recent, Instant)| {
-                last.decided.time.saturating_add(at.elapsed().as_millis() as u64)
+                last.decided
+                    .time
+                    .saturating_add(at.elapsed().as_millis() as u64)
             };
-            read(&contents.store, contents.recent.back().zip(contents.applied_at).map_or(u64::MAX, estimate))
+            read(
+                &contents.store,
+                contents
+                    .recent
+                    .back()
+                    .zip(contents.applied_at)
+                    .map_or(u64::MAX, estimate),
+            )
         })
     }
 
-    pub(super) fn read_scope<T>(&self, scope: &Scope, read: impl FnOnce(&ConsistentStore) -> T) -> (T, u64) {
+    pub(super) fn read_scope<T>(
+        &self,
+        scope: &Scope,
+        read: impl FnOnce(&ConsistentStore) -> T,
+    ) -> (T, u64) {
         self.contents(|contents| (read(&contents.store), contents.changed(scope)))
     }
 
@@ -294,21 +325,27 @@ impl Replica {
             if position.revision < contents.before.revision || !contents.store.includes(position) {
                 return None;
             }
-            let begin =
-                contents.recent.partition_point(|recent| recent.decided.revision <= position.revision);
+            let begin = contents
+                .recent
+                .partition_point(|recent| recent.decided.revision <= position.revision);
             let mut room = bytes_max;
-            let next = contents.recent.range(begin..).map(|it| &it.decided).take_while(|decided| {
-                let has_room = room > 0;
-                room = room.saturating_sub(decided.command.len() + 32);
-                has_room
-            });
+            let next = contents
+                .recent
+                .range(begin..)
+                .map(|it| &it.decided)
+                .take_while(|decided| {
+                    let has_room = room > 0;
+                    room = room.saturating_sub(decided.command.len() + 32);
+                    has_room
+                });
             Some(next.cloned().collect())
         })
     }
 
     /// Retains more commands for a while, so that a snapshot is not obsolete by the time a follower has loaded it.
     pub fn retain_for_download(&self) {
-        write_lock(&read_lock(&self.0.contents)).retains_until = Some(Instant::now() + DOWNLOAD_TTL);
+        write_lock(&read_lock(&self.0.contents)).retains_until =
+            Some(Instant::now() + DOWNLOAD_TTL);
     }
 
     /// Continues [`Replica::retain_for_download`], unless it has ended.
@@ -321,7 +358,12 @@ impl Replica {
     /// Waits until the replica has applied all commands up to this revision.
     pub async fn reaches(&self, revision: u64) {
         // The sender lives as long as this replica.
-        _ = self.0.revision.subscribe().wait_for(|applied| *applied >= revision).await;
+        _ = self
+            .0
+            .revision
+            .subscribe()
+            .wait_for(|applied| *applied >= revision)
+            .await;
     }
 
     /// The outcome of a recent command, or `None` if the command was discarded or arrived as part of a snapshot.
@@ -331,9 +373,17 @@ impl Replica {
             // Revisions rarely jump, and a search would touch memory that is no longer cached.
             let behind = usize::try_from(contents.store.revision().checked_sub(revision)?).ok();
             let guess = behind.and_then(|behind| recent.iter().nth_back(behind));
-            let search =
-                || recent.get(recent.binary_search_by_key(&revision, |it| it.decided.revision).ok()?);
-            guess.filter(|it| it.decided.revision == revision).or_else(search).map(|it| it.outcome.clone())
+            let search = || {
+                recent.get(
+                    recent
+                        .binary_search_by_key(&revision, |it| it.decided.revision)
+                        .ok()?,
+                )
+            };
+            guess
+                .filter(|it| it.decided.revision == revision)
+                .or_else(search)
+                .map(|it| it.outcome.clone())
         })
     }
 }
@@ -347,17 +397,32 @@ mod tests {
     #[test]
     fn old_commands_are_discarded_except_for_the_latest_ones() {
         let replica = Replica::default();
-        let command = |revision, time| Decided { revision, time, command: Bytes::new() };
+        let command = |revision, time| Decided {
+            revision,
+            time,
+            command: Bytes::new(),
+        };
         let count = 2 * RECENT_MIN as u64;
         replica.apply((1..=count).map(|revision| command(revision, 0)));
         assert!(replica.outcome(1).is_some());
         replica.apply([command(count + 1, RECENT_AGE_MS_MAX + 1)]);
-        assert_eq!(replica.contents(|contents| contents.recent.len()), RECENT_MIN);
-        assert!(replica.commands_after(Position::default(), usize::MAX).is_none());
+        assert_eq!(
+            replica.contents(|contents| contents.recent.len()),
+            RECENT_MIN
+        );
+        assert!(
+            replica
+                .commands_after(Position::default(), usize::MAX)
+                .is_none()
+        );
     }
 
     fn commands(revisions: std::ops::RangeInclusive<u64>) -> impl Iterator<Item = Decided> {
-        revisions.map(|revision| Decided { revision, time: 0, command: Bytes::new() })
+        revisions.map(|revision| Decided {
+            revision,
+            time: 0,
+            command: Bytes::new(),
+        })
     }
 
     #[test]
@@ -366,7 +431,11 @@ mod tests {
         let view = Replica::default();
         voter.apply(commands(1..=2));
         view.mirror(&voter);
-        assert_eq!(view.revision(), 0, "watchers would miss the commands in between");
+        assert_eq!(
+            view.revision(),
+            0,
+            "watchers would miss the commands in between"
+        );
         view.apply(commands(1..=2));
         view.mirror(&voter);
         voter.apply(commands(3..=3));

@@ -78,7 +78,10 @@ wire! {
 
 impl From<Error> for RestoreReply {
     fn from(error: Error) -> Self {
-        Self::Rejected { kind: error.kind().name().to_owned(), message: error.to_string() }
+        Self::Rejected {
+            kind: error.kind().name().to_owned(),
+            message: error.to_string(),
+        }
     }
 }
 
@@ -112,20 +115,39 @@ impl ConsistentKv {
         let id = u64::from_be_bytes(self.node().host().random()?);
 
         let encoded = backup.encode();
-        let mut leader = LeaderLink { node: self.node(), hint: None, attempts: 0 };
+        let mut leader = LeaderLink {
+            node: self.node(),
+            hint: None,
+            attempts: 0,
+        };
         for offset in (0..encoded.len()).step_by(PART_BYTES) {
             progress(offset as u64 * 100 / encoded.len() as u64);
             let bytes = encoded.slice(offset..encoded.len().min(offset + PART_BYTES));
-            leader.send(&RestoreStep::Part { id, offset: offset as u64, bytes }).await?;
+            leader
+                .send(&RestoreStep::Part {
+                    id,
+                    offset: offset as u64,
+                    bytes,
+                })
+                .await?;
         }
         progress(100);
-        match leader.send(&RestoreStep::Commit { id, size: encoded.len() as u64, above }).await? {
+        match leader
+            .send(&RestoreStep::Commit {
+                id,
+                size: encoded.len() as u64,
+                above,
+            })
+            .await?
+        {
             RestoreReply::Restored(revision) => {
                 // The restore is committed even if this replica is slow to show it.
                 _ = self.catch_up().await;
                 Ok(revision)
             }
-            other => Err(Error::in_doubt(format!("unexpected response from the leader: {other:?}"))),
+            other => Err(Error::in_doubt(format!(
+                "unexpected response from the leader: {other:?}"
+            ))),
         }
     }
 }
@@ -144,10 +166,16 @@ impl LeaderLink<'_> {
         let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
             let voter = self.next_voter().await?;
-            let response = self.node.call(&voter, service(0), request.clone(), CALL_TIMEOUT).await;
-            let reply = response.map_err(|error| error.to_string()).and_then(|response| {
-                wire::decode(&response).map_err(|error| format!("invalid response from {voter}: {error}"))
-            });
+            let response = self
+                .node
+                .call(&voter, service(0), request.clone(), CALL_TIMEOUT)
+                .await;
+            let reply = response
+                .map_err(|error| error.to_string())
+                .and_then(|response| {
+                    wire::decode(&response)
+                        .map_err(|error| format!("invalid response from {voter}: {error}"))
+                });
             let problem = match reply {
                 Ok(reply @ (RestoreReply::Accepted | RestoreReply::Restored(_))) => {
                     self.hint = Some(voter);
@@ -175,7 +203,11 @@ impl LeaderLink<'_> {
             };
             if Instant::now() >= deadline {
                 let is_commit = matches!(step, RestoreStep::Commit { .. });
-                return Err(if is_commit { Error::in_doubt(problem) } else { Error::unavailable(problem) });
+                return Err(if is_commit {
+                    Error::in_doubt(problem)
+                } else {
+                    Error::unavailable(problem)
+                });
             }
             self.node.pause(RETRY).await;
         }
@@ -185,9 +217,16 @@ impl LeaderLink<'_> {
         if let Some(leader) = self.hint.take() {
             return Ok(leader);
         }
-        let voters = self.node.authority().await?.map(|card| card.voters).unwrap_or_default();
+        let voters = self
+            .node
+            .authority()
+            .await?
+            .map(|card| card.voters)
+            .unwrap_or_default();
         self.attempts += 1;
         let voter = voters.get(self.attempts % voters.len().max(1));
-        voter.cloned().ok_or_else(|| Error::unavailable("the cluster has no voters"))
+        voter
+            .cloned()
+            .ok_or_else(|| Error::unavailable("the cluster has no voters"))
     }
 }

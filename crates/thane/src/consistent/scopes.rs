@@ -58,9 +58,13 @@ impl Scopes {
         index.until_sweep -= 1;
         Changes(match scope {
             Scope::Key(key) => index.keys.entry(key).or_default().subscribe(),
-            Scope::Prefix(prefix) => {
-                index.prefixes.entry(prefix.len()).or_default().entry(prefix).or_default().subscribe()
-            }
+            Scope::Prefix(prefix) => index
+                .prefixes
+                .entry(prefix.len())
+                .or_default()
+                .entry(prefix)
+                .or_default()
+                .subscribe(),
             Scope::Sessions => index.sessions.subscribe(),
         })
     }
@@ -92,9 +96,10 @@ impl Scopes {
     /// Whether any scope has a subscriber.
     pub(super) fn is_watched(&self) -> bool {
         let mut index = lock(&self.0);
-        let is_live = |watchers: &Watchers| watchers.values().any(|sender| sender.receiver_count() > 0);
-        let is_watched =
-            index.sessions.receiver_count() > 0 || index.prefixes.values().chain([&index.keys]).any(is_live);
+        let is_live =
+            |watchers: &Watchers| watchers.values().any(|sender| sender.receiver_count() > 0);
+        let is_watched = index.sessions.receiver_count() > 0
+            || index.prefixes.values().chain([&index.keys]).any(is_live);
         if !is_watched {
             index.sweep();
         }
@@ -147,7 +152,8 @@ mod tests {
             (prefix("db/1/"), false),
             (Scope::Sessions, false),
         ];
-        let watchers = cases.map(|(scope, is_woken)| (scopes.subscribe(scope.clone()), scope, is_woken));
+        let watchers =
+            cases.map(|(scope, is_woken)| (scopes.subscribe(scope.clone()), scope, is_woken));
         // Abandoned scopes must not accumulate, and removing them must not affect the others.
         for n in 0..1000 {
             drop(scopes.subscribe(key(&n.to_string())));

@@ -25,15 +25,26 @@ pub(super) struct Reduced {
 
 /// Returns the current pair if the step would write it again.
 fn rewritten<'a>(store: &'a ConsistentStore, step: &Step, cas: IdenticalCas) -> Option<&'a Pair> {
-    let (Step::Put { key, value, flags, .. } | Step::Acquire { key, value, flags, .. }) = step else {
+    let (Step::Put {
+        key, value, flags, ..
+    }
+    | Step::Acquire {
+        key, value, flags, ..
+    }) = step
+    else {
         return None;
     };
-    let pair = store.get(key).filter(|pair| pair.flags == *flags && pair.value == *value)?;
+    let pair = store
+        .get(key)
+        .filter(|pair| pair.flags == *flags && pair.value == *value)?;
     let is_same = match step {
-        Step::Put { expects: Some(expected), .. } => {
-            cas == IdenticalCas::IsSkipped && *expected == pair.modified
+        Step::Put {
+            expects: Some(expected),
+            ..
+        } => cas == IdenticalCas::IsSkipped && *expected == pair.modified,
+        Step::Acquire { session, .. } => {
+            pair.holder.is_some_and(|holder| holder.session == *session)
         }
-        Step::Acquire { session, .. } => pair.holder.is_some_and(|holder| holder.session == *session),
         _ => true,
     };
     is_same.then_some(pair)
@@ -44,18 +55,31 @@ impl Reduced {
     pub(super) fn of(store: &ConsistentStore, steps: &[Step], cas: IdenticalCas) -> Option<Self> {
         // The results of a transaction that reads a tree cannot be matched to its steps.
         if steps.iter().any(|step| matches!(step, Step::GetTree(_)))
-            || steps.iter().all(|step| rewritten(store, step, cas).is_none())
+            || steps
+                .iter()
+                .all(|step| rewritten(store, step, cas).is_none())
         {
             return None;
         }
-        let mut reduced = Self { steps: Vec::new(), results: Vec::new() };
+        let mut reduced = Self {
+            steps: Vec::new(),
+            results: Vec::new(),
+        };
         for step in steps {
             let pair = rewritten(store, step, cas);
-            let check =
-                pair.map(|pair| Step::Check { key: pair.key.clone(), is: Check::Modified(pair.modified) });
+            let check = pair.map(|pair| Step::Check {
+                key: pair.key.clone(),
+                is: Check::Modified(pair.modified),
+            });
             reduced.steps.push(check.unwrap_or_else(|| step.clone()));
-            if matches!(step, Step::Put { .. } | Step::Acquire { .. } | Step::Release { .. } | Step::Get(_)) {
-                reduced.results.push(pair.map(|pair| Pair { value: bytes::Bytes::new(), ..pair.clone() }));
+            if matches!(
+                step,
+                Step::Put { .. } | Step::Acquire { .. } | Step::Release { .. } | Step::Get(_)
+            ) {
+                reduced.results.push(pair.map(|pair| Pair {
+                    value: bytes::Bytes::new(),
+                    ..pair.clone()
+                }));
             }
         }
         Some(reduced)
@@ -64,7 +88,10 @@ impl Reduced {
     /// Returns the results that the original transaction would have had.
     pub(super) fn results(self, decided: Vec<Pair>) -> Vec<Pair> {
         let mut decided = decided.into_iter();
-        self.results.into_iter().filter_map(|skipped| skipped.or_else(|| decided.next())).collect()
+        self.results
+            .into_iter()
+            .filter_map(|skipped| skipped.or_else(|| decided.next()))
+            .collect()
     }
 }
 
@@ -75,12 +102,21 @@ mod tests {
     use super::*;
 
     fn put(key: &str, value: &'static str, flags: u64, expects: Option<u64>) -> Step {
-        Step::Put { key: key.into(), value: value.into(), flags, expects }
+        Step::Put {
+            key: key.into(),
+            value: value.into(),
+            flags,
+            expects,
+        }
     }
 
     fn store() -> ConsistentStore {
         let mut store = ConsistentStore::default();
-        store.apply(1, 0, &Command::Transact(vec![put("a", "1", 0, None), put("b", "1", 0, None)]));
+        store.apply(
+            1,
+            0,
+            &Command::Transact(vec![put("a", "1", 0, None), put("b", "1", 0, None)]),
+        );
         store
     }
 
@@ -95,20 +131,33 @@ mod tests {
             (put("a", "1", 0, Some(0)), IdenticalCas::IsSkipped, false),
         ] {
             let steps = [step];
-            assert_eq!(Reduced::of(&store(), &steps, cas).is_some(), is_replaced, "{steps:?}, {cas:?}");
+            assert_eq!(
+                Reduced::of(&store(), &steps, cas).is_some(),
+                is_replaced,
+                "{steps:?}, {cas:?}"
+            );
         }
     }
 
     #[test]
     fn results_keep_the_order_of_the_steps() {
         let mut store = store();
-        let steps = [put("c", "1", 0, None), put("a", "1", 0, None), Step::Get("b".into())];
+        let steps = [
+            put("c", "1", 0, None),
+            put("a", "1", 0, None),
+            Step::Get("b".into()),
+        ];
         let reduced = Reduced::of(&store, &steps, IdenticalCas::Writes).unwrap();
         let applied = store.apply(2, 0, &Command::Transact(reduced.steps.clone()));
         assert_eq!(applied.changed, ["c".into()]);
-        let Outcome::Done(pairs) = applied.outcome else { panic!("{applied:?}") };
-        let results: Vec<_> =
-            reduced.results(pairs).iter().map(|pair| (pair.key.to_string(), pair.modified)).collect();
+        let Outcome::Done(pairs) = applied.outcome else {
+            panic!("{applied:?}")
+        };
+        let results: Vec<_> = reduced
+            .results(pairs)
+            .iter()
+            .map(|pair| (pair.key.to_string(), pair.modified))
+            .collect();
         assert_eq!(results, [("c".into(), 2), ("a".into(), 1), ("b".into(), 1)]);
     }
 
@@ -118,6 +167,9 @@ mod tests {
         let steps = [put("a", "2", 0, None), put("a", "1", 0, None)];
         let reduced = Reduced::of(&store, &steps, IdenticalCas::Writes).unwrap();
         let outcome = store.apply(2, 0, &Command::Transact(reduced.steps)).outcome;
-        assert!(matches!(outcome, Outcome::Refused(_)), "the writer must fall back to the original");
+        assert!(
+            matches!(outcome, Outcome::Refused(_)),
+            "the writer must fall back to the original"
+        );
     }
 }

@@ -65,7 +65,9 @@ struct Shared {
 type Response<'a> = Option<Pin<Box<dyn Future<Output = Result<Bytes, CallError>> + Send + 'a>>>;
 
 async fn response(call: &mut Response<'_>) -> Result<Bytes, CallError> {
-    let Some(future) = call else { return std::future::pending().await };
+    let Some(future) = call else {
+        return std::future::pending().await;
+    };
     let result = future.await;
     *call = None;
     result
@@ -121,7 +123,11 @@ impl View {
 
     /// Returns why the replica is not current.
     pub fn problem(&self) -> Error {
-        if self.is_stopped() { CommandError::Stopped.into() } else { self.follower().problem() }
+        if self.is_stopped() {
+            CommandError::Stopped.into()
+        } else {
+            self.follower().problem()
+        }
     }
 
     pub(super) fn is_stopped(&self) -> bool {
@@ -140,12 +146,22 @@ impl View {
 
     /// Like [`View::loaded`], but also returns if the voters are too old to serve consistent keys.
     pub(super) async fn loaded_or_refused(&self) {
-        _ = self.0.phase.subscribe().wait_for(|phase| *phase != Phase::Loading).await;
+        _ = self
+            .0
+            .phase
+            .subscribe()
+            .wait_for(|phase| *phase != Phase::Loading)
+            .await;
     }
 
     /// Waits until the view is no longer current.
     pub async fn not_current(&self) {
-        _ = self.0.phase.subscribe().wait_for(|phase| *phase != Phase::Current).await;
+        _ = self
+            .0
+            .phase
+            .subscribe()
+            .wait_for(|phase| *phase != Phase::Current)
+            .await;
     }
 
     /// Waits until the replica has every command that was committed before the call. Concurrent calls share one request.
@@ -160,7 +176,11 @@ impl View {
             .wait_for(|progress| progress.confirmed.max(progress.failed) >= ticket)
             .await
             .map(|it| *it);
-        if ended.is_ok_and(|progress| progress.confirmed >= ticket) { Ok(()) } else { Err(self.problem()) }
+        if ended.is_ok_and(|progress| progress.confirmed >= ticket) {
+            Ok(())
+        } else {
+            Err(self.problem())
+        }
     }
 
     /// Waits until the replica reaches a revision that the voters have acknowledged. The view switches away from a
@@ -187,7 +207,8 @@ impl View {
         let mut confirm: Response<'_> = None;
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         let mut marks = link.marks();
-        self.follower().set_marks(marks.borrow().clone(), Instant::now());
+        self.follower()
+            .set_marks(marks.borrow().clone(), Instant::now());
         loop {
             let action = {
                 let mut follower = self.follower();
@@ -199,12 +220,22 @@ impl View {
                 action
             };
             match action {
-                Action::Call { lane, voter, request } => {
-                    let slot = if lane == Lane::Poll { &mut poll } else { &mut confirm };
+                Action::Call {
+                    lane,
+                    voter,
+                    request,
+                } => {
+                    let slot = if lane == Lane::Poll {
+                        &mut poll
+                    } else {
+                        &mut confirm
+                    };
                     *slot = Some(Box::pin(link.call(lane, voter, request)));
                 }
                 Action::FetchVoters => {
-                    let Some(voters) = link.voters().await else { return };
+                    let Some(voters) = link.voters().await else {
+                        return;
+                    };
                     self.follower().set_voters(voters, Instant::now());
                 }
                 Action::Reconnect(voters) => link.reconnect(voters).await,
@@ -246,7 +277,9 @@ impl View {
         self.0
             .abandoned_revision
             .send_if_modified(|current| std::mem::replace(current, abandoned) != abandoned);
-        self.0.tickets.send_if_modified(|current| std::mem::replace(current, tickets) != tickets);
+        self.0
+            .tickets
+            .send_if_modified(|current| std::mem::replace(current, tickets) != tickets);
     }
 }
 
@@ -271,7 +304,12 @@ struct Stopped<'a>(&'a View);
 
 impl Drop for Stopped<'_> {
     fn drop(&mut self) {
-        let Shared { phase, tickets, abandoned_revision, .. } = &*self.0.0;
+        let Shared {
+            phase,
+            tickets,
+            abandoned_revision,
+            ..
+        } = &*self.0.0;
         phase.send_replace(Phase::Stopped);
         abandoned_revision.send_replace(u64::MAX);
         tickets.send_modify(|progress| progress.failed = u64::MAX);

@@ -26,11 +26,16 @@ pub(crate) struct Admission {
 impl Admission {
     pub(crate) fn new(credential: Credential, mode: Mode) -> Self {
         let requires_identities = AtomicBool::new(mode == Mode::Required);
-        Self { credential: Some(Arc::new(credential)), requires_identities, ..Self::default() }
+        Self {
+            credential: Some(Arc::new(credential)),
+            requires_identities,
+            ..Self::default()
+        }
     }
 
     pub(super) fn set_mode(&self, mode: Mode) {
-        self.requires_identities.store(mode == Mode::Required, Ordering::Release);
+        self.requires_identities
+            .store(mode == Mode::Required, Ordering::Release);
     }
 
     pub(crate) fn requires_identities(&self) -> bool {
@@ -43,7 +48,10 @@ impl Admission {
         }
         *lock(&self.latest) = exclusion;
         if self.since().is_none() {
-            self.since.store((now().since_start().as_micros() as u64).max(1), Ordering::Release);
+            self.since.store(
+                (now().since_start().as_micros() as u64).max(1),
+                Ordering::Release,
+            );
         }
     }
 
@@ -59,7 +67,9 @@ impl Admission {
     /// Corrects the verdict of a replica, which notices only when its peers have failed, and never if it has none.
     pub(crate) fn limit(&self, freshness: Freshness, now: Time) -> Freshness {
         match (freshness, self.since()) {
-            (Freshness::Current, Some(since)) => Freshness::Stale { age: now.since(since) },
+            (Freshness::Current, Some(since)) => Freshness::Stale {
+                age: now.since(since),
+            },
             _ => freshness,
         }
     }

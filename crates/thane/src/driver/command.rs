@@ -2,7 +2,9 @@
 //!
 //! Any core input can be sent with [`Command::Submit`], so adding an input requires no change here.
 
-use thane_core::{Answer, CommandError, Input, LifeState, Measurements, Node as Core, OpId, Outcome, Time};
+use thane_core::{
+    Answer, CommandError, Input, LifeState, Measurements, Node as Core, OpId, Outcome, Time,
+};
 use tokio::sync::oneshot;
 
 use super::query::{Asker, QueryReplies};
@@ -48,7 +50,10 @@ pub(crate) enum Search {
     /// Other members have responded, but their state has not arrived yet.
     Exchanging,
     /// No member has responded yet. Contains the seeds that were tried, and their errors.
-    Alone { seeds: Vec<String>, failed: Vec<(String, String)> },
+    Alone {
+        seeds: Vec<String>,
+        failed: Vec<(String, String)>,
+    },
     /// The node has left.
     Left,
 }
@@ -79,16 +84,26 @@ impl Driver {
         let now: Time = self.now();
         match command {
             Command::Submit { input, reply } => self.submit(now, input, reply),
-            Command::SetSeeds { names, source, reply } => {
+            Command::SetSeeds {
+                names,
+                source,
+                reply,
+            } => {
                 self.names.seeds = names;
                 self.names.source = source;
-                self.core.handle(now, Input::SeedsChanged { count: self.names.count() });
+                self.core.handle(
+                    now,
+                    Input::SeedsChanged {
+                        count: self.names.count(),
+                    },
+                );
                 answer(reply, ());
             }
             Command::Search { reply } => answer(reply, self.search()),
             Command::Read(read) => read(&self.core),
             Command::ReadIo { reply } => {
-                self.io.snapshot_records_lost = self.snapshot.as_ref().map_or(0, SnapshotWriter::lost);
+                self.io.snapshot_records_lost =
+                    self.snapshot.as_ref().map_or(0, SnapshotWriter::lost);
                 self.io.events_missed = self.hub.missed();
                 self.io.inputs_unrecorded = self.core.unrecorded();
                 self.io.records_lost = self.writer.lost;
@@ -103,7 +118,9 @@ impl Driver {
     /// members.
     pub(super) fn take_waiting_commands(&mut self) {
         for _ in 0..COMMANDS_MAX {
-            let Ok(command) = self.commands.try_recv() else { return };
+            let Ok(command) = self.commands.try_recv() else {
+                return;
+            };
             self.command(command);
         }
     }
@@ -140,8 +157,14 @@ impl Driver {
             Search::Exchanging
         } else {
             let mut failed = self.found.unresolved.clone();
-            failed.extend(JoinTarget::blame(&self.found.targets, self.core.seeds_not_reached()));
-            Search::Alone { seeds: self.names.seeds.clone(), failed }
+            failed.extend(JoinTarget::blame(
+                &self.found.targets,
+                self.core.seeds_not_reached(),
+            ));
+            Search::Alone {
+                seeds: self.names.seeds.clone(),
+                failed,
+            }
         }
     }
 

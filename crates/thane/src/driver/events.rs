@@ -64,7 +64,10 @@ pub enum Event {
 impl Event {
     /// Converts a core event for the application. Returns `None` for a kind that this version of the library does not
     /// know. Query responses are sent to the driver through `commands`.
-    pub(crate) fn from_core(event: thane_core::Event, commands: &mpsc::Sender<Command>) -> Option<Self> {
+    pub(crate) fn from_core(
+        event: thane_core::Event,
+        commands: &mpsc::Sender<Command>,
+    ) -> Option<Self> {
         use thane_core::Event as Core;
         Some(match event {
             Core::Joined(change) => Self::Joined(change),
@@ -159,7 +162,9 @@ impl Events {
 
 impl Drop for Events {
     fn drop(&mut self) {
-        lock(&self.hub.inner).queues.retain(|queue| !Arc::ptr_eq(queue, &self.queue));
+        lock(&self.hub.inner)
+            .queues
+            .retain(|queue| !Arc::ptr_eq(queue, &self.queue));
     }
 }
 
@@ -229,7 +234,11 @@ impl Queue {
         let mut state = lock(&self.state);
         if state.missed > 0 && (state.marker_wanted || at_the_end) {
             let unreachable = marks.iter().cloned().collect();
-            let missed = Missed { count: std::mem::take(&mut state.missed), members: members(), unreachable };
+            let missed = Missed {
+                count: std::mem::take(&mut state.missed),
+                members: members(),
+                unreachable,
+            };
             state.events.push_back(Event::Missed(missed));
             state.marker_wanted = false;
         } else if !at_the_end {
@@ -266,7 +275,10 @@ impl HubInner {
     /// Counts missed events. Returns the number to log, if a warning is due.
     fn count_missed(&mut self, count: u64, now: Instant) -> Option<u64> {
         self.missed += count;
-        if self.logged_at.is_some_and(|logged| now.duration_since(logged) < WARNING_INTERVAL) {
+        if self
+            .logged_at
+            .is_some_and(|logged| now.duration_since(logged) < WARNING_INTERVAL)
+        {
             return None;
         }
         self.logged_at = Some(now);
@@ -285,7 +297,10 @@ impl Hub {
             inner.queues.push(Arc::clone(&queue));
         }
         drop(inner);
-        Events { queue, hub: Arc::clone(self) }
+        Events {
+            queue,
+            hub: Arc::clone(self),
+        }
     }
 
     /// Watches the unreachable members.
@@ -295,12 +310,15 @@ impl Hub {
 
     fn update_marks(&self, event: &Event) {
         self.marks.send_if_modified(|marks| match event {
-            Event::Unreachable(change) => Arc::make_mut(marks).insert(Arc::clone(&change.member.name)),
+            Event::Unreachable(change) => {
+                Arc::make_mut(marks).insert(Arc::clone(&change.member.name))
+            }
             Event::Reachable(change)
             | Event::Failed(change)
             | Event::Left(change)
             | Event::Reaped(change) => {
-                marks.contains(&change.member.name) && Arc::make_mut(marks).remove(&change.member.name)
+                marks.contains(&change.member.name)
+                    && Arc::make_mut(marks).remove(&change.member.name)
             }
             _ => false,
         });
@@ -311,8 +329,13 @@ impl Hub {
         self.update_marks(&event);
         let mut inner = lock(&self.inner);
         // Move the event into the last queue, so that the common case of one subscriber needs no clone.
-        let Some((last, others)) = inner.queues.split_last() else { return };
-        let full = others.iter().filter(|queue| !queue.publish(event.clone())).count();
+        let Some((last, others)) = inner.queues.split_last() else {
+            return;
+        };
+        let full = others
+            .iter()
+            .filter(|queue| !queue.publish(event.clone()))
+            .count();
         let full = full + usize::from(!last.publish(event));
         if full == 0 {
             return;

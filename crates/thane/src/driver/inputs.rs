@@ -51,7 +51,10 @@ impl Driver {
         self.io.receive_errors += 1;
         tracing::debug!(target: "thane::driver", kind = "receive_error", %error, "a packet could not be received");
         // Some systems report here that an earlier packet could not be delivered. Keep receiving anyway.
-        if !matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset) {
+        if !matches!(
+            error.kind(),
+            io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset
+        ) {
             self.receive_pause.begin();
         }
     }
@@ -70,7 +73,11 @@ impl Driver {
     /// Processes the results that the disk threads have reported so far.
     pub(super) fn receive_disk_results(&mut self) {
         for _ in 0..DISK_RESULTS_AT_ONCE_MAX {
-            let Some(persisted) = self.storage.try_persisted().or_else(|| self.writer.try_persisted()) else {
+            let Some(persisted) = self
+                .storage
+                .try_persisted()
+                .or_else(|| self.writer.try_persisted())
+            else {
                 return;
             };
             self.handle(persisted.into());
@@ -83,7 +90,9 @@ impl Driver {
             if self.pending.len() >= PENDING_MAX {
                 return false;
             }
-            let Ok(command) = self.commands.try_recv() else { return false };
+            let Ok(command) = self.commands.try_recv() else {
+                return false;
+            };
             self.command(command);
         }
         true
@@ -103,13 +112,15 @@ impl Driver {
             What::Greeted(greeting) => return self.greeted(stream, *greeting),
             What::NotTls => {
                 self.streams.abort(stream);
-                self.core.handle(now, Input::Identity(IdentityInput::NotTls { stream }));
+                self.core
+                    .handle(now, Input::Identity(IdentityInput::NotTls { stream }));
             }
             What::Data(bytes) => _ = self.core.handle(now, Input::StreamData { stream, bytes }),
             What::Ended => _ = self.core.handle(now, Input::StreamEnded { stream }),
             What::Failed(failure) => {
                 self.streams.abort(stream);
-                self.core.handle(now, Input::StreamFailed { stream, failure });
+                self.core
+                    .handle(now, Input::StreamFailed { stream, failure });
             }
         }
         self.drain();
@@ -161,7 +172,9 @@ impl Driver {
     pub(super) fn dial_overflowed(&mut self, stream: StreamId, to: SocketAddr) {
         self.overflowed(to);
         let failure = StreamFailure::Other("too many streams are open".to_owned());
-        self.failures.others.push_back(Input::StreamFailed { stream, failure });
+        self.failures
+            .others
+            .push_back(Input::StreamFailed { stream, failure });
     }
 
     pub(super) fn forget_abandoned_queries(&mut self) {

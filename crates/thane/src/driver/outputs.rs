@@ -35,7 +35,11 @@ impl Failures {
         if std::mem::take(&mut self.sends_held) {
             return Some(Input::SendsHeld);
         }
-        if reported < FAILURES_AT_ONCE_MAX { self.others.pop_front() } else { None }
+        if reported < FAILURES_AT_ONCE_MAX {
+            self.others.pop_front()
+        } else {
+            None
+        }
     }
 }
 
@@ -48,7 +52,8 @@ impl Driver {
 
     /// Handles all outputs of the core, and reports failures to it.
     pub(super) fn drain(&mut self) {
-        self.admission.set_exclusion(self.core.exclusion(), || self.now());
+        self.admission
+            .set_exclusion(self.core.exclusion(), || self.now());
         self.do_outputs();
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.catch_up(&self.core);
@@ -60,7 +65,9 @@ impl Driver {
             while let Some(output) = self.core.poll_output() {
                 self.perform(output);
             }
-            let Some(failure) = self.failures.next(reported) else { return };
+            let Some(failure) = self.failures.next(reported) else {
+                return;
+            };
             self.core.handle(self.now(), failure);
         }
     }
@@ -68,21 +75,33 @@ impl Driver {
     fn perform(&mut self, output: Output) {
         match output {
             Output::Send { to, packet } => self.send(to, &packet),
-            Output::Dial { stream, to, timeout } => {
+            Output::Dial {
+                stream,
+                to,
+                timeout,
+            } => {
                 if self.streams.dial(stream, to, timeout).is_err() {
                     self.dial_overflowed(stream, to);
                 }
             }
             Output::SendSecure { to, keys, packet } => self.send_secure(to, keys, &packet),
-            Output::DialSecure { stream, to, timeout, hello } => self.dial_secure(stream, to, timeout, hello),
+            Output::DialSecure {
+                stream,
+                to,
+                timeout,
+                hello,
+            } => self.dial_secure(stream, to, timeout, hello),
             Output::KeepKeys { stream } => _ = self.with_secure(|secure| secure.keys.keep(stream)),
             Output::DropKeys { keys } => _ = self.with_secure(|secure| secure.keys.forget(keys)),
             Output::Write { stream, bytes } => {
                 if self.streams.write(stream, bytes).is_err() {
                     self.io.streams_overflowed += 1;
                     self.streams.abort(stream);
-                    let failure = StreamFailure::Other("too much data is waiting to be written".to_owned());
-                    self.failures.others.push_back(Input::StreamFailed { stream, failure });
+                    let failure =
+                        StreamFailure::Other("too much data is waiting to be written".to_owned());
+                    self.failures
+                        .others
+                        .push_back(Input::StreamFailed { stream, failure });
                 }
             }
             Output::Close { stream } => {
@@ -96,11 +115,19 @@ impl Driver {
             Output::PersistKeyring { token, keyring } => self.persist_keyring(token, keyring),
             Output::Done { op, outcome } => self.done(op, outcome),
             Output::LookUpSeeds => self.look_up_seeds(),
-            Output::Keep { layer, record, bytes } => {
+            Output::Keep {
+                layer,
+                record,
+                bytes,
+            } => {
                 if layer != PACED_LAYER && !APPLICATIONS.contains(&layer) {
                     self.pacer.expedite();
                 }
-                let writer = if APPLICATIONS.contains(&layer) { &mut self.writer } else { &mut self.storage };
+                let writer = if APPLICATIONS.contains(&layer) {
+                    &mut self.writer
+                } else {
+                    &mut self.storage
+                };
                 if let Err(refused) = writer.keep(layer, record, bytes) {
                     self.failures.others.push_back(refused.into());
                 }
@@ -110,11 +137,14 @@ impl Driver {
                     handle.notify(&what, &self.handles);
                 } else {
                     self.published += 1;
-                    self.hub.publish(Event::Told(layer::Notification { layer, what }));
+                    self.hub
+                        .publish(Event::Told(layer::Notification { layer, what }));
                 }
             }
             Output::Notice(notice) => log::emit(&notice),
-            Output::Stop(reason) => self.must_stop = Some(Stopped::NameConflict(reason.to_string())),
+            Output::Stop(reason) => {
+                self.must_stop = Some(Stopped::NameConflict(reason.to_string()))
+            }
             other => {
                 tracing::warn!(target: "thane::driver", kind = "unknown_output", "ignoring an unknown output: {other:?}");
             }
@@ -122,7 +152,11 @@ impl Driver {
     }
 
     pub(super) fn send(&mut self, to: SocketAddr, packet: &[u8]) {
-        match self.sockets.udp.try_send_to(packet, sockets::as_seen_by(self.sockets.addr, to)) {
+        match self
+            .sockets
+            .udp
+            .try_send_to(packet, sockets::as_seen_by(self.sockets.addr, to))
+        {
             Ok(_bytes) => {}
             // The protocol tolerates loss, and waiting would delay everything else.
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -135,7 +169,10 @@ impl Driver {
             Err(error) => {
                 self.io.send_errors += 1;
                 if self.failures.others.len() < FAILURES_AT_ONCE_MAX {
-                    self.failures.others.push_back(Input::SendFailed { to, error: describe(&error) });
+                    self.failures.others.push_back(Input::SendFailed {
+                        to,
+                        error: describe(&error),
+                    });
                 }
             }
         }
@@ -163,14 +200,21 @@ impl Driver {
     }
 
     fn look_up_seeds(&mut self) {
-        let Names { resolver, mut seeds, source } = self.names.clone();
+        let Names {
+            resolver,
+            mut seeds,
+            source,
+        } = self.names.clone();
         let port = self.sockets.addr.port();
         self.lookups.spawn(async move {
             if let Some(SeedSource(source)) = source {
                 seeds.extend(source().await);
             }
             let (targets, unresolved) = addr::resolve_join(&resolver, &seeds, port).await;
-            Found { targets, unresolved }
+            Found {
+                targets,
+                unresolved,
+            }
         });
     }
 
@@ -200,7 +244,9 @@ impl Driver {
             None => Err(Error::disabled("the node has no keyring file")),
         };
         if queued.is_err() {
-            self.failures.others.push_back(keyring_file::persisted(token, queued));
+            self.failures
+                .others
+                .push_back(keyring_file::persisted(token, queued));
         }
     }
 }

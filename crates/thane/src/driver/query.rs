@@ -41,7 +41,11 @@ impl Query {
     /// members have responded, or after a timeout that scales with the cluster size. Names that start with `_serf_` are
     /// reserved for internal use.
     pub fn new(name: impl Into<String>) -> Self {
-        Self { name: name.into(), payload: Bytes::new(), params: QueryParams::default() }
+        Self {
+            name: name.into(),
+            payload: Bytes::new(),
+            params: QueryParams::default(),
+        }
     }
 
     /// Sets the payload. The whole encoded query is limited to 1024 bytes.
@@ -56,14 +60,18 @@ impl Query {
         I: IntoIterator,
         I::Item: Into<String>,
     {
-        self.params.filter_nodes.extend(names.into_iter().map(Into::into));
+        self.params
+            .filter_nodes
+            .extend(names.into_iter().map(Into::into));
         self
     }
 
     /// Restricts the query to members whose tag matches this regular expression (RE2 syntax, unanchored). If called
     /// several times, all expressions must match. A missing tag is treated as empty.
     pub fn to_tag(mut self, key: impl Into<String>, expression: impl Into<String>) -> Self {
-        self.params.filter_tags.push((key.into(), expression.into()));
+        self.params
+            .filter_tags
+            .push((key.into(), expression.into()));
         self
     }
 
@@ -163,8 +171,18 @@ impl Asker {
     pub(crate) fn new(abandoned: &Arc<Notify>) -> (Self, QueryReplies) {
         let (sender, replies) = mpsc::channel(REPLY_QUEUE_MAX);
         let dropped = Arc::new(AtomicU64::new(0));
-        let asker = Self { replies: sender, dropped: Arc::clone(&dropped) };
-        (asker, QueryReplies { replies, dropped, abandoned: Arc::clone(abandoned) })
+        let asker = Self {
+            replies: sender,
+            dropped: Arc::clone(&dropped),
+        };
+        (
+            asker,
+            QueryReplies {
+                replies,
+                dropped,
+                abandoned: Arc::clone(abandoned),
+            },
+        )
     }
 
     /// Forwards a reply. Returns false for the final one, which only marks the end of the query.
@@ -206,8 +224,23 @@ pub struct IncomingQuery {
 
 impl IncomingQuery {
     pub(crate) fn new(event: QueryEvent, commands: mpsc::Sender<Command>) -> Self {
-        let QueryEvent { token, ltime, name, payload, source, deadline } = event;
-        Self { name, payload, source, ltime, deadline, token, commands }
+        let QueryEvent {
+            token,
+            ltime,
+            name,
+            payload,
+            source,
+            deadline,
+        } = event;
+        Self {
+            name,
+            payload,
+            source,
+            ltime,
+            deadline,
+            token,
+            commands,
+        }
     }
 
     /// Sends a response to the member that sent the query. It is sent once and is not acknowledged.
@@ -219,7 +252,10 @@ impl IncomingQuery {
     /// the node has stopped. After [`RespondError::TooLarge`], a shorter response can be sent.
     pub async fn respond(&self, payload: impl Into<Bytes>) -> Result<(), RespondError> {
         let (reply, answer) = oneshot::channel();
-        let input = Input::Respond { query: self.token, payload: payload.into() };
+        let input = Input::Respond {
+            query: self.token,
+            payload: payload.into(),
+        };
         let sent = self.commands.send(Command::Submit { input, reply }).await;
         sent.map_err(|_gone| RespondError::Stopped)?;
         match answer.await.map_err(|_gone| RespondError::Stopped)? {

@@ -77,7 +77,14 @@ impl Registry {
         close: fn(&V),
     ) -> watch::Receiver<OnDisk> {
         let (persisted, receiver) = watch::channel(OnDisk::default());
-        self.layer(layer, Arc::new(Replica { view, close, persisted }));
+        self.layer(
+            layer,
+            Arc::new(Replica {
+                view,
+                close,
+                persisted,
+            }),
+        );
         receiver
     }
 }
@@ -90,7 +97,8 @@ struct Replica<V> {
 
 impl<V: Send + Sync + 'static> LayerHandle for Replica<V> {
     fn notify(&self, notification: &Bytes, _node: &Weak<Inner>) {
-        self.persisted.send_replace(OnDisk::decode(notification).unwrap_or_default());
+        self.persisted
+            .send_replace(OnDisk::decode(notification).unwrap_or_default());
     }
 
     fn close(&self) {

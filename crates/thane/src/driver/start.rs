@@ -31,11 +31,22 @@ pub(super) const COMMANDS_MAX: usize = 64;
 /// events, and the future that runs it. `storage` receives the records of Thane's own layers.
 pub(crate) fn prepare(
     mut core: RecordedNode,
-    Transport { sockets, address_watch, names }: Transport,
+    Transport {
+        sockets,
+        address_watch,
+        names,
+    }: Transport,
     tls: Option<Tls>,
     files: Files,
     storage: Option<Keep>,
-    Registry { start, host, admission, pacer, features, layers }: Registry,
+    Registry {
+        start,
+        host,
+        admission,
+        pacer,
+        features,
+        layers,
+    }: Registry,
 ) -> Result<(Arc<Inner>, Events, impl Future<Output = ()> + Send), StartError> {
     let flush_max = core.config().tcp_timeout;
     let writer = DiskWriter::start(&host, files.records)?;
@@ -73,7 +84,12 @@ pub(crate) fn prepare(
         features,
         has_typed_errors: core.has_typed_errors(),
     });
-    core.handle(Time::ZERO, Input::SeedsChanged { count: names.count() });
+    core.handle(
+        Time::ZERO,
+        Input::SeedsChanged {
+            count: names.count(),
+        },
+    );
     let driver = Box::new(Driver {
         core,
         start,
@@ -111,7 +127,18 @@ pub(crate) fn prepare(
         accept_notices: NoticeLimit::default(),
         must_stop: None,
     });
-    Ok((inner, events, supervise(driver, Ending { hub, last, stopped: stopped_in })))
+    Ok((
+        inner,
+        events,
+        supervise(
+            driver,
+            Ending {
+                hub,
+                last,
+                stopped: stopped_in,
+            },
+        ),
+    ))
 }
 
 /// Passes the previous run's snapshot to the core, and starts the snapshot writer.
@@ -119,7 +146,9 @@ fn restore_snapshot(
     core: &mut RecordedNode,
     opened: Option<snapshot::Opened>,
 ) -> Result<Option<SnapshotWriter>, StartError> {
-    let Some(opened) = opened else { return Ok(None) };
+    let Some(opened) = opened else {
+        return Ok(None);
+    };
     let restored = opened.restored(&core.config().name);
     core.handle(Time::ZERO, Input::Restore(restored));
     Ok(Some(opened.start()?))
@@ -161,7 +190,8 @@ pub(super) async fn supervise(driver: Box<Driver>, ending: Ending) {
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message")
+    text.or_else(|| panic.downcast_ref::<&str>().copied())
+        .unwrap_or("panic without a message")
 }
 
 /// Cleans up after the node has stopped, even if only because the runtime was dropped.
@@ -173,7 +203,12 @@ pub(super) struct Ending {
 
 impl Ending {
     fn end(&self) {
-        self.hub.end(&mut || self.last.get().map(|last| last.core.members().collect()).unwrap_or_default());
+        self.hub.end(&mut || {
+            self.last
+                .get()
+                .map(|last| last.core.members().collect())
+                .unwrap_or_default()
+        });
     }
 }
 

@@ -64,17 +64,25 @@ impl Claim {
         let lock_path = with_suffix(&target(path), ".lock");
         let begun = Instant::now();
         loop {
-            let locked = open(&lock_path).map_err(TryLockError::Error).and_then(|file| {
-                file.try_lock()?;
-                Ok(file)
-            });
+            let locked = open(&lock_path)
+                .map_err(TryLockError::Error)
+                .and_then(|file| {
+                    file.try_lock()?;
+                    Ok(file)
+                });
             match locked {
                 // The previous holder may have removed the file before we locked it. Such a lock would not exclude
                 // later processes.
                 Ok(file) if !is_at(&file, &lock_path) => {}
-                Ok(file) => return Ok(Self { lock: Some((lock_path, file)) }),
+                Ok(file) => {
+                    return Ok(Self {
+                        lock: Some((lock_path, file)),
+                    });
+                }
                 Err(TryLockError::WouldBlock) if begun.elapsed() >= timeout => {
-                    return Err(Taken { path: path.to_owned() });
+                    return Err(Taken {
+                        path: path.to_owned(),
+                    });
                 }
                 Err(TryLockError::WouldBlock) => std::thread::sleep(LOOK_INTERVAL),
                 Err(TryLockError::Error(error)) => {
@@ -91,7 +99,9 @@ impl Drop for Claim {
     fn drop(&mut self) {
         if let Some((path, file)) = &self.lock {
             // A nonempty file was not created by Thane.
-            let is_ours = file.metadata().is_ok_and(|found| found.is_file() && found.len() == 0);
+            let is_ours = file
+                .metadata()
+                .is_ok_and(|found| found.is_file() && found.len() == 0);
             if is_ours && is_at(file, path) {
                 // A lock file that cannot be removed does no harm.
                 drop(fs::remove_file(path));
@@ -104,10 +114,17 @@ impl Drop for Claim {
 fn open(path: &Path) -> io::Result<File> {
     // Opening anything but a regular file could block.
     if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
-        return Err(io::Error::other("the path exists and is not a regular file"));
+        return Err(io::Error::other(
+            "the path exists and is not a regular file",
+        ));
     }
     // Windows cannot lock a file that is only open for appending.
-    match OpenOptions::new().read(true).append(true).create(true).open(path) {
+    match OpenOptions::new()
+        .read(true)
+        .append(true)
+        .create(true)
+        .open(path)
+    {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => File::open(path),
         opened => opened,
     }
@@ -149,15 +166,25 @@ mod tests {
         let link = directory.join("link");
         std::os::unix::fs::symlink("file", &link).unwrap();
         let claim = Claim::take(&file).unwrap();
-        assert_eq!(Claim::take_at_once(&link).unwrap_err(), Taken { path: link.clone() });
+        assert_eq!(
+            Claim::take_at_once(&link).unwrap_err(),
+            Taken { path: link.clone() }
+        );
         // Replace the file, as compaction does.
         fs::write(directory.join("new"), "new").unwrap();
         fs::rename(directory.join("new"), &file).unwrap();
-        assert!(Claim::take_at_once(&file).is_err(), "a file that is replaced stays claimed");
+        assert!(
+            Claim::take_at_once(&file).is_err(),
+            "a file that is replaced stays claimed"
+        );
         assert!(Claim::take_at_once(&directory.join("other")).is_ok());
         drop(claim);
         drop(Claim::take_at_once(&link).unwrap());
-        assert_eq!(fs::read_dir(&directory).unwrap().count(), 2, "no lock file is left");
+        assert_eq!(
+            fs::read_dir(&directory).unwrap().count(),
+            2,
+            "no lock file is left"
+        );
         fs::remove_dir_all(&directory).unwrap();
     }
 
@@ -170,7 +197,9 @@ mod tests {
             for _ in 0..4 {
                 scope.spawn(|| {
                     for _ in 0..20 {
-                        let Ok(claim) = Claim::take(&file) else { continue };
+                        let Ok(claim) = Claim::take(&file) else {
+                            continue;
+                        };
                         fs::create_dir(&busy).expect("no other process holds the claim");
                         fs::remove_dir(&busy).unwrap();
                         drop(claim);

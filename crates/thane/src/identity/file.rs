@@ -32,7 +32,9 @@ impl Settings {
         match (open(&self.path)?, &self.token) {
             (Some(stored), token)
                 if stored.credential().name() == name
-                    && token.as_ref().is_none_or(|token| token.id() == stored.credential().token()) =>
+                    && token
+                        .as_ref()
+                        .is_none_or(|token| token.id() == stored.credential().token()) =>
             {
                 Ok(stored)
             }
@@ -45,9 +47,9 @@ impl Settings {
                 );
                 Err(StartError::NoJoinToken { problem })
             }
-            (None, None) => {
-                Err(StartError::NoJoinToken { problem: format!("{name:?} has no identity in {path} yet") })
-            }
+            (None, None) => Err(StartError::NoJoinToken {
+                problem: format!("{name:?} has no identity in {path} yet"),
+            }),
         }
     }
 
@@ -65,8 +67,9 @@ impl Settings {
         previous: Option<&Identity>,
     ) -> Result<Identity, StartError> {
         let former_path = self.set_aside_path(&token.id());
-        let former = open(&former_path)?
-            .filter(|former| former.credential().name() == name && former.credential().token() == token.id());
+        let former = open(&former_path)?.filter(|former| {
+            former.credential().name() == name && former.credential().token() == token.id()
+        });
         let is_restored = former.is_some();
         let identity = former.map_or_else(|| create(name, token), Ok)?;
         // A copy of another member's data directory must not leave that member's key behind.
@@ -76,8 +79,9 @@ impl Settings {
             let key = format_key(&previous.credential().key());
             tracing::warn!(target: "thane::serf", kind = "identity_replaced", "the join token has changed; the previous member key {key} is kept in {}, and stays valid until it is revoked", path.display());
         }
-        if let Some(owner) =
-            previous.map(|previous| previous.credential().name()).filter(|owner| *owner != name)
+        if let Some(owner) = previous
+            .map(|previous| previous.credential().name())
+            .filter(|owner| *owner != name)
         {
             tracing::warn!(target: "thane::serf", kind = "identity_copied", "this data directory belonged to {owner:?}, and still has that member's signing key for topics; if it is a copy, start with an empty directory instead");
         }
@@ -99,7 +103,12 @@ impl Settings {
 
 fn create(name: &str, token: &JoinToken) -> Result<Identity, StartError> {
     let seed = random().map_err(|_unavailable| StartError::NoRandomness)?;
-    token.0.admit(name, seed).map_err(|error| StartError::Identity { problem: error.to_string() })
+    token
+        .0
+        .admit(name, seed)
+        .map_err(|error| StartError::Identity {
+            problem: error.to_string(),
+        })
 }
 
 fn open(path: &Path) -> Result<Option<Identity>, StartError> {
@@ -125,10 +134,17 @@ fn read(path: &Path) -> io::Result<Option<Identity>> {
 
 fn write(path: &Path, identity: &Identity) -> Result<(), StartError> {
     let credential = identity.credential();
-    let comment =
-        format!("the private key of {:?}; public key: {}", credential.name(), format_key(&credential.key()));
-    files::replace(path, write_secret(&comment, PREFIX, &identity.encode()).as_bytes()).map_err(|error| {
-        StartError::Identity { problem: format!("cannot write {}: {error}", path.display()) }
+    let comment = format!(
+        "the private key of {:?}; public key: {}",
+        credential.name(),
+        format_key(&credential.key())
+    );
+    files::replace(
+        path,
+        write_secret(&comment, PREFIX, &identity.encode()).as_bytes(),
+    )
+    .map_err(|error| StartError::Identity {
+        problem: format!("cannot write {}: {error}", path.display()),
     })
 }
 
@@ -146,7 +162,8 @@ mod tests {
 
     impl Directory {
         fn new(test: &str) -> Self {
-            let path = std::env::temp_dir().join(format!("thane-identity-{test}-{}", std::process::id()));
+            let path =
+                std::env::temp_dir().join(format!("thane-identity-{test}-{}", std::process::id()));
             fs::create_dir_all(&path).unwrap();
             Self(path)
         }
@@ -156,7 +173,11 @@ mod tests {
         }
 
         fn load(&self, name: &str, token: Option<&JoinToken>) -> Result<Identity, String> {
-            let settings = Settings { mode: Mode::Required, path: self.file(), token: token.cloned() };
+            let settings = Settings {
+                mode: Mode::Required,
+                path: self.file(),
+                token: token.cloned(),
+            };
             settings.load(name).map_err(|error| error.to_string())
         }
     }
@@ -169,14 +190,22 @@ mod tests {
 
     fn token(names: &str) -> JoinToken {
         let grant = Grant::new(names, Role::Member).unwrap();
-        OperatorKey::generate().unwrap().join_token(&grant, SystemTime::UNIX_EPOCH).unwrap()
+        OperatorKey::generate()
+            .unwrap()
+            .join_token(&grant, SystemTime::UNIX_EPOCH)
+            .unwrap()
     }
 
     #[test]
     fn a_token_is_needed_only_once_and_another_one_replaces_the_identity() {
         let directory = Directory::new("once");
         let first = token("web-*");
-        assert!(directory.load("web-1", None).unwrap_err().contains("no identity"));
+        assert!(
+            directory
+                .load("web-1", None)
+                .unwrap_err()
+                .contains("no identity")
+        );
         let identity = directory.load("web-1", Some(&first)).unwrap();
         #[cfg(unix)]
         assert_eq!(
@@ -201,7 +230,10 @@ mod tests {
             assert!(directory.load(name, token).unwrap_err().contains("web-*"));
             assert_eq!(read(&directory.file()).unwrap().as_ref(), Some(&original));
         }
-        assert_ne!(directory.load("web-2", Some(&token)).unwrap().seed(), original.seed());
+        assert_ne!(
+            directory.load("web-2", Some(&token)).unwrap().seed(),
+            original.seed()
+        );
         assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 1);
     }
 
@@ -211,7 +243,10 @@ mod tests {
         fs::write(directory.file(), FIRST_VERSION).unwrap();
         let identity = directory.load("web-1", None).unwrap();
         assert!(FIRST_VERSION.contains(&format_key(&identity.credential().key())));
-        assert_eq!(identity.credential().grant(), &Grant::new("web-*", Role::Member).unwrap());
+        assert_eq!(
+            identity.credential().grant(),
+            &Grant::new("web-*", Role::Member).unwrap()
+        );
     }
 
     #[test]
@@ -219,9 +254,18 @@ mod tests {
         let directory = Directory::new("damaged");
         let mut flipped = read_secret(FIRST_VERSION, PREFIX).unwrap();
         *flipped.last_mut().unwrap() ^= 1;
-        for text in ["", &FIRST_VERSION[..FIRST_VERSION.len() - 9], &write_secret("", PREFIX, &flipped)] {
+        for text in [
+            "",
+            &FIRST_VERSION[..FIRST_VERSION.len() - 9],
+            &write_secret("", PREFIX, &flipped),
+        ] {
             fs::write(directory.file(), text).unwrap();
-            assert!(directory.load("web-1", Some(&token("web-*"))).unwrap_err().contains("Restore the file"));
+            assert!(
+                directory
+                    .load("web-1", Some(&token("web-*")))
+                    .unwrap_err()
+                    .contains("Restore the file")
+            );
             assert_eq!(fs::read_to_string(directory.file()).unwrap(), text);
         }
     }

@@ -42,9 +42,18 @@ impl OperatorKey {
     ) -> Result<Record, Error> {
         // Checkpoints rely on a revocation being later than the member's join token, whatever the clocks were.
         let admits = |token: &&Record| Grant::of(token).is_some_and(|grant| grant.covers(name));
-        let tokens = known.records().iter().filter(admits).filter(|token| known.trusts(token));
+        let tokens = known
+            .records()
+            .iter()
+            .filter(admits)
+            .filter(|token| known.trusts(token));
         let serial = self.next_serial(known, kind::REVOKED_MEMBER, key, now)?;
-        identity::revoke_member(&self.signing, key, name, tokens.map(Record::serial).fold(serial, u64::max))
+        identity::revoke_member(
+            &self.signing,
+            key,
+            name,
+            tokens.map(Record::serial).fold(serial, u64::max),
+        )
     }
 
     /// Permanently closes a join token. Of the members that joined with it, only those with these names and keys stay
@@ -93,10 +102,14 @@ impl OperatorKey {
         now: SystemTime,
     ) -> Result<Vec<Record>, Error> {
         // An interrupted attempt may have left parts behind.
-        let parts =
-            known.records().iter().filter(|it| it.kind() == kind::CLOSED_TOKEN && it.id().starts_with(token));
+        let parts = known
+            .records()
+            .iter()
+            .filter(|it| it.kind() == kind::CLOSED_TOKEN && it.id().starts_with(token));
         let first = self.next_serial(known, kind::CLOSED_TOKEN, token, now)?;
-        let serial = parts.map(|part| part.serial().saturating_add(1)).fold(first, u64::max);
+        let serial = parts
+            .map(|part| part.serial().saturating_add(1))
+            .fold(first, u64::max);
         identity::close_token_in_parts(&self.signing, token, members, publishers, serial)
     }
 
@@ -110,16 +123,26 @@ impl OperatorKey {
         token: &PublicKey,
         is_short_lived: bool,
     ) -> Result<Record, Error> {
-        let found = known.records().iter().find(|it| it.kind() == kind::JOIN_TOKEN && it.id()[..] == *token);
+        let found = known
+            .records()
+            .iter()
+            .find(|it| it.kind() == kind::JOIN_TOKEN && it.id()[..] == *token);
         // A compromised agent could otherwise have any grant signed.
-        let found = found.filter(|it| *it.signer() == self.public_key().0 && it.has_valid_signature());
-        let Some((record, grant)) = found.and_then(|record| Some((record, Grant::of(record)?))) else {
+        let found =
+            found.filter(|it| *it.signer() == self.public_key().0 && it.has_valid_signature());
+        let Some((record, grant)) = found.and_then(|record| Some((record, Grant::of(record)?)))
+        else {
             return Err(Error::not_found(
                 "no member has joined with this token, or another operator key has signed it",
             ));
         };
         // Checkpoints compare this serial with those of revocations, so it must stay close to the token's creation.
         let serial = record.serial().saturating_add(1);
-        self.signing.sign(kind::JOIN_TOKEN, token, serial, &wire::encode(&grant.short_lived(is_short_lived)))
+        self.signing.sign(
+            kind::JOIN_TOKEN,
+            token,
+            serial,
+            &wire::encode(&grant.short_lived(is_short_lived)),
+        )
     }
 }

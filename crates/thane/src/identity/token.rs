@@ -43,7 +43,11 @@ impl JoinToken {
     pub fn to_secret_text(&self) -> String {
         let grant = self.grant();
         let id = format_key(&self.id());
-        let comment = format!("join token {id} for {:?} with the role {}", grant.names(), grant.role());
+        let comment = format!(
+            "join token {id} for {:?} with the role {}",
+            grant.names(),
+            grant.role()
+        );
         write_secret(&comment, PREFIX, &self.0.encode())
     }
 }
@@ -66,7 +70,9 @@ pub(super) fn write_secret(comment: &str, prefix: &str, bytes: &[u8]) -> String 
 
 pub(super) fn read_secret(text: &str, prefix: &str) -> Option<Vec<u8>> {
     let mut lines = text.trim_start_matches('\u{feff}').lines();
-    STANDARD.decode(lines.find_map(|line| line.trim().strip_prefix(prefix))?).ok()
+    STANDARD
+        .decode(lines.find_map(|line| line.trim().strip_prefix(prefix))?)
+        .ok()
 }
 
 /// Formats a member's key or a token's ID as 64 hexadecimal digits.
@@ -76,9 +82,20 @@ pub fn format_key(key: &PublicKey) -> String {
 
 /// The inverse of [`format_key`].
 pub fn parse_key(text: &str) -> Option<PublicKey> {
-    let digits: Vec<_> = text.trim().chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
-    let (pairs, []) = digits.as_chunks() else { return None };
-    pairs.iter().map(|[high, low]| (high << 4 | low) as u8).collect::<Vec<_>>().try_into().ok()
+    let digits: Vec<_> = text
+        .trim()
+        .chars()
+        .map(|digit| digit.to_digit(16))
+        .collect::<Option<_>>()?;
+    let (pairs, []) = digits.as_chunks() else {
+        return None;
+    };
+    pairs
+        .iter()
+        .map(|[high, low]| (high << 4 | low) as u8)
+        .collect::<Vec<_>>()
+        .try_into()
+        .ok()
 }
 
 #[cfg(test)]
@@ -89,8 +106,17 @@ mod tests {
     fn a_key_has_exactly_64_digits() {
         let key = std::array::from_fn(|at| at as u8 * 8);
         let text = format_key(&key);
-        assert_eq!((parse_key(&text), parse_key(&text.to_uppercase())), (Some(key), Some(key)));
-        for wrong in ["", &text[1..], &text[2..], &format!("{text}0"), &text.replacen('0', "+", 1)] {
+        assert_eq!(
+            (parse_key(&text), parse_key(&text.to_uppercase())),
+            (Some(key), Some(key))
+        );
+        for wrong in [
+            "",
+            &text[1..],
+            &text[2..],
+            &format!("{text}0"),
+            &text.replacen('0', "+", 1),
+        ] {
             assert_eq!(parse_key(wrong), None, "{wrong}");
         }
     }
@@ -99,9 +125,14 @@ mod tests {
     fn a_token_of_the_first_version_is_still_read() {
         let text = include_str!("../../tests/vectors/join-token-1");
         let token: JoinToken = text.parse().unwrap();
-        assert_eq!((token.grant().names(), &*token.to_secret_text()), ("web-*", text));
+        assert_eq!(
+            (token.grant().names(), &*token.to_secret_text()),
+            ("web-*", text)
+        );
         let from_windows = format!("\u{feff}{}\r\n", text.lines().last().unwrap());
         assert_eq!(from_windows.parse::<JoinToken>().unwrap().id(), token.id());
-        assert!((0..text.trim_end().len()).all(|length| text[..length].parse::<JoinToken>().is_err()));
+        assert!(
+            (0..text.trim_end().len()).all(|length| text[..length].parse::<JoinToken>().is_err())
+        );
     }
 }

@@ -19,7 +19,10 @@ const BATCH_BYTES: usize = 1 << 20;
 /// # Errors
 /// If the node has no such store, or has stopped.
 pub async fn history(kv: &Kv, prefix: &str) -> Result<Bytes, Error> {
-    let save = BackupCommand::Save { now: kv.node.host().unix_ms(), prefix: prefix.to_owned() };
+    let save = BackupCommand::Save {
+        now: kv.node.host().unix_ms(),
+        prefix: prefix.to_owned(),
+    };
     execute(kv, &save).await
 }
 
@@ -32,17 +35,29 @@ pub fn writes(kv: &Kv, key: &str, value: &Value) -> Bytes {
 ///
 /// # Errors
 /// If the backup is malformed or the disk fails. The keys that were merged until then stay.
-pub async fn merge(kv: &Kv, history: Bytes, keys: impl Iterator<Item = SavedKey>) -> Result<(), Error> {
+pub async fn merge(
+    kv: &Kv,
+    history: Bytes,
+    keys: impl Iterator<Item = SavedKey>,
+) -> Result<(), Error> {
     execute(kv, &BackupCommand::Begin { history }).await?;
     let mut keys = keys.peekable();
     while keys.peek().is_some() {
         let mut batch = Vec::new();
         let mut bytes = 0;
-        while let Some(key) = keys.next_if(|_| batch.len() < BATCH_KEYS_MAX && bytes < BATCH_BYTES) {
+        while let Some(key) = keys.next_if(|_| batch.len() < BATCH_KEYS_MAX && bytes < BATCH_BYTES)
+        {
             bytes += key.value.len() + key.writes.len();
             batch.push(key);
         }
-        execute(kv, &BackupCommand::Merge { now: kv.node.host().unix_ms(), keys: batch }).await?;
+        execute(
+            kv,
+            &BackupCommand::Merge {
+                now: kv.node.host().unix_ms(),
+                keys: batch,
+            },
+        )
+        .await?;
     }
     execute(kv, &BackupCommand::Finish).await.map(drop)
 }
@@ -53,7 +68,10 @@ async fn execute(kv: &Kv, command: &BackupCommand) -> Result<Bytes, Error> {
         Which::Shared => SHARED_NUMBER,
         Which::System => SYSTEM_NUMBER,
     };
-    let answer = kv.node.command_layer(layer, Bytes::from(wire::encode(command))).await?;
+    let answer = kv
+        .node
+        .command_layer(layer, Bytes::from(wire::encode(command)))
+        .await?;
     let BackupAnswer { history, number } =
         wire::decode(&answer).map_err(|error| Error::internal(error.to_string()))?;
     if !matches!(command, BackupCommand::Save { .. }) {

@@ -12,8 +12,12 @@ impl Node {
     /// An error of the kind `Denied` if this member is revoked, or other members refuse its identity.
     #[doc(hidden)]
     pub fn ensure_admitted(&self) -> Result<(), CommandError> {
-        let Some(Exclusion { reason, by, .. }) = self.inner.admission.exclusion() else { return Ok(()) };
-        let source = by.map(|peer| format!(", according to {peer}")).unwrap_or_default();
+        let Some(Exclusion { reason, by, .. }) = self.inner.admission.exclusion() else {
+            return Ok(());
+        };
+        let source = by
+            .map(|peer| format!(", according to {peer}"))
+            .unwrap_or_default();
         Err(CommandError::Typed(Error::denied(format!(
             "{} is shut out of its cluster{source}, so the request would reach no other member: {reason}",
             self.name()
@@ -23,7 +27,14 @@ impl Node {
     /// This member's role, if it requires identities. Otherwise roles are not enforced.
     pub(crate) fn enforced_role(&self) -> Option<Role> {
         let admission = &self.inner.admission;
-        Some(admission.credential.as_ref().filter(|_| admission.requires_identities())?.grant().role())
+        Some(
+            admission
+                .credential
+                .as_ref()
+                .filter(|_| admission.requires_identities())?
+                .grant()
+                .role(),
+        )
     }
 
     /// Checks that this member may use consistent keys. The voters enforce this too, but the local error is immediate
@@ -52,7 +63,9 @@ impl Node {
             Some(role) => Err(Error::denied(format!(
                 "{member} has the role {role}, but a voter requires a join token with the role voter"
             ))),
-            None => Err(Error::unreachable(format!("no member named {member} has a valid identity"))),
+            None => Err(Error::unreachable(format!(
+                "no member named {member} has a valid identity"
+            ))),
         }
     }
 }

@@ -10,7 +10,8 @@ struct Directory(PathBuf);
 
 impl Directory {
     fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("thane-recorder-{name}-{}", std::process::id()));
+        let path =
+            std::env::temp_dir().join(format!("thane-recorder-{name}-{}", std::process::id()));
         drop(fs::remove_dir_all(&path));
         fs::create_dir_all(&path).unwrap();
         Self(path)
@@ -28,7 +29,10 @@ fn config() -> Config {
 }
 
 fn packet(bytes: usize) -> Input {
-    Input::Packet { from: "127.0.0.2:7946".parse().unwrap(), packet: Bytes::from(vec![7; bytes]) }
+    Input::Packet {
+        from: "127.0.0.2:7946".parse().unwrap(),
+        packet: Bytes::from(vec![7; bytes]),
+    }
 }
 
 /// Returns the number of inputs in a recording, and how it ends.
@@ -45,7 +49,10 @@ fn read(file: &[u8]) -> (u64, Option<End>) {
 async fn a_disk_that_does_not_keep_up_ends_the_recording_without_a_gap() {
     let directory = Directory::new("behind");
     let path = directory.0.join("trace");
-    let mut recorder = open(path, u64::MAX).unwrap().start(&config(), Seed::from(1)).unwrap();
+    let mut recorder = open(path, u64::MAX)
+        .unwrap()
+        .start(&config(), Seed::from(1))
+        .unwrap();
     // Simulate a stuck writer: nothing reads from the queue.
     let (pieces, waiting) = sync_channel(PIECES_MAX);
     recorder.state.as_mut().unwrap().pieces = pieces;
@@ -72,12 +79,20 @@ async fn a_disk_that_does_not_keep_up_ends_the_recording_without_a_gap() {
 async fn a_disk_that_is_full_ends_the_recording_and_nothing_else() {
     let file = OpenOptions::new().write(true).open("/dev/full").unwrap();
     let claim = Claim::take(&std::env::temp_dir().join("thane-full-disk")).unwrap();
-    let opened = Opened { path: "trace".into(), file, limit: u64::MAX, claim };
+    let opened = Opened {
+        path: "trace".into(),
+        file,
+        limit: u64::MAX,
+        claim,
+    };
     let mut recorder = opened.start(&config(), Seed::from(1)).unwrap();
     let end = std::time::Instant::now() + Duration::from_secs(20);
     while recorder.unrecorded() == 0 {
         recorder.input(Time::ZERO, &packet(PIECE_BYTES));
-        assert!(std::time::Instant::now() < end, "the failure was never reported");
+        assert!(
+            std::time::Instant::now() < end,
+            "the failure was never reported"
+        );
         std::thread::yield_now();
     }
     recorder.finish().await;
@@ -87,7 +102,10 @@ async fn a_disk_that_is_full_ends_the_recording_and_nothing_else() {
 async fn buffered_entries_are_written_when_the_core_is_dropped() {
     let directory = Directory::new("dropped");
     let path = directory.0.join("trace");
-    let mut recorder = open(path.clone(), u64::MAX).unwrap().start(&config(), Seed::from(1)).unwrap();
+    let mut recorder = open(path.clone(), u64::MAX)
+        .unwrap()
+        .start(&config(), Seed::from(1))
+        .unwrap();
     recorder.input(Time::ZERO, &packet(1));
     let finished = std::mem::replace(&mut recorder.finished, oneshot::channel().1);
     // As when a panic unwinds the driver.
@@ -102,21 +120,32 @@ fn other_files_are_left_alone() {
     let path = directory.0.join("notes");
     fs::write(&path, "not a recording").unwrap();
     let problem = open(path.clone(), u64::MAX).unwrap_err().to_string();
-    assert!(problem.contains("exists and is not a recording"), "{problem}");
+    assert!(
+        problem.contains("exists and is not a recording"),
+        "{problem}"
+    );
     assert_eq!(fs::read(&path).unwrap(), b"not a recording");
     let problem = open(directory.0.clone(), u64::MAX).unwrap_err().to_string();
-    assert!(problem.contains("exists and is not a recording"), "{problem}");
+    assert!(
+        problem.contains("exists and is not a recording"),
+        "{problem}"
+    );
     // The path to which the previous recording would be moved.
     let path = directory.0.join("trace");
     let beside = directory.0.join("trace.1");
     fs::write(&path, MAGIC).unwrap();
     fs::write(&beside, "not a recording either").unwrap();
     let problem = open(path.clone(), u64::MAX).unwrap_err().to_string();
-    assert!(problem.contains("trace.1 exists and is not a recording"), "{problem}");
+    assert!(
+        problem.contains("trace.1 exists and is not a recording"),
+        "{problem}"
+    );
     assert_eq!(
         (fs::read(&path).unwrap(), fs::read(&beside).unwrap()),
         (MAGIC.to_vec(), b"not a recording either".to_vec())
     );
-    let problem = open(directory.0.join("missing/trace"), u64::MAX).unwrap_err().to_string();
+    let problem = open(directory.0.join("missing/trace"), u64::MAX)
+        .unwrap_err()
+        .to_string();
     assert!(problem.contains("no such file or directory"), "{problem}");
 }

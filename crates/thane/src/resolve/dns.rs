@@ -60,7 +60,9 @@ impl Kind {
     pub(super) fn remedy(self) -> &'static str {
         match self {
             Self::Srv => "add one for each member to join: PRIORITY WEIGHT PORT HOST",
-            _ => "add one for each member to join, or prefix the name with dnssrv+ to look up SRV records",
+            _ => {
+                "add one for each member to join, or prefix the name with dnssrv+ to look up SRV records"
+            }
         }
     }
 }
@@ -79,12 +81,21 @@ impl fmt::Display for Kind {
 /// Resolves a host's addresses, IPv4 first. Once one family has resolved, waits only briefly for the other, because
 /// some servers never respond for a family that they have no records for.
 pub(super) async fn host(servers: &Servers, name: &str) -> Result<Vec<IpAddr>, Problem> {
-    either_family(name, addresses(servers, name, Kind::A), addresses(servers, name, Kind::Aaaa)).await
+    either_family(
+        name,
+        addresses(servers, name, Kind::A),
+        addresses(servers, name, Kind::Aaaa),
+    )
+    .await
 }
 
 type Ips = Result<Vec<IpAddr>, Problem>;
 
-async fn either_family(name: &str, v4: impl Future<Output = Ips>, v6: impl Future<Output = Ips>) -> Ips {
+async fn either_family(
+    name: &str,
+    v4: impl Future<Output = Ips>,
+    v6: impl Future<Output = Ips>,
+) -> Ips {
     tokio::pin!(v4, v6);
     let both = tokio::select! {
         v4 = &mut v4 => { let v6 = other_family(name, v4.is_ok().then_some(GRACE_FOR_V6), v6).await; (v4, v6) }
@@ -97,7 +108,11 @@ async fn either_family(name: &str, v4: impl Future<Output = Ips>, v6: impl Futur
         }
         (Ok(ips), Err(_)) | (Err(_), Ok(ips)) => Ok(ips),
         (Err(Problem::NoRecord { name, server, .. }), Err(Problem::NoRecord { .. })) => {
-            Err(Problem::NoRecord { name, server, kind: Kind::Address })
+            Err(Problem::NoRecord {
+                name,
+                server,
+                kind: Kind::Address,
+            })
         }
         // A missing address family is less informative than the other query's error.
         (Err(Problem::NoRecord { .. }), Err(problem)) | (Err(problem), Err(_)) => Err(problem),
@@ -105,18 +120,29 @@ async fn either_family(name: &str, v4: impl Future<Output = Ips>, v6: impl Futur
 }
 
 /// Waits for the second address family. `grace` limits the wait if the first family returned addresses.
-async fn other_family(name: &str, grace: Option<Duration>, other: impl Future<Output = Ips>) -> Ips {
+async fn other_family(
+    name: &str,
+    grace: Option<Duration>,
+    other: impl Future<Output = Ips>,
+) -> Ips {
     let limit = grace.unwrap_or(LOOKUP_TIME_MAX);
-    timeout(limit, other)
-        .await
-        .unwrap_or_else(|_elapsed| Err(Problem::TooLong { name: name.to_owned(), limit }))
+    timeout(limit, other).await.unwrap_or_else(|_elapsed| {
+        Err(Problem::TooLong {
+            name: name.to_owned(),
+            limit,
+        })
+    })
 }
 
 async fn addresses(servers: &Servers, name: &str, kind: Kind) -> Result<Vec<IpAddr>, Problem> {
     let (answer, server) = look_up(servers, name, kind).await?;
     let ips = answer.ips;
     if ips.is_empty() {
-        return Err(Problem::NoRecord { name: name.to_owned(), server, kind });
+        return Err(Problem::NoRecord {
+            name: name.to_owned(),
+            server,
+            kind,
+        });
     }
     Ok(ips)
 }
@@ -132,9 +158,17 @@ pub(super) async fn service(
 ) -> Result<Vec<SocketAddr>, Problem> {
     let (answer, server) = look_up(servers, name, Kind::Srv).await?;
     let name = name.to_owned();
-    let Answer { mut targets, enclosed, .. } = answer;
+    let Answer {
+        mut targets,
+        enclosed,
+        ..
+    } = answer;
     if targets.is_empty() {
-        return Err(Problem::NoRecord { name, server, kind: Kind::Srv });
+        return Err(Problem::NoRecord {
+            name,
+            server,
+            kind: Kind::Srv,
+        });
     }
     targets.retain(|target| !target.host.is_empty());
     if targets.is_empty() {
@@ -142,11 +176,16 @@ pub(super) async fn service(
     }
     in_order(&mut targets, random);
     targets.truncate(TARGETS_MAX);
-    let mut found: BTreeMap<String, Result<Vec<IpAddr>, Problem>> =
-        enclosed.into_iter().map(|(host, ips)| (host, Ok(ips))).collect();
+    let mut found: BTreeMap<String, Result<Vec<IpAddr>, Problem>> = enclosed
+        .into_iter()
+        .map(|(host, ips)| (host, Ok(ips)))
+        .collect();
     let mut lookups = JoinSet::new();
-    let unknown: BTreeSet<&String> =
-        targets.iter().map(|target| &target.host).filter(|host| !found.contains_key(*host)).collect();
+    let unknown: BTreeSet<&String> = targets
+        .iter()
+        .map(|target| &target.host)
+        .filter(|host| !found.contains_key(*host))
+        .collect();
     for name in unknown {
         let servers = servers.clone();
         let name = name.clone();
@@ -170,13 +209,20 @@ pub(super) async fn service(
             }
             Some(Err(problem)) => _ = first_reason.get_or_insert(problem.to_string()),
             None => {
-                let problem = Problem::TooLong { name: target.host, limit: LOOKUP_TIME_MAX };
+                let problem = Problem::TooLong {
+                    name: target.host,
+                    limit: LOOKUP_TIME_MAX,
+                };
                 first_reason.get_or_insert(problem.to_string());
             }
         }
     }
     match first_reason {
-        Some(first_reason) if addrs.is_empty() => Err(Problem::NoTarget { name, server, first_reason }),
+        Some(first_reason) if addrs.is_empty() => Err(Problem::NoTarget {
+            name,
+            server,
+            first_reason,
+        }),
         _ => Ok(addrs),
     }
 }
@@ -196,8 +242,14 @@ fn in_order(targets: &mut [Target], mut draw: impl FnMut(u32) -> u32) {
     // Records of weight 0 come first, so that a draw of 0 selects one of them.
     targets.sort_by_key(|target| (target.priority, target.weight));
     for i in 0..targets.len() {
-        let equals = targets[i..].iter().take_while(|target| target.priority == targets[i].priority).count();
-        let total: u32 = targets[i..i + equals].iter().map(|target| u32::from(target.weight)).sum();
+        let equals = targets[i..]
+            .iter()
+            .take_while(|target| target.priority == targets[i].priority)
+            .count();
+        let total: u32 = targets[i..i + equals]
+            .iter()
+            .map(|target| u32::from(target.weight))
+            .sum();
         let drawn = draw(total);
         let mut sum = 0;
         let at = targets[i..i + equals].iter().position(|target| {
@@ -211,12 +263,18 @@ fn in_order(targets: &mut [Target], mut draw: impl FnMut(u32) -> u32) {
 
 fn random(max: u32) -> u32 {
     // Without randomness, the first record is as good as any.
-    getrandom::u32().map_or(0, |drawn| ((u64::from(drawn) * (u64::from(max) + 1)) >> 32) as u32)
+    getrandom::u32().map_or(0, |drawn| {
+        ((u64::from(drawn) * (u64::from(max) + 1)) >> 32) as u32
+    })
 }
 
 /// Tries each fully qualified form of a name, and returns the first response that has records for it. A search domain
 /// whose servers fail is skipped, because the name may be in the next one.
-async fn look_up(servers: &Servers, name: &str, kind: Kind) -> Result<(Answer, SocketAddr), Problem> {
+async fn look_up(
+    servers: &Servers,
+    name: &str,
+    kind: Kind,
+) -> Result<(Answer, SocketAddr), Problem> {
     // Report the most specific error: a missing record, then a server failure, then an unknown name.
     let mut missing = None;
     let mut trouble = None;
@@ -225,18 +283,30 @@ async fn look_up(servers: &Servers, name: &str, kind: Kind) -> Result<(Answer, S
         let question: Name<Vec<u8>> = match full.parse() {
             Ok(question) => question,
             Err(error) => {
-                trouble.get_or_insert(Problem::NoName { name: name.to_owned(), reason: format!("{error}") });
+                trouble.get_or_insert(Problem::NoName {
+                    name: name.to_owned(),
+                    reason: format!("{error}"),
+                });
                 continue;
             }
         };
         match ask_all(servers, &question, name, kind).await {
             Ok((answer, server)) if answer.has(kind) => return Ok((answer, server)),
-            Ok((_, server)) => missing = Some(Problem::NoRecord { name: name.to_owned(), server, kind }),
+            Ok((_, server)) => {
+                missing = Some(Problem::NoRecord {
+                    name: name.to_owned(),
+                    server,
+                    kind,
+                })
+            }
             Err(problem @ Problem::NoHost { .. }) => _ = nowhere.get_or_insert(problem),
             Err(problem) => _ = trouble.get_or_insert(problem),
         }
     }
-    Err(missing.or(trouble).or(nowhere).unwrap_or_else(|| Problem::no_host(name, None)))
+    Err(missing
+        .or(trouble)
+        .or(nowhere)
+        .unwrap_or_else(|| Problem::no_host(name, None)))
 }
 
 /// Queries the servers with staggered starts, moving on immediately when one fails. A positive response is accepted
@@ -260,7 +330,9 @@ async fn ask_all(
                     let time_limit = servers.timeout;
                     let question = question.clone();
                     let name = name.to_owned();
-                    asked.spawn(async move { (at, ask(server, time_limit, &question, &name, kind).await) });
+                    asked.spawn(async move {
+                        (at, ask(server, time_limit, &question, &name, kind).await)
+                    });
                     next_at = Instant::now() + HEAD_START;
                 }
                 None if asked.is_empty() => break,
@@ -269,7 +341,9 @@ async fn ask_all(
             }
             continue;
         }
-        let Ok(Some(ended)) = timeout_at(next_at, asked.join_next()).await else { continue };
+        let Ok(Some(ended)) = timeout_at(next_at, asked.join_next()).await else {
+            continue;
+        };
         // Only a bug cancels the task. Treat the server as unresponsive.
         let Ok((at, answer)) = ended else { continue };
         if matches!(answer, Err(Problem::Unanswered { .. })) {
@@ -280,8 +354,11 @@ async fn ask_all(
         }
         responses[at] = Some(answer);
         if let Some(at) = believed(&responses, kind) {
-            for (earlier, _silent) in
-                responses.iter().enumerate().take(at).filter(|(_, response)| response.is_none())
+            for (earlier, _silent) in responses
+                .iter()
+                .enumerate()
+                .take(at)
+                .filter(|(_, response)| response.is_none())
             {
                 servers.mark_slow(order[earlier]);
             }
@@ -291,14 +368,19 @@ async fn ask_all(
                 .map(|answer| (answer, order[at]));
         }
     }
-    let last = responses.into_iter().flatten().filter_map(Result::err).next_back();
-    Err(last.unwrap_or_else(|| Problem::SystemSilent { name: name.to_owned() }))
+    let last = responses
+        .into_iter()
+        .flatten()
+        .filter_map(Result::err)
+        .next_back();
+    Err(last.unwrap_or_else(|| Problem::SystemSilent {
+        name: name.to_owned(),
+    }))
 }
 
 /// The index of the response to accept, among those received so far.
 fn believed(responses: &[Option<Result<Answer, Problem>>], kind: Kind) -> Option<usize> {
-    let has =
-        |response: &Option<Result<Answer, Problem>>| matches!(response, Some(Ok(answer)) if answer.has(kind));
+    let has = |response: &Option<Result<Answer, Problem>>| matches!(response, Some(Ok(answer)) if answer.has(kind));
     let failed = |response: &Option<Result<Answer, Problem>>| matches!(response, Some(Err(problem)) if problem.is_the_servers());
     responses.iter().position(has).or_else(|| {
         let first = responses.iter().position(|response| !failed(response))?;
@@ -315,10 +397,19 @@ async fn ask(
     kind: Kind,
 ) -> Result<Answer, Problem> {
     let name = name.to_owned();
-    let unanswered = |reason: String| Problem::Unanswered { name: name.clone(), server, kind, reason };
+    let unanswered = |reason: String| Problem::Unanswered {
+        name: name.clone(),
+        server,
+        kind,
+        reason,
+    };
     let mut size = Some(PACKET_BYTES_MAX);
     let answer = loop {
-        let asked = timeout(time_limit, exchange(server, time_limit, question, kind.rtype(), size)).await;
+        let asked = timeout(
+            time_limit,
+            exchange(server, time_limit, question, kind.rtype(), size),
+        )
+        .await;
         let answer = asked
             .map_err(|_elapsed| unanswered(format!("timed out after {time_limit:?}")))?
             .map_err(|error| unanswered(error.to_string()))?;
@@ -331,8 +422,16 @@ async fn ask(
         Rcode::NOERROR => {
             Answer::read(&answer).ok_or_else(|| unanswered("the response is malformed".to_owned()))
         }
-        Rcode::NXDOMAIN => Err(Problem::NoHost { name, server: Some(server) }),
-        other => Err(Problem::Refused { name, server, kind, answer: other.to_string() }),
+        Rcode::NXDOMAIN => Err(Problem::NoHost {
+            name,
+            server: Some(server),
+        }),
+        other => Err(Problem::Refused {
+            name,
+            server,
+            kind,
+            answer: other.to_string(),
+        }),
     }
 }
 
@@ -347,9 +446,11 @@ async fn exchange(
     let mut message = MessageBuilder::new_vec();
     message.header_mut().set_rd(true);
     let mut message = message.question();
-    message.push((question, rtype)).map_err(|error| io::Error::other(error.to_string()))?;
-    let request =
-        RequestMessage::new(message.into_message()).map_err(|error| io::Error::other(error.to_string()))?;
+    message
+        .push((question, rtype))
+        .map_err(|error| io::Error::other(error.to_string()))?;
+    let request = RequestMessage::new(message.into_message())
+        .map_err(|error| io::Error::other(error.to_string()))?;
     let mut packets = dgram::Config::new();
     packets.set_read_timeout(time_limit / u32::from(TRIES));
     packets.set_max_retries(TRIES - 1);
@@ -357,8 +458,11 @@ async fn exchange(
     let mut streams = multi_stream::Config::default();
     streams.set_response_timeout(time_limit);
     let config = dgram_stream::Config::from_parts(packets, streams);
-    let (connection, transport) =
-        dgram_stream::Connection::with_config(UdpConnect::new(server), TcpConnect::new(server), config);
+    let (connection, transport) = dgram_stream::Connection::with_config(
+        UdpConnect::new(server),
+        TcpConnect::new(server),
+        config,
+    );
     let mut pending = connection.send_request(request);
     tokio::select! {
         answer = pending.get_response() => answer.map_err(|error| io::Error::other(error.to_string())),
@@ -402,14 +506,21 @@ impl Answer {
         // Additional records are optional. If one is malformed, its host is simply queried separately.
         for record in message.additional().ok().into_iter().flatten().flatten() {
             if let Some(ip) = ip_of(&record) {
-                read.enclosed.entry(host_text(&record.owner())).or_default().push(ip);
+                read.enclosed
+                    .entry(host_text(&record.owner()))
+                    .or_default()
+                    .push(ip);
             }
         }
         Some(read)
     }
 
     fn has(&self, kind: Kind) -> bool {
-        if kind == Kind::Srv { !self.targets.is_empty() } else { !self.ips.is_empty() }
+        if kind == Kind::Srv {
+            !self.targets.is_empty()
+        } else {
+            !self.ips.is_empty()
+        }
     }
 }
 
@@ -435,25 +546,48 @@ mod tests {
     use super::*;
 
     fn target(priority: u16, weight: u16) -> Target {
-        Target { priority, weight, port: 1, host: format!("{priority}-{weight}") }
+        Target {
+            priority,
+            weight,
+            port: 1,
+            host: format!("{priority}-{weight}"),
+        }
     }
 
     #[test]
     fn a_positive_response_is_accepted_immediately_and_a_negative_one_in_server_order() {
         let server = SocketAddr::from(([192, 0, 2, 1], 53));
-        let has = || Some(Ok(Answer { ips: vec![server.ip()], ..Answer::default() }));
+        let has = || {
+            Some(Ok(Answer {
+                ips: vec![server.ip()],
+                ..Answer::default()
+            }))
+        };
         let lacks = || Some(Ok(Answer::default()));
         let no_host = || Some(Err(Problem::no_host("a", Some(server))));
         let fails = || {
             let name = "a".to_owned();
             let reason = "none".to_owned();
-            Some(Err(Problem::Unanswered { name, server, kind: Kind::A, reason }))
+            Some(Err(Problem::Unanswered {
+                name,
+                server,
+                kind: Kind::A,
+                reason,
+            }))
         };
         for (case, responses, expected) in [
             ("nothing yet", vec![None, None], None),
             ("the second server has the name", vec![None, has()], Some(1)),
-            ("the second server does not know the name", vec![None, no_host()], None),
-            ("the first server does not know it either", vec![no_host(), no_host()], Some(0)),
+            (
+                "the second server does not know the name",
+                vec![None, no_host()],
+                None,
+            ),
+            (
+                "the first server does not know it either",
+                vec![no_host(), no_host()],
+                Some(0),
+            ),
             ("the first server fails", vec![fails(), no_host()], Some(1)),
             (
                 "the first server fails, and the third does not know the name",
@@ -476,7 +610,10 @@ mod tests {
             assert_eq!(max, expected, "each draw uses the remaining weights");
             drawn
         });
-        assert_eq!(targets.map(|target| target.host), ["1-30", "1-0", "1-10", "2-5"]);
+        assert_eq!(
+            targets.map(|target| target.host),
+            ["1-30", "1-0", "1-10", "2-5"]
+        );
         assert_eq!(draws.next(), None);
     }
 
@@ -499,9 +636,16 @@ mod tests {
             }
             Ok(vec![ip.parse::<IpAddr>().unwrap()])
         };
-        let ips =
-            either_family("here.test", resolved(v4_ms, "192.0.2.1"), resolved(v6_ms, "2001:db8::1")).await;
-        ips.unwrap().iter().map(|ip| if ip.is_ipv4() { "v4" } else { "v6" }).collect()
+        let ips = either_family(
+            "here.test",
+            resolved(v4_ms, "192.0.2.1"),
+            resolved(v6_ms, "2001:db8::1"),
+        )
+        .await;
+        ips.unwrap()
+            .iter()
+            .map(|ip| if ip.is_ipv4() { "v4" } else { "v6" })
+            .collect()
     }
 
     #[tokio::test(start_paused = true)]
@@ -526,12 +670,22 @@ mod tests {
         let mut message = message.question();
         message.push((name("_a._tcp.test"), Rtype::SRV)).unwrap();
         let mut message = message.answer();
-        message.push((name("_a._tcp.test"), 1, Cname::new(name("_b._tcp.test")))).unwrap();
-        message.push((name("_b._tcp.test"), 1, service(1, "One.test"))).unwrap();
-        message.push((name("_b._tcp.test"), 1, service(2, "two.test"))).unwrap();
-        message.push((name("_other._tcp.test"), 1, service(3, "three.test"))).unwrap();
+        message
+            .push((name("_a._tcp.test"), 1, Cname::new(name("_b._tcp.test"))))
+            .unwrap();
+        message
+            .push((name("_b._tcp.test"), 1, service(1, "One.test")))
+            .unwrap();
+        message
+            .push((name("_b._tcp.test"), 1, service(2, "two.test")))
+            .unwrap();
+        message
+            .push((name("_other._tcp.test"), 1, service(3, "three.test")))
+            .unwrap();
         let mut message = message.additional();
-        message.push((name("one.test"), 1, A::from_octets(127, 0, 0, 1))).unwrap();
+        message
+            .push((name("one.test"), 1, A::from_octets(127, 0, 0, 1)))
+            .unwrap();
         message.finish().into_target()
     }
 
@@ -542,7 +696,11 @@ mod tests {
     #[test]
     fn a_response_is_parsed_through_its_alias_with_additional_records() {
         let answer = read(recorded()).unwrap();
-        let hosts: Vec<_> = answer.targets.iter().map(|target| (&*target.host, target.port)).collect();
+        let hosts: Vec<_> = answer
+            .targets
+            .iter()
+            .map(|target| (&*target.host, target.port))
+            .collect();
         assert_eq!(hosts, [("one.test", 1), ("two.test", 2)]);
         assert_eq!(answer.enclosed["one.test"], [IpAddr::from([127, 0, 0, 1])]);
     }
@@ -567,7 +725,10 @@ mod tests {
             }
             if let Some(answer) = read(bytes) {
                 // A record takes at least eleven bytes.
-                assert!(answer.ips.len() + answer.targets.len() + answer.enclosed.len() <= whole.len() / 11);
+                assert!(
+                    answer.ips.len() + answer.targets.len() + answer.enclosed.len()
+                        <= whole.len() / 11
+                );
             }
         }
     }

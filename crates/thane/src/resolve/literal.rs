@@ -17,7 +17,9 @@ pub(crate) fn ip(text: &str) -> Result<Option<IpAddr>, Problem> {
         return Ok(Some(ip));
     }
     if text.contains(':') && !text.contains('%') {
-        return Err(Problem::NoIpv6 { text: text.to_owned() });
+        return Err(Problem::NoIpv6 {
+            text: text.to_owned(),
+        });
     }
     let parts: Vec<&str> = text.trim_end_matches('.').split('.').collect();
     let numbers: Option<Vec<u64>> = parts.iter().map(|part| number(part)).collect();
@@ -25,7 +27,10 @@ pub(crate) fn ip(text: &str) -> Result<Option<IpAddr>, Problem> {
     match numbers.as_deref() {
         None => Ok(None),
         Some([single]) if u32::try_from(*single).is_err() => Ok(None),
-        Some(_) => Err(Problem::NoIpv4 { text: text.to_owned(), meant: meant(&parts) }),
+        Some(_) => Err(Problem::NoIpv4 {
+            text: text.to_owned(),
+            meant: meant(&parts),
+        }),
     }
 }
 
@@ -40,7 +45,10 @@ fn number(text: &str) -> Option<u64> {
 
 /// The likely meaning of four numbers with leading zeros.
 fn meant(parts: &[&str]) -> Option<Ipv4Addr> {
-    let octets: Vec<u8> = parts.iter().map(|part| part.parse().ok()).collect::<Option<_>>()?;
+    let octets: Vec<u8> = parts
+        .iter()
+        .map(|part| part.parse().ok())
+        .collect::<Option<_>>()?;
     <[u8; 4]>::try_from(octets).ok().map(Ipv4Addr::from)
 }
 
@@ -50,14 +58,24 @@ mod tests {
 
     #[test]
     fn only_unambiguous_numeric_addresses_are_accepted() {
-        for (text, expected) in
-            [("127.0.0.1", "127.0.0.1"), ("::1", "::1"), ("::ffff:10.0.0.1", "::ffff:10.0.0.1")]
-        {
+        for (text, expected) in [
+            ("127.0.0.1", "127.0.0.1"),
+            ("::1", "::1"),
+            ("::ffff:10.0.0.1", "::ffff:10.0.0.1"),
+        ] {
             assert_eq!(ip(text), Ok(Some(expected.parse().unwrap())), "{text}");
         }
-        for name in
-            ["localhost", "web-1", "10.example", "1a", "0xyz", "fe80::1%eth0", "123456789012", "", "a.1"]
-        {
+        for name in [
+            "localhost",
+            "web-1",
+            "10.example",
+            "1a",
+            "0xyz",
+            "fe80::1%eth0",
+            "123456789012",
+            "",
+            "a.1",
+        ] {
             assert_eq!(ip(name), Ok(None), "{name}");
         }
         for text in [
@@ -79,12 +97,18 @@ mod tests {
             let start = format!("lookup {text}: no such host; an IPv4 address has four numbers");
             assert!(problem.starts_with(&start), "{problem}");
         }
-        assert!(ip("127.070.0.1").unwrap_err().to_string().ends_with("did you mean 127.70.0.1?"));
+        assert!(
+            ip("127.070.0.1")
+                .unwrap_err()
+                .to_string()
+                .ends_with("did you mean 127.70.0.1?")
+        );
         for text in ["1::2::3", "::1:", "10.0.0.1:7946:1", "::ffff:127.070.0.1"] {
             let problem = ip(text).unwrap_err().to_string();
             assert!(
-                problem
-                    .starts_with(&format!("lookup {text}: no such host; this is not a valid IPv6 address")),
+                problem.starts_with(&format!(
+                    "lookup {text}: no such host; this is not a valid IPv6 address"
+                )),
                 "{problem}"
             );
         }

@@ -18,7 +18,10 @@ pub(crate) enum Problem {
     NoName { name: String, reason: String },
     /// A numeric form that different software interprets as different addresses.
     #[error("lookup {text}: no such host; an IPv4 address has four numbers from 0 to 255 without leading zeros{}", is_meant(.meant.as_ref()))]
-    NoIpv4 { text: String, meant: Option<Ipv4Addr> },
+    NoIpv4 {
+        text: String,
+        meant: Option<Ipv4Addr>,
+    },
     /// The string contains colons but is not an IPv6 address.
     #[error(
         "lookup {text}: no such host; this is not a valid IPv6 address: use the form fd00::7, or [fd00::7]:7946 \
@@ -27,33 +30,56 @@ pub(crate) enum Problem {
     NoIpv6 { text: String },
     /// The name does not exist.
     #[error("lookup {name}{}: no such host; check the spelling, or use a DNS server that knows this name", on(.server.as_ref()))]
-    NoHost { name: String, server: Option<SocketAddr> },
+    NoHost {
+        name: String,
+        server: Option<SocketAddr>,
+    },
     /// The name exists, but has no record of the requested type.
     #[cfg(feature = "dns")]
     #[error("lookup {name} on {server}: the name has no {kind} record; {}", kind.remedy())]
-    NoRecord { name: String, server: SocketAddr, kind: Kind },
+    NoRecord {
+        name: String,
+        server: SocketAddr,
+        kind: Kind,
+    },
     /// The name's owner has marked the service as not offered.
     #[cfg(feature = "dns")]
     #[error("lookup {name} on {server}: its SRV record says that the service is not available")]
     NotOffered { name: String, server: SocketAddr },
     /// The name has SRV records, but none of their hosts has an address.
     #[cfg(feature = "dns")]
-    #[error("lookup {name} on {server}: none of the hosts in its SRV records has an address: {first_reason}")]
-    NoTarget { name: String, server: SocketAddr, first_reason: String },
+    #[error(
+        "lookup {name} on {server}: none of the hosts in its SRV records has an address: {first_reason}"
+    )]
+    NoTarget {
+        name: String,
+        server: SocketAddr,
+        first_reason: String,
+    },
     /// The server refused the query or failed.
     #[cfg(feature = "dns")]
     #[error(
         "lookup {name} on {server}: the DNS server returned {answer} for {kind} records; it may not serve this \
          name, so try a different server"
     )]
-    Refused { name: String, server: SocketAddr, kind: Kind, answer: String },
+    Refused {
+        name: String,
+        server: SocketAddr,
+        kind: Kind,
+        answer: String,
+    },
     /// The server did not respond, or its response was malformed.
     #[cfg(feature = "dns")]
     #[error(
         "lookup {name} on {server}: no usable response for {kind} records: {reason}; check that the DNS server \
          is running and reachable over UDP and TCP"
     )]
-    Unanswered { name: String, server: SocketAddr, kind: Kind, reason: String },
+    Unanswered {
+        name: String,
+        server: SocketAddr,
+        kind: Kind,
+        reason: String,
+    },
     /// The name can only be resolved by the DNS client, which was not compiled in.
     #[cfg(not(feature = "dns"))]
     #[error(
@@ -75,16 +101,24 @@ pub(crate) enum Problem {
 }
 
 fn on(server: Option<&SocketAddr>) -> String {
-    server.map(|server| format!(" on {server}")).unwrap_or_default()
+    server
+        .map(|server| format!(" on {server}"))
+        .unwrap_or_default()
 }
 
 fn is_meant(meant: Option<&Ipv4Addr>) -> String {
-    meant.map_or_else(|| ", such as 10.0.0.1".to_owned(), |meant| format!(": did you mean {meant}?"))
+    meant.map_or_else(
+        || ", such as 10.0.0.1".to_owned(),
+        |meant| format!(": did you mean {meant}?"),
+    )
 }
 
 impl Problem {
     pub(super) fn no_host(name: &str, server: Option<SocketAddr>) -> Self {
-        Self::NoHost { name: name.to_owned(), server }
+        Self::NoHost {
+            name: name.to_owned(),
+            server,
+        }
     }
 
     /// Classifies a C library error, which can only be distinguished by its message.

@@ -37,7 +37,13 @@ pub(super) struct Servers {
 impl Servers {
     /// Uses the given servers, without search domains.
     pub(super) fn named(addrs: Vec<SocketAddr>) -> Self {
-        Self { addrs, late: Arc::default(), timeout: SERVER_TIMEOUT, suffixes: Vec::new(), dots_min: 0 }
+        Self {
+            addrs,
+            late: Arc::default(),
+            timeout: SERVER_TIMEOUT,
+            suffixes: Vec::new(),
+            dots_min: 0,
+        }
     }
 
     /// Uses the servers in the system's current configuration.
@@ -51,12 +57,28 @@ impl Servers {
     }
 
     fn of(conf: &ResolvConf) -> Self {
-        let suffixes = conf.options.search.as_slice().iter().filter(|suffix| !suffix.is_root());
+        let suffixes = conf
+            .options
+            .search
+            .as_slice()
+            .iter()
+            .filter(|suffix| !suffix.is_root());
         Self {
-            addrs: conf.servers.iter().map(|server| server.addr).take(SYSTEM_SERVERS_MAX).collect(),
+            addrs: conf
+                .servers
+                .iter()
+                .map(|server| server.addr)
+                .take(SYSTEM_SERVERS_MAX)
+                .collect(),
             late: Arc::default(),
-            timeout: conf.options.timeout.clamp(Duration::from_secs(1), SERVER_TIMEOUT_MAX),
-            suffixes: suffixes.take(SUFFIXES_MAX).map(ToString::to_string).collect(),
+            timeout: conf
+                .options
+                .timeout
+                .clamp(Duration::from_secs(1), SERVER_TIMEOUT_MAX),
+            suffixes: suffixes
+                .take(SUFFIXES_MAX)
+                .map(ToString::to_string)
+                .collect(),
             dots_min: conf.options.ndots,
         }
     }
@@ -89,7 +111,14 @@ impl Servers {
             .iter()
             .map(|suffix| format!("{as_it_is}.{}", suffix.trim_end_matches('.')))
             .collect();
-        names.insert(if dots >= self.dots_min { 0 } else { names.len() }, as_it_is);
+        names.insert(
+            if dots >= self.dots_min {
+                0
+            } else {
+                names.len()
+            },
+            as_it_is,
+        );
         names
     }
 }
@@ -113,7 +142,9 @@ mod tests {
 
     #[test]
     fn an_unresponsive_server_is_queried_last() {
-        let addrs: Vec<SocketAddr> = [1, 2, 3].map(|last| SocketAddr::from(([192, 0, 2, last], 53))).to_vec();
+        let addrs: Vec<SocketAddr> = [1, 2, 3]
+            .map(|last| SocketAddr::from(([192, 0, 2, last], 53)))
+            .to_vec();
         let servers = Servers::named(addrs.clone());
         assert_eq!(servers.in_order(), addrs);
         servers.clone().mark_slow(addrs[0]);
@@ -134,14 +165,21 @@ mod tests {
     #[test]
     fn the_systems_search_domains_and_limits_are_kept() {
         let mut conf = ResolvConf::new();
-        let text = "nameserver 192.0.2.1\nsearch one.example two.example\noptions ndots:2 timeout:30\n";
+        let text =
+            "nameserver 192.0.2.1\nsearch one.example two.example\noptions ndots:2 timeout:30\n";
         conf.parse(&mut text.as_bytes()).unwrap();
         conf.finalize();
         let servers = Servers::of(&conf);
         assert_eq!(servers.addrs, ["192.0.2.1:53".parse().unwrap()]);
         assert_eq!(servers.timeout, SERVER_TIMEOUT_MAX);
-        assert_eq!(servers.full_names("_serf"), ["_serf.one.example", "_serf.two.example", "_serf"]);
-        assert_eq!(servers.full_names("_a._b.c"), ["_a._b.c", "_a._b.c.one.example", "_a._b.c.two.example"]);
+        assert_eq!(
+            servers.full_names("_serf"),
+            ["_serf.one.example", "_serf.two.example", "_serf"]
+        );
+        assert_eq!(
+            servers.full_names("_a._b.c"),
+            ["_a._b.c", "_a._b.c.one.example", "_a._b.c.two.example"]
+        );
         assert_eq!(servers.full_names("_a._b.c."), ["_a._b.c"]);
         assert_eq!(Servers::named(Vec::new()).full_names("_serf"), ["_serf"]);
     }

@@ -32,7 +32,10 @@ type Answer = watch::Receiver<Option<(Instant, Found)>>;
 
 /// Resolves a host to at least one address, with port 0.
 pub(super) async fn look_up(host: &str) -> Found {
-    let begun = lookups().get(host).filter(|answer| is_good(answer)).cloned();
+    let begun = lookups()
+        .get(host)
+        .filter(|answer| is_good(answer))
+        .cloned();
     let mut answer = match begun {
         Some(answer) => answer,
         None => begin(host).await?,
@@ -43,11 +46,17 @@ pub(super) async fn look_up(host: &str) -> Found {
     };
     // Results are not cached: only concurrent callers share a lookup.
     let mut lookups = lookups();
-    if lookups.get(host).is_some_and(|current| current.same_channel(&answer)) {
+    if lookups
+        .get(host)
+        .is_some_and(|current| current.same_channel(&answer))
+    {
         lookups.remove(host);
     }
     found.unwrap_or_else(|| {
-        Err(Problem::System { name: host.to_owned(), reason: "the lookup was aborted".to_owned() })
+        Err(Problem::System {
+            name: host.to_owned(),
+            reason: "the lookup was aborted".to_owned(),
+        })
     })
 }
 
@@ -60,8 +69,14 @@ fn is_good(answer: &Answer) -> bool {
 }
 
 async fn begin(host: &str) -> Result<Answer, Problem> {
-    let failed = |reason: String| Problem::System { name: host.to_owned(), reason };
-    let permit = THREADS.acquire().await.map_err(|closed| failed(closed.to_string()))?;
+    let failed = |reason: String| Problem::System {
+        name: host.to_owned(),
+        reason,
+    };
+    let permit = THREADS
+        .acquire()
+        .await
+        .map_err(|closed| failed(closed.to_string()))?;
     let mut lookups = lookups();
     // Another caller may have started the lookup in the meantime.
     if let Some(answer) = lookups.get(host).filter(|answer| is_good(answer)) {
@@ -87,8 +102,10 @@ async fn begin(host: &str) -> Result<Answer, Problem> {
 fn make_room(lookups: &mut BTreeMap<String, Answer>) {
     lookups.retain(|_host, answer| is_good(answer));
     let completed = |answer: &Answer| answer.borrow().as_ref().map(|(at, _found)| *at);
-    let mut late: Vec<(Instant, String)> =
-        lookups.iter().filter_map(|(host, answer)| Some((completed(answer)?, host.clone()))).collect();
+    let mut late: Vec<(Instant, String)> = lookups
+        .iter()
+        .filter_map(|(host, answer)| Some((completed(answer)?, host.clone())))
+        .collect();
     late.sort_unstable();
     let surplus = (late.len() + 1).saturating_sub(LATE_ANSWERS_MAX);
     for (_at, host) in late.into_iter().take(surplus) {
@@ -100,7 +117,11 @@ fn ask(host: &str) -> Found {
     match (host, 0).to_socket_addrs() {
         Ok(addrs) => {
             let addrs: Vec<SocketAddr> = addrs.take(ADDRESSES_MAX).collect();
-            if addrs.is_empty() { Err(Problem::no_host(host, None)) } else { Ok(addrs) }
+            if addrs.is_empty() {
+                Err(Problem::no_host(host, None))
+            } else {
+                Ok(addrs)
+            }
         }
         Err(error) => Err(Problem::of_the_system(host, &error)),
     }
@@ -113,7 +134,9 @@ pub(super) async fn in_a_thread<T: Send + 'static>(
 ) -> std::io::Result<T> {
     let (sender, completed) = tokio::sync::oneshot::channel();
     // If the caller has stopped waiting, the result is dropped.
-    thread::Builder::new().name("lookup".to_owned()).spawn(move || drop(sender.send(work())))?;
+    thread::Builder::new()
+        .name("lookup".to_owned())
+        .spawn(move || drop(sender.send(work())))?;
     completed.await.map_err(std::io::Error::other)
 }
 
@@ -138,7 +161,10 @@ mod tests {
         assert!(!lookups().contains_key("late.invalid."));
         let failure = completed(Instant::now(), Err(Problem::no_host("localhost", None)));
         lookups().insert("localhost".to_owned(), failure);
-        assert!(look_up("localhost").await.is_ok(), "the name is resolved again");
+        assert!(
+            look_up("localhost").await.is_ok(),
+            "the name is resolved again"
+        );
     }
 
     #[test]
@@ -147,7 +173,9 @@ mod tests {
         let addr: SocketAddr = "192.0.2.7:0".parse().unwrap();
         let mut lookups = BTreeMap::new();
         for number in 0..200_u64 {
-            let at = now.checked_sub(Duration::from_millis(200 - number)).unwrap();
+            let at = now
+                .checked_sub(Duration::from_millis(200 - number))
+                .unwrap();
             lookups.insert(format!("host-{number:03}"), completed(at, Ok(vec![addr])));
         }
         make_room(&mut lookups);

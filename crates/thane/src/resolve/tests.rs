@@ -3,10 +3,23 @@ use super::*;
 #[tokio::test]
 async fn addresses_need_no_server_and_names_of_the_machine_none_of_ours() {
     // No DNS server listens at this address.
-    let resolver = Resolver { servers: vec!["127.0.83.53:9".parse().unwrap()], ..Resolver::default() };
-    for (host, expected) in [("10.0.0.1", "10.0.0.1:7"), ("::1", "[::1]:7"), ("localhost", "127.0.0.1:7")] {
-        let found = resolver.addresses(&Place::new(host.to_owned(), None, 7)).await.unwrap();
-        assert!(found.contains(&expected.parse().unwrap()), "{host}: {found:?}");
+    let resolver = Resolver {
+        servers: vec!["127.0.83.53:9".parse().unwrap()],
+        ..Resolver::default()
+    };
+    for (host, expected) in [
+        ("10.0.0.1", "10.0.0.1:7"),
+        ("::1", "[::1]:7"),
+        ("localhost", "127.0.0.1:7"),
+    ] {
+        let found = resolver
+            .addresses(&Place::new(host.to_owned(), None, 7))
+            .await
+            .unwrap();
+        assert!(
+            found.contains(&expected.parse().unwrap()),
+            "{host}: {found:?}"
+        );
     }
 }
 
@@ -45,7 +58,9 @@ fn servers_are_addresses_with_or_without_a_port() {
         ("127.0.0.1:", Err(())),
         ("", Err(())),
     ] {
-        let found = parse_server(text).map(|addr| addr.to_string()).map_err(drop);
+        let found = parse_server(text)
+            .map(|addr| addr.to_string())
+            .map_err(drop);
         assert_eq!(found, expected.map(str::to_owned), "{text:?}");
     }
 }
@@ -56,11 +71,23 @@ async fn without_the_dns_feature_a_node_joins_by_host_name_and_rejects_the_rest(
     let builder = |name: &str| crate::Node::builder().name(name).bind("127.0.0.1:0");
     let a = builder("a").start().await.unwrap();
     let b = builder("b").start().await.unwrap();
-    let joined = b.join([format!("localhost:{}", a.local_addr().port())]).await.unwrap();
+    let joined = b
+        .join([format!("localhost:{}", a.local_addr().port())])
+        .await
+        .unwrap();
     assert_eq!(joined.contacted, 1);
 
-    let service = b.join(["_serf._tcp.example.com"]).await.unwrap_err().to_string();
+    let service = b
+        .join(["_serf._tcp.example.com"])
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(service.contains("`dns` feature"), "{service}");
-    let servers = builder("c").dns_servers(["127.0.0.1:8600"]).start().await.unwrap_err().to_string();
+    let servers = builder("c")
+        .dns_servers(["127.0.0.1:8600"])
+        .start()
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(servers.contains("`dns` feature"), "{servers}");
 }

@@ -42,7 +42,8 @@ pub(super) struct Datagram<'a> {
 
 impl<'a> Datagram<'a> {
     pub(super) fn decode(bytes: &'a [u8]) -> Result<Self, PacketFault> {
-        let (header, sealed) = DatagramHeader::decode(bytes).map_err(|_malformed| PacketFault::Forged)?;
+        let (header, sealed) =
+            DatagramHeader::decode(bytes).map_err(|_malformed| PacketFault::Forged)?;
         Ok(Self { header, sealed })
     }
 
@@ -61,11 +62,16 @@ struct Key {
 impl Key {
     fn new(material: &[u8; KEY_BYTES + size_of::<KeyId>()]) -> Self {
         let [secret @ .., a, b, c, d] = *material;
-        Self { secret, id: [a, b, c, d] }
+        Self {
+            secret,
+            id: [a, b, c, d],
+        }
     }
 
     fn cipher(&self) -> Option<LessSafeKey> {
-        UnboundKey::new(&AES_256_GCM_SIV, &self.secret).ok().map(LessSafeKey::new)
+        UnboundKey::new(&AES_256_GCM_SIV, &self.secret)
+            .ok()
+            .map(LessSafeKey::new)
     }
 }
 
@@ -106,12 +112,20 @@ impl Session {
     pub(super) fn seal(&mut self, packet: &[u8]) -> Option<Vec<u8>> {
         let counter = self.next_counter;
         self.next_counter = counter.checked_add(1)?;
-        let header = DatagramHeader { key_id: self.sending.id, counter }.encode();
+        let header = DatagramHeader {
+            key_id: self.sending.id,
+            counter,
+        }
+        .encode();
         let mut datagram = Vec::with_capacity(packet.len() + DATAGRAM_OVERHEAD);
         datagram.extend_from_slice(&header);
         datagram.extend_from_slice(packet);
         let body = &mut datagram[DATAGRAM_HEADER_BYTES..];
-        let tag = self.sending.cipher()?.seal_in_place_separate_tag(nonce(counter), Aad::from(header), body);
+        let tag = self.sending.cipher()?.seal_in_place_separate_tag(
+            nonce(counter),
+            Aad::from(header),
+            body,
+        );
         datagram.extend_from_slice(tag.ok()?.as_ref());
         Some(datagram)
     }
@@ -124,7 +138,11 @@ impl Session {
         }
         let cipher = self.receiving.cipher().ok_or(PacketFault::Forged)?;
         let mut packet = sealed.to_vec();
-        let opened = cipher.open_in_place(nonce(header.counter), Aad::from(header.encode()), &mut packet);
+        let opened = cipher.open_in_place(
+            nonce(header.counter),
+            Aad::from(header.encode()),
+            &mut packet,
+        );
         let length = opened.map_err(|_unspecified| PacketFault::Forged)?.len();
         if !self.window.insert(header.counter) {
             return Err(PacketFault::Replayed);
@@ -137,7 +155,9 @@ impl Session {
 /// Hides the keys from logs.
 impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Session").field("receiving_id", &self.receiving.id).finish_non_exhaustive()
+        f.debug_struct("Session")
+            .field("receiving_id", &self.receiving.id)
+            .finish_non_exhaustive()
     }
 }
 
@@ -154,7 +174,9 @@ pub fn fuzz_datagram(bytes: &[u8]) {
     let mut open = |datagram: &[u8]| receiver.open(Datagram::decode(datagram)?);
     assert!(open(bytes).is_err());
     assert!(open(&[&[DATAGRAM, 1, 1, 1, 1], bytes].concat()).is_err());
-    sender.next_counter = bytes.first_chunk().map_or(0, |counter| u64::from_be_bytes(*counter));
+    sender.next_counter = bytes
+        .first_chunk()
+        .map_or(0, |counter| u64::from_be_bytes(*counter));
     if let Some(datagram) = sender.seal(bytes) {
         assert_eq!(open(&datagram).as_deref(), Ok(bytes));
         assert_eq!(open(&datagram), Err(PacketFault::Replayed));
@@ -170,7 +192,10 @@ mod tests {
 
     fn sessions() -> (Session, Session) {
         let material = [0, 36].map(|first| std::array::from_fn(|at| first + at as u8));
-        (Session::new(&material, Side::Dialer), Session::new(&material, Side::Acceptor))
+        (
+            Session::new(&material, Side::Dialer),
+            Session::new(&material, Side::Acceptor),
+        )
     }
 
     fn open(session: &mut Session, datagram: &[u8]) -> Result<Vec<u8>, PacketFault> {
@@ -204,7 +229,11 @@ mod tests {
             let mut changed = datagram.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
             assert!(open(&mut acceptor, &changed).is_err(), "bit {bit}");
-            assert!(open(&mut acceptor, &datagram[..bit / 8]).is_err(), "{} bytes", bit / 8);
+            assert!(
+                open(&mut acceptor, &datagram[..bit / 8]).is_err(),
+                "{} bytes",
+                bit / 8
+            );
         }
         assert_eq!(open(&mut acceptor, &datagram).unwrap(), b"ping");
     }

@@ -42,11 +42,16 @@ pub(crate) async fn dial(
     to: SocketAddr,
     hello: &[u8],
 ) -> Result<(TlsSocket, Greeting), DialError> {
-    let (mut socket, handshake) = tls.connect(socket, to).await.map_err(|error| match error.kind() {
-        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => DialError::NotTls,
-        _ if tls::is_other_protocol(&error) => DialError::NotTls,
-        _ => DialError::Broken(error),
-    })?;
+    let (mut socket, handshake) =
+        tls.connect(socket, to)
+            .await
+            .map_err(|error| match error.kind() {
+                ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
+                    DialError::NotTls
+                }
+                _ if tls::is_other_protocol(&error) => DialError::NotTls,
+                _ => DialError::Broken(error),
+            })?;
     let exchange = async {
         socket.write_all(hello).await?;
         socket.flush().await?;
@@ -72,7 +77,9 @@ async fn read_hello(socket: &mut TlsSocket) -> io::Result<Bytes> {
         Ok(hello.into())
     };
     read.await.map_err(|error: io::Error| match error.kind() {
-        ErrorKind::UnexpectedEof => io::Error::other("the peer closed the connection without a hello"),
+        ErrorKind::UnexpectedEof => {
+            io::Error::other("the peer closed the connection without a hello")
+        }
         _ => error,
     })
 }

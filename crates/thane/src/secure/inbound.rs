@@ -38,15 +38,27 @@ pub(crate) struct Inbound {
 
 impl Inbound {
     pub(super) fn new(tls: Tls, timeout: Duration) -> Self {
-        Self { tls, timeout, tasks: JoinSet::new(), unfinished: VecDeque::new() }
+        Self {
+            tls,
+            timeout,
+            tasks: JoinSet::new(),
+            unfinished: VecDeque::new(),
+        }
     }
 
     /// Takes over a connection. If an older connection had to be closed to make room, returns the outcome for that
     /// connection.
-    pub(crate) fn begin(&mut self, socket: TcpStream, from: SocketAddr) -> Option<(SocketAddr, Arrival)> {
+    pub(crate) fn begin(
+        &mut self,
+        socket: TcpStream,
+        from: SocketAddr,
+    ) -> Option<(SocketAddr, Arrival)> {
         self.unfinished.retain(|(_, task)| !task.is_finished());
-        let displaced =
-            if self.unfinished.len() < UNFINISHED_MAX { None } else { self.unfinished.pop_front() };
+        let displaced = if self.unfinished.len() < UNFINISHED_MAX {
+            None
+        } else {
+            self.unfinished.pop_front()
+        };
         let tls = self.tls.clone();
         let timeout = self.timeout;
         let task = self.tasks.spawn(Box::pin(async move {
@@ -59,7 +71,12 @@ impl Inbound {
         self.unfinished.push_back((from, task));
         displaced.map(|(from, task)| {
             task.abort();
-            (from, Arrival::Failed(format!("it was the oldest of {UNFINISHED_MAX} unfinished handshakes")))
+            (
+                from,
+                Arrival::Failed(format!(
+                    "it was the oldest of {UNFINISHED_MAX} unfinished handshakes"
+                )),
+            )
         })
     }
 
@@ -82,7 +99,10 @@ impl Inbound {
     }
 }
 
-#[cfg_attr(not(feature = "testing"), expect(unused_mut, reason = "a simulated socket needs it to peek"))]
+#[cfg_attr(
+    not(feature = "testing"),
+    expect(unused_mut, reason = "a simulated socket needs it to peek")
+)]
 async fn examine(tls: &Tls, mut socket: TcpStream) -> io::Result<Arrival> {
     let mut first = [0];
     // The core reports a connection that ends or breaks without a byte, as it does without identities.
@@ -90,7 +110,9 @@ async fn examine(tls: &Tls, mut socket: TcpStream) -> io::Result<Arrival> {
         return Ok(Arrival::Plain(socket));
     }
     disable_nagle(&socket);
-    Ok(Arrival::Secure(Box::new(Box::pin(greeting::accept(tls, socket)).await?)))
+    Ok(Arrival::Secure(Box::new(
+        Box::pin(greeting::accept(tls, socket)).await?,
+    )))
 }
 
 #[cfg(test)]
@@ -111,7 +133,9 @@ mod tests {
     /// Returns the dialer's and the acceptor's end of a connection.
     async fn connection() -> (TcpStream, TcpStream, SocketAddr) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let near = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
         let (far, from) = listener.accept().await.unwrap();
         (near, TcpStream::Real(far), from)
     }
@@ -130,7 +154,9 @@ mod tests {
         let (mut near, far, from) = connection().await;
         inbound.begin(far, from);
         near.write_all(&[6, 22]).await.unwrap();
-        let Some((_, Arrival::Plain(mut far))) = inbound.next().await else { panic!("not plain") };
+        let Some((_, Arrival::Plain(mut far))) = inbound.next().await else {
+            panic!("not plain")
+        };
         assert_eq!(far.read_u16().await.unwrap(), u16::from_be_bytes([6, 22]));
     }
 
@@ -147,17 +173,26 @@ mod tests {
             panic!("not secure")
         };
         assert_eq!(secured.1.hello, "hi");
-        assert_eq!(idle[0].read(&mut [0]).await.unwrap(), 0, "the oldest connection is closed");
+        assert_eq!(
+            idle[0].read(&mut [0]).await.unwrap(),
+            0,
+            "the oldest connection is closed"
+        );
         assert_eq!(inbound.tasks.len(), UNFINISHED_MAX - 1);
     }
 
     #[tokio::test]
     async fn a_hello_that_is_empty_too_long_or_late_fails() {
-        for (hello, timeout) in
-            [(&b"\0\0"[..], DEADLINE), (b"\xff\xff", DEADLINE), (b"\0\x09short", Duration::from_millis(50))]
-        {
+        for (hello, timeout) in [
+            (&b"\0\0"[..], DEADLINE),
+            (b"\xff\xff", DEADLINE),
+            (b"\0\x09short", Duration::from_millis(50)),
+        ] {
             let arrival = greeted_with(&mut Inbound::new(tls(), timeout), hello).await;
-            assert!(matches!(arrival, Arrival::Failed(_)), "{hello:?}: {arrival:?}");
+            assert!(
+                matches!(arrival, Arrival::Failed(_)),
+                "{hello:?}: {arrival:?}"
+            );
         }
     }
 
@@ -168,7 +203,10 @@ mod tests {
             far.write_all(response).await.unwrap();
             far.shutdown().await.unwrap();
             assert!(
-                matches!(dial(&tls(), near, to, b"\0\x01h").await, Err(DialError::NotTls)),
+                matches!(
+                    dial(&tls(), near, to, b"\0\x01h").await,
+                    Err(DialError::NotTls)
+                ),
                 "{response:?}"
             );
         }

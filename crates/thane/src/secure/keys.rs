@@ -30,7 +30,8 @@ impl Keys {
     /// Keeps the keys that were offered for this stream.
     pub(crate) fn keep(&mut self, stream: StreamId) {
         if let Some((_, session)) = self.offered.take_if(|(offered, _)| *offered == stream) {
-            self.by_receiving_id.insert((session.receiving_id(), stream));
+            self.by_receiving_id
+                .insert((session.receiving_id(), stream));
             self.sessions.insert(stream, Box::new(session));
         }
     }
@@ -51,8 +52,15 @@ impl Keys {
         let datagram = Datagram::decode(bytes)?;
         let id = datagram.key_id();
         let mut fault = PacketFault::UnknownKey;
-        for (_, keys) in self.by_receiving_id.range((id, StreamId(0))..=(id, StreamId(u64::MAX))) {
-            match self.sessions.get_mut(keys).map(|session| session.open(datagram)) {
+        for (_, keys) in self
+            .by_receiving_id
+            .range((id, StreamId(0))..=(id, StreamId(u64::MAX)))
+        {
+            match self
+                .sessions
+                .get_mut(keys)
+                .map(|session| session.open(datagram))
+            {
                 Some(Ok(packet)) => return Ok((*keys, packet)),
                 Some(Err(PacketFault::Replayed)) => return Err(PacketFault::Replayed),
                 _ => fault = PacketFault::Forged,
@@ -83,7 +91,10 @@ mod tests {
         keys.keep(StreamId(2));
         keys.withdraw_offer();
         keys.keep(StreamId(1));
-        assert_eq!([1, 2].map(|stream| keys.seal(StreamId(stream), b"ping")), [None, None]);
+        assert_eq!(
+            [1, 2].map(|stream| keys.seal(StreamId(stream), b"ping")),
+            [None, None]
+        );
     }
 
     proptest! {

@@ -9,16 +9,20 @@ use std::time::Duration;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::aws_lc_rs::{self, cipher_suite, kx_group, sign};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key,
+};
+use rustls::pki_types::{
+    CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
+};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
 use rustls::sign::CertifiedKey;
 use rustls::time_provider::TimeProvider;
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, ConnectionCommon, DigitallySignedStruct, DistinguishedName, Error,
-    InvalidMessage, PeerIncompatible, ServerConfig, SignatureScheme,
+    CertificateError, ClientConfig, ConnectionCommon, DigitallySignedStruct, DistinguishedName,
+    Error, InvalidMessage, PeerIncompatible, ServerConfig, SignatureScheme,
 };
 use thane_core::identity::PublicKey;
 use thane_wire::secure::{ALPN, EXPORTER_LABEL};
@@ -30,7 +34,8 @@ use super::greeting::Handshake;
 use crate::sockets::TcpStream;
 
 /// The DER bytes in front of an Ed25519 seed in PKCS #8, and in front of a public key (RFC 8410).
-const PRIVATE_KEY_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+const PRIVATE_KEY_PREFIX: &[u8] =
+    b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 const PUBLIC_KEY_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 
 pub(crate) type TlsSocket = TlsStream<TcpStream>;
@@ -51,15 +56,23 @@ impl Tls {
             ..aws_lc_rs::default_provider()
         });
         let verifier = Arc::new(AnyEd25519Key(provider.signature_verification_algorithms));
-        let key = sign::any_eddsa_type(&PrivatePkcs8KeyDer::from([PRIVATE_KEY_PREFIX, seed].concat()))?;
-        let public = key.public_key().ok_or(CertificateError::BadEncoding)?.to_vec();
+        let key = sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(
+            [PRIVATE_KEY_PREFIX, seed].concat(),
+        ))?;
+        let public = key
+            .public_key()
+            .ok_or(CertificateError::BadEncoding)?
+            .to_vec();
         let key = Arc::new(CertifiedKey::new(vec![public.into()], key));
 
-        let mut client = ClientConfig::builder_with_details(Arc::clone(&provider), Arc::new(NoClock))
-            .with_protocol_versions(&[&TLS13])?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::clone(&verifier) as _)
-            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&key))));
+        let mut client =
+            ClientConfig::builder_with_details(Arc::clone(&provider), Arc::new(NoClock))
+                .with_protocol_versions(&[&TLS13])?
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::clone(&verifier) as _)
+                .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
+                    Arc::clone(&key),
+                )));
         client.alpn_protocols = vec![ALPN.to_vec()];
         client.resumption = Resumption::disabled();
 
@@ -70,7 +83,10 @@ impl Tls {
         server.alpn_protocols = vec![ALPN.to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        Ok(Self { client: Arc::new(client), server: Arc::new(server) })
+        Ok(Self {
+            client: Arc::new(client),
+            server: Arc::new(server),
+        })
     }
 
     pub(super) async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
@@ -80,7 +96,9 @@ impl Tls {
     ) -> io::Result<(TlsStream<S>, Handshake)> {
         // An address is never sent as a server name, so the handshake reveals no name.
         let connector = TlsConnector::from(Arc::clone(&self.client));
-        let stream = connector.connect(ServerName::IpAddress(to.ip().into()), socket).await?;
+        let stream = connector
+            .connect(ServerName::IpAddress(to.ip().into()), socket)
+            .await?;
         let handshake = conclude(stream.get_ref().1, Side::Dialer).map_err(io::Error::other)?;
         Ok((stream.into(), handshake))
     }
@@ -89,7 +107,9 @@ impl Tls {
         &self,
         socket: S,
     ) -> io::Result<(TlsStream<S>, Handshake)> {
-        let stream = TlsAcceptor::from(Arc::clone(&self.server)).accept(socket).await?;
+        let stream = TlsAcceptor::from(Arc::clone(&self.server))
+            .accept(socket)
+            .await?;
         let handshake = conclude(stream.get_ref().1, Side::Acceptor).map_err(io::Error::other)?;
         Ok((stream.into(), handshake))
     }
@@ -98,7 +118,10 @@ impl Tls {
 /// Whether a handshake failed because the peer sent something other than TLS.
 pub(super) fn is_other_protocol(error: &io::Error) -> bool {
     let error = error.get_ref().and_then(|inner| inner.downcast_ref());
-    matches!(error, Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)))
+    matches!(
+        error,
+        Some(Error::InvalidMessage(InvalidMessage::InvalidContentType))
+    )
 }
 
 fn conclude<Data>(connection: &ConnectionCommon<Data>, side: Side) -> Result<Handshake, Error> {
@@ -111,11 +134,16 @@ fn conclude<Data>(connection: &ConnectionCommon<Data>, side: Side) -> Result<Han
     };
     let mut material: KeyMaterial = [[0; _]; _];
     connection.export_keying_material(material.as_flattened_mut(), EXPORTER_LABEL, None)?;
-    Ok(Handshake { peer_key: public_key(presented)?, session: Session::new(&material, side) })
+    Ok(Handshake {
+        peer_key: public_key(presented)?,
+        session: Session::new(&material, side),
+    })
 }
 
 fn public_key(presented: &[u8]) -> Result<PublicKey, Error> {
-    let key = presented.strip_prefix(PUBLIC_KEY_PREFIX).and_then(|key| key.try_into().ok());
+    let key = presented
+        .strip_prefix(PUBLIC_KEY_PREFIX)
+        .and_then(|key| key.try_into().ok());
     Ok(key.ok_or(CertificateError::BadEncoding)?)
 }
 
@@ -218,14 +246,20 @@ mod tests {
 
     async fn shake_hands(dialer: &Tls, acceptor: &Tls) -> (Outcome, Outcome) {
         let (near, far) = tokio::io::duplex(4096);
-        tokio::join!(dialer.connect(near, ([127, 0, 0, 1], 1).into()), acceptor.accept(far))
+        tokio::join!(
+            dialer.connect(near, ([127, 0, 0, 1], 1).into()),
+            acceptor.accept(far)
+        )
     }
 
     /// Presents the public key of one seed, and signs with another.
     fn impostor(presented: u8, own: u8) -> Tls {
-        let signing = sign::any_eddsa_type(&[PRIVATE_KEY_PREFIX, &[own; 32]].concat().into()).unwrap();
-        let forged =
-            Arc::new(CertifiedKey::new(vec![[PUBLIC_KEY_PREFIX, &key(presented)].concat().into()], signing));
+        let signing =
+            sign::any_eddsa_type(&[PRIVATE_KEY_PREFIX, &[own; 32]].concat().into()).unwrap();
+        let forged = Arc::new(CertifiedKey::new(
+            vec![[PUBLIC_KEY_PREFIX, &key(presented)].concat().into()],
+            signing,
+        ));
         let mut tls = tls(own);
         Arc::make_mut(&mut tls.client).client_auth_cert_resolver =
             Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&forged)));
@@ -243,14 +277,29 @@ mod tests {
             let (near, far) = shake_hands(&dialer, &acceptor).await;
             let (stream, mut near) = near.unwrap();
             let (_, mut far) = far.unwrap();
-            assert_eq!(stream.get_ref().1.protocol_version(), Some(ProtocolVersion::TLSv1_3));
-            assert_eq!(stream.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
+            assert_eq!(
+                stream.get_ref().1.protocol_version(),
+                Some(ProtocolVersion::TLSv1_3)
+            );
+            assert_eq!(
+                stream.get_ref().1.handshake_kind(),
+                Some(rustls::HandshakeKind::Full)
+            );
             assert_eq!((near.peer_key, far.peer_key), (key(2), key(1)));
             let datagram = near.session.seal(b"ping").unwrap();
-            assert_eq!(far.session.open(Datagram::decode(&datagram).unwrap()).unwrap(), b"ping");
+            assert_eq!(
+                far.session
+                    .open(Datagram::decode(&datagram).unwrap())
+                    .unwrap(),
+                b"ping"
+            );
             ids.extend([near.session.receiving_id(), far.session.receiving_id()]);
         }
-        assert_eq!(ids.iter().collect::<std::collections::BTreeSet<_>>().len(), 4, "{ids:?}");
+        assert_eq!(
+            ids.iter().collect::<std::collections::BTreeSet<_>>().len(),
+            4,
+            "{ids:?}"
+        );
     }
 
     #[tokio::test]

@@ -17,10 +17,16 @@ pub(crate) struct Tls(Infallible);
 
 impl Tls {
     pub(crate) fn new(_seed: &[u8; 32]) -> io::Result<Self> {
-        Err(io::Error::other("the thane crate was built without its `identity` feature"))
+        Err(io::Error::other(
+            "the thane crate was built without its `identity` feature",
+        ))
     }
 
-    pub(super) async fn connect(&self, _: TcpStream, _: SocketAddr) -> io::Result<(TlsSocket, Handshake)> {
+    pub(super) async fn connect(
+        &self,
+        _: TcpStream,
+        _: SocketAddr,
+    ) -> io::Result<(TlsSocket, Handshake)> {
         match self.0 {}
     }
 

@@ -19,7 +19,8 @@ impl Cells {
     /// If this node has lost most of its cell within the last five minutes.
     pub async fn confirm_absence(&self) -> Result<(), String> {
         let freshness = self.node.services().catalog().freshness();
-        if matches!(freshness, Freshness::Stale { age } if age < OUTAGE_MAX) && self.has_lost_majority().await
+        if matches!(freshness, Freshness::Stale { age } if age < OUTAGE_MAX)
+            && self.has_lost_majority().await
         {
             return Err(format!("{} {CUT_OFF}", self.node.name()));
         }

@@ -91,12 +91,23 @@ impl Catalog {
     /// Returns whether the catalog is loading, current or stale, by the same rules as [`Kv::freshness`](crate::kv::Kv::freshness). This
     /// takes no lock.
     pub fn freshness(&self) -> Freshness {
-        let Shared { view, system, admission, start, loads_applied, .. } = &*self.0;
+        let Shared {
+            view,
+            system,
+            admission,
+            start,
+            loads_applied,
+            ..
+        } = &*self.0;
         let now = Time::from_start(start.map_or(Duration::ZERO, |start| start.elapsed()));
         let freshness = admission.limit(view.freshness(now), now);
         // The index follows the node's replica with a short delay.
         let is_applied = loads_applied.load(Ordering::Acquire) == view.loads();
-        if is_applied && system.is_loaded() { freshness } else { Freshness::Loading }
+        if is_applied && system.is_loaded() {
+            freshness
+        } else {
+            Freshness::Loading
+        }
     }
 
     /// Like [`Services::loaded`](super::Services::loaded), but does not wait.
@@ -153,14 +164,19 @@ impl Catalog {
             // A client that watches many names in turn must not exhaust memory while nothing changes.
             waited_for.retain(|_, sender| sender.receiver_count() > 0);
         }
-        let sender = waited_for.entry(subject).or_insert_with(|| watch::Sender::new(changed));
+        let sender = waited_for
+            .entry(subject)
+            .or_insert_with(|| watch::Sender::new(changed));
         sender.subscribe()
     }
 
     /// Subscribes to future instance events. A subscriber that falls behind misses the oldest events, and receives the
     /// number that it missed.
     pub fn events(&self) -> broadcast::Receiver<InstanceEvent> {
-        self.0.events.get_or_init(|| broadcast::Sender::new(EVENTS_MAX)).subscribe()
+        self.0
+            .events
+            .get_or_init(|| broadcast::Sender::new(EVENTS_MAX))
+            .subscribe()
     }
 
     fn waited_for(&self) -> MutexGuard<'_, BTreeMap<Subject, watch::Sender<u64>>> {
@@ -184,7 +200,14 @@ impl Catalog {
         });
         self.0.loads_applied.store(loads, Ordering::Release);
         self.0.system.applied(system_loads);
-        let Some(Applied { subjects, events, needs_upkeep }) = applied else { return };
+        let Some(Applied {
+            subjects,
+            events,
+            needs_upkeep,
+        }) = applied
+        else {
+            return;
+        };
         if needs_upkeep {
             self.0.upkeep_needed.notify_one();
         }
@@ -202,7 +225,9 @@ impl Catalog {
         }
         waited_for.retain(|_, sender| sender.receiver_count() > 0);
         if is_compared {
-            self.0.is_compared.send_if_modified(|known| !std::mem::replace(known, true));
+            self.0
+                .is_compared
+                .send_if_modified(|known| !std::mem::replace(known, true));
         }
     }
 

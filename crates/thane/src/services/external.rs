@@ -74,7 +74,11 @@ pub struct ExternalNode {
 impl ExternalNode {
     /// A node with only a name and an address.
     pub fn new(name: &str, address: &str) -> Self {
-        Self { name: name.to_owned(), address: address.to_owned(), ..Self::default() }
+        Self {
+            name: name.to_owned(),
+            address: address.to_owned(),
+            ..Self::default()
+        }
     }
 }
 
@@ -93,7 +97,11 @@ pub struct ExternalCheck {
 impl ExternalCheck {
     /// A check without a definition.
     pub fn new(service_id: String, check: Check) -> Self {
-        Self { service_id, check, definition: String::new() }
+        Self {
+            service_id,
+            check,
+            definition: String::new(),
+        }
     }
 }
 
@@ -114,7 +122,10 @@ pub struct Registration {
 impl Registration {
     /// A registration of only the node.
     pub fn new(node: ExternalNode) -> Self {
-        Self { node, ..Self::default() }
+        Self {
+            node,
+            ..Self::default()
+        }
     }
 }
 
@@ -165,7 +176,9 @@ pub struct ExternalServices {
 impl Services {
     /// Returns the handle that changes external services. Read them in the [`catalog`](Services::catalog).
     pub fn external(&self) -> ExternalServices {
-        ExternalServices { services: self.clone() }
+        ExternalServices {
+            services: self.clone(),
+        }
     }
 }
 
@@ -214,8 +227,13 @@ impl ExternalServices {
         decide: impl FnOnce(&mut Plan<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let catalog = self.services.catalog();
-        let reaped_after = self.node().read(|core| core.config().reconnect_timeout).await;
-        let removal_lease = reaped_after.unwrap_or_default().saturating_add(REMOVAL_MARGIN);
+        let reaped_after = self
+            .node()
+            .read(|core| core.config().reconnect_timeout)
+            .await;
+        let removal_lease = reaped_after
+            .unwrap_or_default()
+            .saturating_add(REMOVAL_MARGIN);
         // Each plan must see the previous plan's edits. We wait for the disk afterward, so that changes can share an fsync.
         let turn = self.services.directory().external_turn.lock().await;
         catalog.refresh();

@@ -36,7 +36,10 @@ impl Service {
 
     /// The region and zone of the instance, if it has either.
     pub fn locality(&self) -> Option<Locality<'_>> {
-        let locality = Locality { region: self.reserved(REGION), zone: self.reserved(ZONE) };
+        let locality = Locality {
+            region: self.reserved(REGION),
+            zone: self.reserved(ZONE),
+        };
         (locality != Locality::default()).then_some(locality)
     }
 
@@ -48,7 +51,10 @@ impl Service {
 
     /// The tagged addresses, without the entries that hold the socket path and the locality.
     pub fn named_addresses(&self) -> impl Iterator<Item = (&str, &ServiceAddress)> {
-        let all = self.tagged_addresses.iter().map(|(name, address)| (name.as_str(), address));
+        let all = self
+            .tagged_addresses
+            .iter()
+            .map(|(name, address)| (name.as_str(), address));
         all.filter(|(name, _)| !name.starts_with(RESERVED))
     }
 
@@ -61,15 +67,22 @@ impl Service {
     }
 
     fn reserved(&self, name: &str) -> &str {
-        self.tagged_addresses.get(name).map_or("", |entry| &entry.address)
+        self.tagged_addresses
+            .get(name)
+            .map_or("", |entry| &entry.address)
     }
 
     fn set_reserved(&mut self, name: &str, value: &str) {
         if value.is_empty() {
             self.tagged_addresses.remove(name);
         } else {
-            self.tagged_addresses
-                .insert(name.to_owned(), ServiceAddress { address: value.to_owned(), port: 0 });
+            self.tagged_addresses.insert(
+                name.to_owned(),
+                ServiceAddress {
+                    address: value.to_owned(),
+                    port: 0,
+                },
+            );
         }
     }
 }

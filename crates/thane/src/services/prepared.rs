@@ -105,7 +105,9 @@ impl Definition {
     /// # Errors
     /// If that token is no longer valid.
     pub fn principal_for(&self, client: &Principal) -> Result<Principal, Error> {
-        let Some(hash) = self.token_hash else { return Ok(client.clone()) };
+        let Some(hash) = self.token_hash else {
+            return Ok(client.clone());
+        };
         client.with_stored_token(TokenId(hash)).map_err(|error| {
             if error.kind() != crate::ErrorKind::Denied {
                 return error;
@@ -142,7 +144,9 @@ pub struct PreparedQueries {
 impl super::Services {
     /// Returns the handle that manages and executes prepared queries.
     pub fn prepared_queries(&self) -> PreparedQueries {
-        PreparedQueries { node: self.node.clone() }
+        PreparedQueries {
+            node: self.node.clone(),
+        }
     }
 }
 
@@ -163,9 +167,13 @@ impl PreparedQueries {
     /// If the ID is not a UUID, or is taken. See also [`PreparedQueries::create`].
     pub async fn create_with_id(&self, id: &str, definition: Definition) -> Result<(), Error> {
         let id = id.to_ascii_lowercase();
-        let is_hexadecimal = id.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit());
+        let is_hexadecimal = id
+            .bytes()
+            .all(|byte| byte == b'-' || byte.is_ascii_hexdigit());
         if !is_hexadecimal || !id.split('-').map(str::len).eq([8, 4, 4, 4, 12]) {
-            return Err(Error::invalid(format!("the ID {id:?} of a prepared query is not a UUID")));
+            return Err(Error::invalid(format!(
+                "the ID {id:?} of a prepared query is not a UUID"
+            )));
         }
         self.admit(&definition).await?;
         self.write(&id, |table| {
@@ -197,7 +205,14 @@ impl PreparedQueries {
             // The clock of the previous writer may be ahead.
             let latest = table.last_claim(&definition).max(present.modified);
             let modified = self.node.host().unix_ms().max(latest.saturating_add(1));
-            Ok(Action::Put(Stored { created: present.created, modified, definition }.encode()?))
+            Ok(Action::Put(
+                Stored {
+                    created: present.created,
+                    modified,
+                    definition,
+                }
+                .encode()?,
+            ))
         })
         .await
     }
@@ -208,8 +223,13 @@ impl PreparedQueries {
     /// If there is no query with this ID, or the disk fails.
     pub async fn delete(&self, id: &str) -> Result<(), Error> {
         let id = id.to_ascii_lowercase();
-        self.write(&id, |table| table.get(&id).map(|_| Action::Delete).ok_or_else(|| cannot_modify(&id)))
-            .await
+        self.write(&id, |table| {
+            table
+                .get(&id)
+                .map(|_| Action::Delete)
+                .ok_or_else(|| cannot_modify(&id))
+        })
+        .await
     }
 
     /// Returns the query with this ID.
@@ -261,7 +281,9 @@ impl PreparedQueries {
 
     /// Deletes each query whose [session](Definition::session) has ended, until the node stops. At least one member must run this.
     pub async fn run_upkeep(self, consistent: ConsistentKv) {
-        let Ok(mut queries) = self.changes() else { return };
+        let Ok(mut queries) = self.changes() else {
+            return;
+        };
         let mut sessions = consistent.changes(Scope::Sessions);
         let work = async {
             loop {
@@ -290,17 +312,25 @@ impl PreparedQueries {
     }
 
     async fn delete_orphans(&self, consistent: &ConsistentKv) -> Result<(), Error> {
-        let has_ended = |session: SessionId| consistent.read(|store| store.session(session).is_none());
+        let has_ended =
+            |session: SessionId| consistent.read(|store| store.session(session).is_none());
         let mut orphans = self.table()?.bound_to_sessions();
         orphans.retain(|(_, session)| has_ended(*session));
         if !orphans.is_empty() {
             // A query can arrive before its session does.
             consistent.catch_up().await?;
         }
-        for (id, session) in orphans.into_iter().filter(|(_, session)| has_ended(*session)) {
+        for (id, session) in orphans
+            .into_iter()
+            .filter(|(_, session)| has_ended(*session))
+        {
             let is_unchanged = |query: &PreparedQuery| query.definition.session == Some(session);
             self.write(&id, |table| {
-                table.get(&id).filter(is_unchanged).map(|_| Action::Delete).ok_or_else(|| cannot_modify(&id))
+                table
+                    .get(&id)
+                    .filter(is_unchanged)
+                    .map(|_| Action::Delete)
+                    .ok_or_else(|| cannot_modify(&id))
             })
             .await?;
         }
@@ -309,7 +339,9 @@ impl PreparedQueries {
 
     async fn admit(&self, definition: &Definition) -> Result<(), Error> {
         definition.validate()?;
-        let Some(session) = definition.session else { return Ok(()) };
+        let Some(session) = definition.session else {
+            return Ok(());
+        };
         let consistent = self.node.consistent_kv().await?;
         consistent.catch_up().await?;
         if consistent.read(|store| store.session(session).is_none()) {
@@ -327,7 +359,12 @@ impl PreparedQueries {
         let system = self.node.system();
         let turn = self.shared().turn.lock().await;
         let action = decide(&*self.table()?)?;
-        let edit = Edit { key: format!("{PREFIX}{id}"), action, expects: None, lasts: None };
+        let edit = Edit {
+            key: format!("{PREFIX}{id}"),
+            action,
+            expects: None,
+            lasts: None,
+        };
         let (number, _) = system.write_to_memory(vec![edit]).await?;
         drop(turn);
         Ok(system.persisted(number).await?)
@@ -353,5 +390,12 @@ fn cannot_modify(id: &str) -> Error {
 
 fn random_id(host: &crate::Host) -> Result<String, Error> {
     let hex = format!("{:032x}", u128::from_be_bytes(host.random()?));
-    Ok([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
+    Ok([
+        &hex[..8],
+        &hex[8..12],
+        &hex[12..16],
+        &hex[16..20],
+        &hex[20..],
+    ]
+    .join("-"))
 }

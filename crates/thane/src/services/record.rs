@@ -34,12 +34,18 @@ impl Health {
 
     /// The health with this name.
     pub fn parse(name: &str) -> Option<Self> {
-        [Self::Passing, Self::Warning, Self::Critical].into_iter().find(|health| health.as_str() == name)
+        [Self::Passing, Self::Warning, Self::Critical]
+            .into_iter()
+            .find(|health| health.as_str() == name)
     }
 
     /// The worst of these checks; passing if there are none.
     pub fn worst<'a>(checks: impl IntoIterator<Item = &'a Check>) -> Self {
-        checks.into_iter().map(|check| check.health).max().unwrap_or(Self::Passing)
+        checks
+            .into_iter()
+            .map(|check| check.health)
+            .max()
+            .unwrap_or(Self::Passing)
     }
 }
 
@@ -109,7 +115,10 @@ pub struct Weights {
 
 impl Default for Weights {
     fn default() -> Self {
-        Self { passing: 1, warning: 1 }
+        Self {
+            passing: 1,
+            warning: 1,
+        }
     }
 }
 
@@ -169,16 +178,27 @@ const SEPARATOR: char = '\0';
 impl RecordId {
     /// The record of a service of this member.
     pub fn service(id: &str) -> Self {
-        Self { service: id.to_owned(), ..Self::default() }
+        Self {
+            service: id.to_owned(),
+            ..Self::default()
+        }
     }
 
     pub(super) fn encode(&self) -> Arc<str> {
-        format!("{}{SEPARATOR}{}{SEPARATOR}{}", self.node, self.service, self.check).into()
+        format!(
+            "{}{SEPARATOR}{}{SEPARATOR}{}",
+            self.node, self.service, self.check
+        )
+        .into()
     }
 
     pub(super) fn decode(id: &str) -> Option<Self> {
         let mut parts = id.split(SEPARATOR).map(str::to_owned);
-        let read = Self { node: parts.next()?, service: parts.next()?, check: parts.next()? };
+        let read = Self {
+            node: parts.next()?,
+            service: parts.next()?,
+            check: parts.next()?,
+        };
         parts.next().is_none().then_some(read)
     }
 }
@@ -280,7 +300,9 @@ impl Record {
                 }
             }
         }
-        record.ok_or(DecodeError::Malformed("the record contains no part that this version supports"))
+        record.ok_or(DecodeError::Malformed(
+            "the record contains no part that this version supports",
+        ))
     }
 }
 
@@ -290,7 +312,11 @@ mod tests {
 
     #[test]
     fn records_are_read_as_they_are_written() {
-        let check = Check { id: "service:web".to_owned(), health: Health::Warning, ..Check::default() };
+        let check = Check {
+            id: "service:web".to_owned(),
+            health: Health::Warning,
+            ..Check::default()
+        };
         let service = Service {
             id: "web-1".to_owned(),
             name: "web".to_owned(),
@@ -299,9 +325,16 @@ mod tests {
             checks: vec![check.clone(), Check::default()],
             ..Service::default()
         };
-        let node =
-            NodeRecord { address: "10.0.0.1".to_owned(), checks: vec![check], ..NodeRecord::default() };
-        for record in [Record::Service(service), Record::Node(node), Record::Output("why".to_owned())] {
+        let node = NodeRecord {
+            address: "10.0.0.1".to_owned(),
+            checks: vec![check],
+            ..NodeRecord::default()
+        };
+        for record in [
+            Record::Service(service),
+            Record::Node(node),
+            Record::Output("why".to_owned()),
+        ] {
             let bytes = record.encode();
             let copy = record.encode_as_copy();
             assert!(Record::is_copy(&copy) && !Record::is_copy(&bytes));
@@ -313,10 +346,17 @@ mod tests {
 
     #[test]
     fn the_placement_is_a_part_that_earlier_releases_skip() {
-        let plain = Service { id: "db".to_owned(), name: "db".to_owned(), ..Service::default() };
+        let plain = Service {
+            id: "db".to_owned(),
+            name: "db".to_owned(),
+            ..Service::default()
+        };
         let mut placed = plain.clone();
         placed.set_socket_path("/s");
-        placed.set_locality(crate::services::Locality { region: "eu", zone: "" });
+        placed.set_locality(crate::services::Locality {
+            region: "eu",
+            zone: "",
+        });
         assert_eq!(placed.named_addresses().count(), 0);
         let part = b"\x92\x05\x82\xa7\0region\x92\xa2eu\0\xac\0socket_path\x92\xa2/s\0";
         let bytes = Bytes::from([&Record::Service(plain).encode()[..], part].concat());
@@ -326,7 +366,11 @@ mod tests {
 
     #[test]
     fn names_of_records_are_read_as_they_are_written() {
-        let id = RecordId { node: "ext".to_owned(), service: "a/b".to_owned(), check: String::new() };
+        let id = RecordId {
+            node: "ext".to_owned(),
+            service: "a/b".to_owned(),
+            check: String::new(),
+        };
         assert_eq!(RecordId::decode(&id.encode()), Some(id));
         assert_eq!(RecordId::decode("web"), None);
     }

@@ -8,7 +8,8 @@ struct Directory(PathBuf);
 
 impl Directory {
     fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("thane-snapshot-{name}-{}", std::process::id()));
+        let path =
+            std::env::temp_dir().join(format!("thane-snapshot-{name}-{}", std::process::id()));
         drop(fs::remove_dir_all(&path));
         fs::create_dir_all(&path).unwrap();
         Self(path)
@@ -26,19 +27,32 @@ impl Drop for Directory {
 }
 
 fn alive(name: &str) -> Record {
-    Record::Alive(Peer { name: name.into(), addr: "127.0.0.1:7946".parse().unwrap() })
+    Record::Alive(Peer {
+        name: name.into(),
+        addr: "127.0.0.1:7946".parse().unwrap(),
+    })
 }
 
 fn names(path: &Path) -> Vec<Arc<str>> {
     let opened = open(path.to_owned(), false).unwrap();
-    opened.log.restored("nobody").alive.into_iter().map(|peer| peer.name).collect()
+    opened
+        .log
+        .restored("nobody")
+        .alive
+        .into_iter()
+        .map(|peer| peer.name)
+        .collect()
 }
 
 /// Waits, with a deadline, until the file contains `what`.
 fn wait_for(path: &Path, what: &str) {
     let end = Instant::now() + Duration::from_secs(20);
     while !fs::read_to_string(path).is_ok_and(|text| text.contains(what)) {
-        assert!(Instant::now() < end, "{what:?} never appeared in {}", path.display());
+        assert!(
+            Instant::now() < end,
+            "{what:?} never appeared in {}",
+            path.display()
+        );
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -68,7 +82,10 @@ fn a_line_that_was_cut_off_is_removed_before_the_next_is_written() {
     let path = directory.file();
     fs::write(&path, "alive: a 127.0.0.1:7946\nalive: b 127.").unwrap();
     assert_eq!(names(&path), ["a".into()]);
-    assert_eq!(fs::read_to_string(&path).unwrap(), "alive: a 127.0.0.1:7946\n");
+    assert_eq!(
+        fs::read_to_string(&path).unwrap(),
+        "alive: a 127.0.0.1:7946\n"
+    );
 }
 
 #[test]
@@ -90,14 +107,22 @@ async fn a_file_that_is_something_else_is_refused_and_stays_as_it_is() {
     let directory = Directory::new("foreign");
     let path = directory.file();
     for (content, kind) in [
-        ("[\"MDEyMzQ1Njc4OWFiY2RlZg==\"]", "a JSON list, such as a keyring"),
-        ("{\n  \"node_name\": \"a\"\n}\n", "a JSON file, such as a configuration"),
+        (
+            "[\"MDEyMzQ1Njc4OWFiY2RlZg==\"]",
+            "a JSON list, such as a keyring",
+        ),
+        (
+            "{\n  \"node_name\": \"a\"\n}\n",
+            "a JSON file, such as a configuration",
+        ),
         (&"a line of my notes\n".repeat(20_000), "a text file"),
     ] {
         fs::write(&path, content).unwrap();
         let refused = open(path.clone(), false).unwrap_err().to_string();
         assert!(
-            refused.contains(&format!("is not a snapshot but {kind}, and was left unchanged; give")),
+            refused.contains(&format!(
+                "is not a snapshot but {kind}, and was left unchanged; give"
+            )),
             "{refused}"
         );
         assert_eq!(fs::read_to_string(&path).unwrap(), content);
@@ -107,7 +132,9 @@ async fn a_file_that_is_something_else_is_refused_and_stays_as_it_is() {
         let mut writer = open(path.clone(), false).unwrap().start().unwrap();
         for number in 0..10_000 {
             writer.hand_over(alive(&format!("a-rather-long-name-{}", number % 7)));
-            writer.hand_over(Record::Gone(format!("a-rather-long-name-{}", number % 7).as_str().into()));
+            writer.hand_over(Record::Gone(
+                format!("a-rather-long-name-{}", number % 7).as_str().into(),
+            ));
         }
         writer.finish().await;
         assert_eq!(fs::read_to_string(&compact).unwrap(), content);
@@ -115,7 +142,10 @@ async fn a_file_that_is_something_else_is_refused_and_stays_as_it_is() {
         fs::remove_file(&compact).unwrap();
     }
     let refused = open("/dev/null".into(), false).unwrap_err().to_string();
-    assert!(refused.contains("/dev/null is not a regular file; give the snapshot"), "{refused}");
+    assert!(
+        refused.contains("/dev/null is not a regular file; give the snapshot"),
+        "{refused}"
+    );
 }
 
 #[tokio::test]
@@ -128,7 +158,10 @@ async fn a_second_node_does_not_get_the_file_of_the_first() {
         std::thread::spawn(move || open(path, false).map(|_opened| ()))
     };
     let refused = second.join().unwrap().unwrap_err().to_string();
-    assert!(refused.contains("snapshot is in use by another agent or node"), "{refused}");
+    assert!(
+        refused.contains("snapshot is in use by another agent or node"),
+        "{refused}"
+    );
     writer.finish().await;
     open(path, false).unwrap();
 }
@@ -146,7 +179,11 @@ async fn a_link_to_a_snapshot_stays_a_link() {
     writer.hand_over(alive("b"));
     writer.finish().await;
     assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
-    assert!(fs::read_to_string(&real).unwrap().starts_with("alive: a 127.0.0.1:7946\nalive: b"));
+    assert!(
+        fs::read_to_string(&real)
+            .unwrap()
+            .starts_with("alive: a 127.0.0.1:7946\nalive: b")
+    );
 }
 
 #[tokio::test]
@@ -155,10 +192,19 @@ async fn a_long_file_is_compacted_to_the_same_state() {
     let path = directory.file();
     fs::write(&path, "alive: a 127.0.0.1:7946\n".repeat(20_000)).unwrap();
     let mut writer = open(path.clone(), false).unwrap().start().unwrap();
-    writer.hand_over(Record::Marks(Marks { member: 2, event: 7, declined: 0, query: 0, incarnation: 3 }));
+    writer.hand_over(Record::Marks(Marks {
+        member: 2,
+        event: 7,
+        declined: 0,
+        query: 0,
+        incarnation: 3,
+    }));
     writer.finish().await;
     let text = fs::read_to_string(&path).unwrap();
-    assert_eq!(text, "alive: a 127.0.0.1:7946\nclock: 2\nevent-clock: 7\nquery-clock: 0\n# incarnation: 3\n");
+    assert_eq!(
+        text,
+        "alive: a 127.0.0.1:7946\nclock: 2\nevent-clock: 7\nquery-clock: 0\n# incarnation: 3\n"
+    );
     assert!(!files::with_suffix(&path, ".compact").exists());
 }
 
@@ -253,11 +299,15 @@ async fn a_queue_that_is_full_is_made_up_for_with_the_whole_state() {
     assert_eq!(writer.lost(), 1);
     assert_eq!(received.recv().unwrap(), alive("a"));
     let config = thane_core::Config::lan("c", "127.0.0.1:7946".parse().unwrap());
-    let core = thane_core::Node::new(config, thane_core::Seed::from(1), thane_core::Time::ZERO).unwrap();
+    let core =
+        thane_core::Node::new(config, thane_core::Seed::from(1), thane_core::Time::ZERO).unwrap();
     writer.marks = core.marks();
     writer.behind = Some(Instant::now().checked_sub(FLUSH_INTERVAL).unwrap());
     writer.catch_up(&core);
-    assert_eq!(received.recv().unwrap(), Record::Everything(core.to_restore()));
+    assert_eq!(
+        received.recv().unwrap(),
+        Record::Everything(core.to_restore())
+    );
     assert!(writer.behind.is_none());
 }
 
@@ -269,10 +319,12 @@ async fn a_lost_member_that_is_given_up_is_given_up_in_the_file() {
     fs::write(&path, "# lost: b 10.0.0.2:7946\n# lost: c 10.0.0.3:7946\n").unwrap();
     let opened = open(path.clone(), false).unwrap();
     let config = thane_core::Config::lan("a", "127.0.0.1:7946".parse().unwrap());
-    let mut core = thane_core::Node::new(config, thane_core::Seed::from(1), thane_core::Time::ZERO).unwrap();
+    let mut core =
+        thane_core::Node::new(config, thane_core::Seed::from(1), thane_core::Time::ZERO).unwrap();
     core.restore(thane_core::Time::ZERO, opened.log.restored("a"));
     let mut writer = opened.start().unwrap();
-    core.force_leave(thane_core::Time::ZERO, "b", thane_core::Prune::Keep).unwrap();
+    core.force_leave(thane_core::Time::ZERO, "b", thane_core::Prune::Keep)
+        .unwrap();
     writer.catch_up(&core);
     writer.finish().await;
     let restored = open(path, false).unwrap().log.restored("a");
@@ -295,7 +347,10 @@ async fn members_that_departed_while_the_node_was_down_are_recorded_as_lost() {
     let mut writer = opened.start().unwrap();
     writer.previous.as_mut().unwrap().until = Instant::now();
     writer.catch_up(&core);
-    assert!(writer.previous.is_some(), "a node that is alone keeps all members");
+    assert!(
+        writer.previous.is_some(),
+        "a node that is alone keeps all members"
+    );
 
     let mut packet = Vec::new();
     let versions = &[1, 5, 2, 2, 5, 4];
@@ -311,7 +366,12 @@ async fn members_that_departed_while_the_node_was_down_are_recorded_as_lost() {
     core.handle_packet(Time::ZERO, "10.0.0.2:7946".parse().unwrap(), packet.into());
     writer.catch_up(&core);
     writer.finish().await;
-    let Restored { alive, failed, lost, .. } = open(directory.file(), false).unwrap().log.restored("a");
+    let Restored {
+        alive,
+        failed,
+        lost,
+        ..
+    } = open(directory.file(), false).unwrap().log.restored("a");
     let names = |peers: Vec<Peer>| peers.iter().map(|peer| &*peer.name).collect::<String>();
     assert_eq!([alive, failed, lost].map(names), ["b", "", "cd"]);
 }
@@ -377,19 +437,25 @@ fn said_by(lines: usize) -> (Vec<String>, Vec<String>, [u64; 3]) {
         }
     }
     let list = |of: std::collections::BTreeMap<&str, &str>| {
-        of.iter().map(|(name, addr)| format!("{name} {addr}")).collect()
+        of.iter()
+            .map(|(name, addr)| format!("{name} {addr}"))
+            .collect()
     };
     (list(alive), list(failed), clocks)
 }
 
 fn texts(peers: &[Peer]) -> Vec<String> {
-    peers.iter().map(|peer| format!("{} {}", peer.name, peer.addr)).collect()
+    peers
+        .iter()
+        .map(|peer| format!("{} {}", peer.name, peer.addr))
+        .collect()
 }
 
 /// Starts a node from the restored state. The node asserts its own invariants.
 fn start_node(restored: Restored) {
     let config = thane_core::Config::lan("c", "127.0.0.1:7946".parse().unwrap());
-    let mut node = thane_core::Node::new(config, thane_core::Seed::from(1), thane_core::Time::ZERO).unwrap();
+    let mut node =
+        thane_core::Node::new(config, thane_core::Seed::from(1), thane_core::Time::ZERO).unwrap();
     node.restore(thane_core::Time::ZERO, restored);
     while node.poll_output().is_some() {}
 }
@@ -412,12 +478,20 @@ fn sf_333_a_snapshot_truncated_at_any_byte_keeps_its_complete_lines_and_stays_wr
                 (alive.clone(), failed),
                 "{end} bytes"
             );
-            let Marks { member: m, event: e, query: q, .. } = restored.marks;
+            let Marks {
+                member: m,
+                event: e,
+                query: q,
+                ..
+            } = restored.marks;
             assert_eq!([m, e, q], [member, event, query], "{end} bytes");
             start_node(restored);
             // The next line must not be joined to the truncated one.
             let mut log = opened.log;
-            log.record(Record::Alive(Peer { name: "echo".into(), addr: "10.0.0.5:7946".parse().unwrap() }));
+            log.record(Record::Alive(Peer {
+                name: "echo".into(),
+                addr: "10.0.0.5:7946".parse().unwrap(),
+            }));
             let mut file = opened.file;
             file.write_all(log.to_append()).unwrap();
             drop(opened.claim);
@@ -450,10 +524,17 @@ fn sf_333_a_damaged_byte_costs_no_more_than_its_line() {
                 bytes[at] = byte;
                 fs::write(&path, &bytes).unwrap();
                 let restored = open(path.clone(), false).unwrap().log.restored("c");
-                let known: Vec<&str> =
-                    restored.alive.iter().chain(&restored.failed).map(|peer| &*peer.name).collect();
-                let lost =
-                    if whole.as_bytes()[at] == b'\n' { damaged..=damaged + 1 } else { damaged..=damaged };
+                let known: Vec<&str> = restored
+                    .alive
+                    .iter()
+                    .chain(&restored.failed)
+                    .map(|peer| &*peer.name)
+                    .collect();
+                let lost = if whole.as_bytes()[at] == b'\n' {
+                    damaged..=damaged + 1
+                } else {
+                    damaged..=damaged
+                };
                 for (i, name) in names.iter().enumerate() {
                     assert!(
                         lost.contains(&i) || known.contains(name),
@@ -496,7 +577,10 @@ mod killed {
     }
 
     fn record_of(step: u64) -> Record {
-        let peer = Peer { name: name(step).as_str().into(), addr: addr(step) };
+        let peer = Peer {
+            name: name(step).as_str().into(),
+            addr: addr(step),
+        };
         match step / MEMBERS % 3 {
             0 => Record::Alive(peer),
             1 => Record::Failed(peer),
@@ -528,7 +612,10 @@ mod killed {
         };
         for step in from.. {
             hand_over(record_of(step));
-            hand_over(Record::Marks(Marks { event: step, ..Marks::default() }));
+            hand_over(Record::Marks(Marks {
+                event: step,
+                ..Marks::default()
+            }));
             if step % 100 == 0 {
                 report_step(step);
                 std::thread::sleep(Duration::from_millis(20));
@@ -559,7 +646,11 @@ mod killed {
                 // Anything that is visible in the file counts as saved.
                 if let Ok(content) = fs::read(&path) {
                     let marks = SnapshotLog::replay(&content, false).log.restored("").marks;
-                    assert!(marks.event >= seen, "the file went back from {seen} to {}", marks.event);
+                    assert!(
+                        marks.event >= seen,
+                        "the file went back from {seen} to {}",
+                        marks.event
+                    );
                     seen = marks.event;
                     compacted += usize::from((content.len() as u64) < longest);
                     longest = content.len() as u64;
@@ -567,10 +658,14 @@ mod killed {
                 std::thread::sleep(Duration::from_millis(7));
             }
             let (output, end) = victim.kill();
-            let reported = output.before(end, FLUSH_INTERVAL + SLACK + stall.max(last_look.elapsed()));
+            let reported =
+                output.before(end, FLUSH_INTERVAL + SLACK + stall.max(last_look.elapsed()));
             let restored = open(path.clone(), false).unwrap().log.restored("");
             let event = restored.marks.event;
-            assert!(event >= seen && event >= reported, "saved {event}; seen {seen}, told {reported}");
+            assert!(
+                event >= seen && event >= reported,
+                "saved {event}; seen {seen}, told {reported}"
+            );
             seen = event;
             // The members may be a few lines ahead of the clock, which is written after them.
             let found: Known = restored
@@ -592,7 +687,10 @@ mod killed {
                 }
                 is_it
             });
-            assert!(ahead.is_some(), "the file matches no state after step {event}");
+            assert!(
+                ahead.is_some(),
+                "the file matches no state after step {event}"
+            );
         }
         println!("{last} steps, {compacted} compactions seen");
         assert!(compacted > 0, "no compaction was observed");

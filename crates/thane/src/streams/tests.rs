@@ -21,7 +21,9 @@ async fn connected(streams: &mut Streams) -> TcpStream {
 }
 
 async fn next(streams: &mut Streams) -> What {
-    let event = tokio::time::timeout(DEADLINE, streams.events.recv()).await.expect("an event in time");
+    let event = tokio::time::timeout(DEADLINE, streams.events.recv())
+        .await
+        .expect("an event in time");
     let event = event.expect("the streams hold a sender");
     assert_eq!(event.stream, ID);
     event.what
@@ -29,7 +31,9 @@ async fn next(streams: &mut Streams) -> What {
 
 async fn all_tasks_end(streams: &mut Streams) {
     let ends = async { while streams.tasks.join_next().await.is_some() {} };
-    tokio::time::timeout(DEADLINE, ends).await.expect("every task ends in time");
+    tokio::time::timeout(DEADLINE, ends)
+        .await
+        .expect("every task ends in time");
 }
 
 #[tokio::test]
@@ -80,9 +84,13 @@ async fn a_refused_connection_is_reported_with_gos_wording() {
     // Reserve the port without listening on it.
     let held = tokio::net::TcpSocket::new_v4().unwrap();
     held.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    streams.dial(ID, held.local_addr().unwrap(), DEADLINE).unwrap();
+    streams
+        .dial(ID, held.local_addr().unwrap(), DEADLINE)
+        .unwrap();
     match next(&mut streams).await {
-        What::Failed(StreamFailure::Refused(text)) => assert_eq!(text, "connect: connection refused"),
+        What::Failed(StreamFailure::Refused(text)) => {
+            assert_eq!(text, "connect: connection refused")
+        }
         other => panic!("{other:?}"),
     }
 }
@@ -93,7 +101,9 @@ async fn a_broken_stream_is_reported() {
     let peer = connected(&mut streams).await;
     let peer = peer.into_std().unwrap();
     // With a linger time of zero, closing resets the connection.
-    socket2::SockRef::from(&peer).set_linger(Some(Duration::ZERO)).unwrap();
+    socket2::SockRef::from(&peer)
+        .set_linger(Some(Duration::ZERO))
+        .unwrap();
     drop(peer);
     match next(&mut streams).await {
         What::Failed(StreamFailure::Other(text)) => assert_eq!(text, "connection reset by peer"),
@@ -109,7 +119,10 @@ async fn a_stream_closed_while_connecting_ends_immediately() {
     streams.dial(ID, addr, DEADLINE).unwrap();
     streams.close(ID);
     all_tasks_end(&mut streams).await;
-    assert!(streams.events.try_recv().is_err(), "an abandoned stream reports no events");
+    assert!(
+        streams.events.try_recv().is_err(),
+        "an abandoned stream reports no events"
+    );
 }
 
 #[tokio::test]
@@ -136,8 +149,13 @@ async fn a_peer_that_floods_waits_for_the_driver() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(DEADLINE, full).await.expect("the queue fills");
-    assert!(!flood.is_finished(), "the peer is blocked while its bytes go unread");
+    tokio::time::timeout(DEADLINE, full)
+        .await
+        .expect("the queue fills");
+    assert!(
+        !flood.is_finished(),
+        "the peer is blocked while its bytes go unread"
+    );
     let mut received = 0;
     while received < BYTES {
         match next(&mut streams).await {
@@ -162,14 +180,20 @@ async fn too_many_writes_are_refused_and_so_are_too_many_streams() {
         assert!(written < 1000, "writes are bounded");
     }
     streams.abort(ID);
-    assert!(streams.write(ID, vec![0].into()).is_ok(), "a failed stream accepts writes and discards them");
+    assert!(
+        streams.write(ID, vec![0].into()).is_ok(),
+        "a failed stream accepts writes and discards them"
+    );
 
     let (_listener, addr) = listener().await;
     let mut begun = 0;
     while streams.dial(StreamId(2 + begun), addr, DEADLINE).is_ok() {
         begun += 1;
     }
-    assert!((TASKS_MAX as u64 - 1..=TASKS_MAX as u64).contains(&begun), "{begun}");
+    assert!(
+        (TASKS_MAX as u64 - 1..=TASKS_MAX as u64).contains(&begun),
+        "{begun}"
+    );
     streams.shutdown().await;
     assert!(streams.has_room());
 }

@@ -62,7 +62,12 @@ struct State {
 impl Links {
     /// Spawns the task that delivers, which runs until [`Links::stop`].
     pub(super) fn start(seed: u64) -> Arc<Self> {
-        let links = Self { seed, start: Instant::now(), state: Mutex::default(), changed: Notify::new() };
+        let links = Self {
+            seed,
+            start: Instant::now(),
+            state: Mutex::default(),
+            changed: Notify::new(),
+        };
         let links = Arc::new(links);
         tokio::spawn(Arc::clone(&links).deliver());
         links
@@ -112,25 +117,44 @@ impl Links {
         }
     }
 
-    pub(super) fn send(&self, protocol: Protocol, from: SocketAddr, to: SocketAddr, arrive: Arrive) {
+    pub(super) fn send(
+        &self,
+        protocol: Protocol,
+        from: SocketAddr,
+        to: SocketAddr,
+        arrive: Arrive,
+    ) {
         let mut state = self.state();
         let mut due = Instant::now() + state.delay.max(DELAY_MIN);
         match protocol {
             Protocol::Udp if self.is_lost(state.loss, from, to) => return,
             Protocol::Udp => {}
             Protocol::Tcp => {
-                due = state.last_due.get(&(from, to)).map_or(due, |last| due.max(*last));
+                due = state
+                    .last_due
+                    .get(&(from, to))
+                    .map_or(due, |last| due.max(*last));
                 state.last_due.insert((from, to), due);
             }
         }
         state.sent += 1;
-        let slot = Slot { due, to, from, number: state.sent };
+        let slot = Slot {
+            due,
+            to,
+            from,
+            number: state.sent,
+        };
         state.in_flight.insert(slot, (protocol, arrive));
         self.changed.notify_one();
     }
 
     fn is_lost(&self, loss: f64, from: SocketAddr, to: SocketAddr) -> bool {
-        let draw = || derive(self.seed, format_args!("loss {from} {to} {:?}", self.start.elapsed()));
+        let draw = || {
+            derive(
+                self.seed,
+                format_args!("loss {from} {to} {:?}", self.start.elapsed()),
+            )
+        };
         loss > 0.0 && f64::from(u32::from_be_bytes(draw())) <= loss * f64::from(u32::MAX)
     }
 
@@ -140,7 +164,11 @@ impl Links {
             while let Some((arrive, listener)) = self.next_arrival() {
                 arrive(listener.as_ref());
             }
-            let due = self.state().in_flight.first_key_value().map(|(slot, _)| slot.due);
+            let due = self
+                .state()
+                .in_flight
+                .first_key_value()
+                .map(|(slot, _)| slot.due);
             match due {
                 Some(due) => _ = timeout_at(due, self.changed.notified()).await,
                 None => self.changed.notified().await,
@@ -151,7 +179,10 @@ impl Links {
     fn next_arrival(&self) -> Option<(Arrive, Option<Listener>)> {
         let mut state = self.state();
         loop {
-            let entry = state.in_flight.first_entry().filter(|entry| entry.key().due <= Instant::now())?;
+            let entry = state
+                .in_flight
+                .first_entry()
+                .filter(|entry| entry.key().due <= Instant::now())?;
             let (slot, (protocol, arrive)) = entry.remove_entry();
             let is_cut = |from, to| state.cuts.contains(&(from, to));
             match protocol {

@@ -34,7 +34,16 @@ pub(crate) struct Machine {
 impl Machine {
     pub(super) fn new(network: Network, name: &str, addr: SocketAddr, run: u64) -> Self {
         let (draws, is_crashed, stop, writers) = Default::default();
-        Self { network, name: name.to_owned(), addr, run, draws, is_crashed, stop, writers }
+        Self {
+            network,
+            name: name.to_owned(),
+            addr,
+            run,
+            draws,
+            is_crashed,
+            stop,
+            writers,
+        }
     }
 
     /// Makes this run the one that [`Network::crash`] stops.
@@ -64,7 +73,10 @@ impl Machine {
 
     pub(crate) fn random<const N: usize>(&self) -> [u8; N] {
         let draw = self.draws.fetch_add(1, Ordering::Relaxed);
-        derive(self.network.0.seed, format_args!("random {:?} {} {draw}", self.name, self.run))
+        derive(
+            self.network.0.seed,
+            format_args!("random {:?} {} {draw}", self.name, self.run),
+        )
     }
 
     pub(crate) fn spawn_writer(&self, writer: impl Future<Output = ()> + Send + 'static) {
@@ -76,14 +88,21 @@ impl Machine {
     /// Resolves the name or the IP address of a node.
     pub(crate) fn resolve(&self, name: &str) -> Option<SocketAddr> {
         let sites = self.network.sites();
-        let site = sites.get(name).or_else(|| sites.values().find(|site| name.parse() == Ok(site.addr.ip())));
+        let site = sites.get(name).or_else(|| {
+            sites
+                .values()
+                .find(|site| name.parse() == Ok(site.addr.ip()))
+        });
         site.map(|site| site.addr)
     }
 
     pub(crate) fn listen(&self) -> io::Result<(UdpSocket, TcpListener)> {
         let (listener, udp, tcp) = sockets::open(self.outlet());
         if !self.links().listen(self.addr, listener) {
-            let problem = format!("a node named {:?} is already running on this test network", self.name);
+            let problem = format!(
+                "a node named {:?} is already running on this test network",
+                self.name
+            );
             return Err(io::Error::new(io::ErrorKind::AddrInUse, problem));
         }
         Ok((udp, tcp))
@@ -99,11 +118,19 @@ impl Machine {
             }
         };
         self.outlet().send(Protocol::Tcp, to, connect);
-        connected.await.ok().flatten().ok_or_else(|| io::ErrorKind::ConnectionRefused.into())
+        connected
+            .await
+            .ok()
+            .flatten()
+            .ok_or_else(|| io::ErrorKind::ConnectionRefused.into())
     }
 
     fn outlet(&self) -> Outlet {
-        Outlet { links: Arc::clone(self.links()), addr: self.addr, is_crashed: Arc::clone(&self.is_crashed) }
+        Outlet {
+            links: Arc::clone(self.links()),
+            addr: self.addr,
+            is_crashed: Arc::clone(&self.is_crashed),
+        }
     }
 
     fn links(&self) -> &Arc<Links> {
@@ -113,6 +140,9 @@ impl Machine {
 
 impl fmt::Debug for Machine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Machine").field("addr", &self.addr).field("run", &self.run).finish_non_exhaustive()
+        f.debug_struct("Machine")
+            .field("addr", &self.addr)
+            .field("run", &self.run)
+            .finish_non_exhaustive()
     }
 }

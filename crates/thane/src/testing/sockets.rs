@@ -63,7 +63,14 @@ pub(super) fn open(outlet: Outlet) -> (Listener, UdpSocket, TcpListener) {
     let inbox = Mutex::new(Inbox { next: None, queue });
     let udp = UdpSocket::Simulated(outlet.clone(), inbox);
     let tcp = TcpListener::Simulated(outlet, pending);
-    (Listener { packets, connections }, udp, tcp)
+    (
+        Listener {
+            packets,
+            connections,
+        },
+        udp,
+        tcp,
+    )
 }
 
 impl Listener {
@@ -79,8 +86,14 @@ impl Listener {
     pub(super) fn connect(&self, dialer: Outlet, addr: SocketAddr) -> Option<TcpStream> {
         let (to_acceptor, from_dialer) = mpsc::unbounded_channel();
         let (to_dialer, from_acceptor) = mpsc::unbounded_channel();
-        self.connections.try_send((dialer.addr, (to_dialer, from_dialer))).ok()?;
-        Some(TcpStream::simulated(dialer, addr, (to_acceptor, from_acceptor)))
+        self.connections
+            .try_send((dialer.addr, (to_dialer, from_dialer)))
+            .ok()?;
+        Some(TcpStream::simulated(
+            dialer,
+            addr,
+            (to_acceptor, from_acceptor),
+        ))
     }
 }
 
@@ -118,10 +131,17 @@ impl UdpSocket {
     }
 
     pub(crate) async fn writable(&self) -> io::Result<()> {
-        if let Self::Real(socket) = self { socket.writable().await } else { Ok(()) }
+        if let Self::Real(socket) = self {
+            socket.writable().await
+        } else {
+            Ok(())
+        }
     }
 
-    pub(crate) fn try_recv_buf_from(&self, buffer: &mut Vec<u8>) -> io::Result<(usize, SocketAddr)> {
+    pub(crate) fn try_recv_buf_from(
+        &self,
+        buffer: &mut Vec<u8>,
+    ) -> io::Result<(usize, SocketAddr)> {
         let mut inbox = match self {
             Self::Real(socket) => return socket.try_recv_buf_from(buffer),
             Self::Simulated(_, inbox) => lock(inbox),
@@ -138,7 +158,9 @@ impl UdpSocket {
             Self::Simulated(outlet, _) => outlet,
         };
         let sent = (outlet.addr, Bytes::copy_from_slice(packet));
-        outlet.send(Protocol::Udp, to, move |listener| _ = listener.map(|it| it.packets.try_send(sent)));
+        outlet.send(Protocol::Udp, to, move |listener| {
+            _ = listener.map(|it| it.packets.try_send(sent))
+        });
         Ok(packet.len())
     }
 }
@@ -156,9 +178,10 @@ impl TcpListener {
 
     pub(crate) async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
         match self {
-            Self::Real(listener) => {
-                listener.accept().await.map(|(stream, from)| (TcpStream::Real(stream), from))
-            }
+            Self::Real(listener) => listener
+                .accept()
+                .await
+                .map(|(stream, from)| (TcpStream::Real(stream), from)),
             Self::Simulated(outlet, pending) => {
                 let (from, channels) = pending.recv().await.ok_or(io::ErrorKind::NotConnected)?;
                 Ok((TcpStream::simulated(outlet.clone(), from, channels), from))
@@ -185,7 +208,9 @@ impl Connection {
     /// Waits until `unread` has data or the stream has ended. Returns the number of bytes that fit in `space`.
     fn poll_unread(&mut self, context: &mut Context<'_>, space: usize) -> Poll<usize> {
         while self.unread.is_empty() {
-            let Some(bytes) = ready!(self.incoming.poll_recv(context)) else { break };
+            let Some(bytes) = ready!(self.incoming.poll_recv(context)) else {
+                break;
+            };
             self.unread = bytes;
         }
         Poll::Ready(self.unread.len().min(space))
@@ -194,7 +219,12 @@ impl Connection {
     /// Closes the peer's queue after the data in flight. The operating system does this even for a process that was killed.
     fn shutdown(&mut self) {
         if let Some(outgoing) = self.outgoing.take() {
-            self.outlet.links.send(Protocol::Tcp, self.outlet.addr, self.peer, Box::new(|_| drop(outgoing)));
+            self.outlet.links.send(
+                Protocol::Tcp,
+                self.outlet.addr,
+                self.peer,
+                Box::new(|_| drop(outgoing)),
+            );
         }
     }
 }
@@ -213,7 +243,13 @@ pub(crate) enum TcpStream {
 
 impl TcpStream {
     fn simulated(outlet: Outlet, peer: SocketAddr, (outgoing, incoming): Channels) -> Self {
-        Self::Simulated(Connection { outlet, peer, outgoing: Some(outgoing), incoming, unread: Bytes::new() })
+        Self::Simulated(Connection {
+            outlet,
+            peer,
+            outgoing: Some(outgoing),
+            incoming,
+            unread: Bytes::new(),
+        })
     }
 
     pub(crate) async fn connect(to: SocketAddr) -> io::Result<Self> {
@@ -221,7 +257,11 @@ impl TcpStream {
     }
 
     pub(crate) fn set_nodelay(&self, on: bool) -> io::Result<()> {
-        if let Self::Real(stream) = self { stream.set_nodelay(on) } else { Ok(()) }
+        if let Self::Real(stream) = self {
+            stream.set_nodelay(on)
+        } else {
+            Ok(())
+        }
     }
 
     pub(crate) async fn peek(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -256,14 +296,25 @@ impl AsyncRead for TcpStream {
 }
 
 impl AsyncWrite for TcpStream {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let connection = match self.get_mut() {
             Self::Real(stream) => return Pin::new(stream).poll_write(context, bytes),
             Self::Simulated(connection) => connection,
         };
-        let outgoing = connection.outgoing.clone().ok_or(io::ErrorKind::BrokenPipe)?;
+        let outgoing = connection
+            .outgoing
+            .clone()
+            .ok_or(io::ErrorKind::BrokenPipe)?;
         let sent = Bytes::copy_from_slice(bytes);
-        connection.outlet.send(Protocol::Tcp, connection.peer, move |_| _ = outgoing.send(sent));
+        connection
+            .outlet
+            .send(Protocol::Tcp, connection.peer, move |_| {
+                _ = outgoing.send(sent)
+            });
         Poll::Ready(Ok(bytes.len()))
     }
 

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use thane_core::CommandError;
 use thane_core::consistent::Position;
 pub use thane_core::topics::authority::{
-    Batch, Caller, Card, GROUPS_MAX, KEYS, KEYS_TOPIC, NAME, Origin, Past, Progress, Reply, Request, Route,
-    VOTERS_MAX, name,
+    Batch, Caller, Card, GROUPS_MAX, KEYS, KEYS_TOPIC, NAME, Origin, Past, Progress, Reply,
+    Request, Route, VOTERS_MAX, name,
 };
 use thane_core::topics::command::{TopicAnswer, TopicCommand};
 use thane_core::topics::limits::BATCH_MESSAGES_MAX;
@@ -269,7 +269,10 @@ impl Question {
     pub fn author(question: &[u8]) -> Option<&str> {
         const WITH_SENDER: [u8; 2] = [1, 7];
         let r = &mut Reader::new(question);
-        r.u8("question").is_ok_and(|tag| WITH_SENDER.contains(&tag)).then(|| r.str("sender").ok()).flatten()
+        r.u8("question")
+            .is_ok_and(|tag| WITH_SENDER.contains(&tag))
+            .then(|| r.str("sender").ok())
+            .flatten()
     }
 
     /// Encodes the question.
@@ -316,10 +319,12 @@ impl Answer {
     pub(super) fn decode_or_refusal(answer: &[u8]) -> Result<Result<Self, Error>, DecodeError> {
         let r = &mut Reader::new(answer);
         Ok(match Self::read(r, "answer")? {
-            Self::Refused(message) => Err(match r.str("kind").ok().and_then(ErrorKind::from_name) {
-                Some(kind) => Error::new(kind, message),
-                None => legacy_errors::voter_refusal(&message),
-            }),
+            Self::Refused(message) => {
+                Err(match r.str("kind").ok().and_then(ErrorKind::from_name) {
+                    Some(kind) => Error::new(kind, message),
+                    None => legacy_errors::voter_refusal(&message),
+                })
+            }
             answer => Ok(answer),
         })
     }
@@ -359,8 +364,15 @@ mod tests {
         for _ in 0..4_000 {
             let it: [u64; 8] = std::array::from_fn(|_| number());
             let text = "name-".repeat(1 + it[0] as usize % 9);
-            let item = Item { topic: it[1], ahead: it[2], payloads: vec![text.clone().into(), Bytes::new()] };
-            let sender = Sender { member: text.as_str().into(), life: it[3] as u32 };
+            let item = Item {
+                topic: it[1],
+                ahead: it[2],
+                payloads: vec![text.clone().into(), Bytes::new()],
+            };
+            let sender = Sender {
+                member: text.as_str().into(),
+                life: it[3] as u32,
+            };
             let question = match it[0] % 6 {
                 0 => Question::Ends(vec![it[1], it[2], it[3]]),
                 1 => Question::Status,
@@ -387,11 +399,17 @@ mod tests {
                 0 => Answer::Ends(vec![it[1], it[2], it[3]]),
                 1 => Answer::Done,
                 2 => Answer::Led(name),
-                3 => Answer::NoQuorum { reached: it[2] as u32, voters: it[3] as u32 },
+                3 => Answer::NoQuorum {
+                    reached: it[2] as u32,
+                    voters: it[3] as u32,
+                },
                 4 => Answer::Busy,
                 5 => Answer::Forgotten,
                 6 => Answer::Refused(text),
-                7 => Answer::Published { time: it[2], firsts: vec![it[3]; it[4] as usize % 4] },
+                7 => Answer::Published {
+                    time: it[2],
+                    firsts: vec![it[3]; it[4] as usize % 4],
+                },
                 _ => Answer::Status(Box::new(VoterStatus {
                     leader: name.clone(),
                     term: it[0],
@@ -410,10 +428,22 @@ mod tests {
 
     #[test]
     fn questions_and_answers_are_read_as_they_are_written() {
-        let item: Item = Item { topic: 1, ahead: 2, payloads: vec!["a".into(), Bytes::new()] };
-        let sender: Sender = Sender { member: "ada".into(), life: 7 };
+        let item: Item = Item {
+            topic: 1,
+            ahead: 2,
+            payloads: vec!["a".into(), Bytes::new()],
+        };
+        let sender: Sender = Sender {
+            member: "ada".into(),
+            life: 7,
+        };
         for question in [
-            Question::Publish { sender, number: 3, is_again: true, items: vec![item] },
+            Question::Publish {
+                sender,
+                number: 3,
+                is_again: true,
+                items: vec![item],
+            },
             Question::Ends(vec![1, 2]),
             Question::Status,
             Question::Change(Change::Add("ada".into())),
@@ -428,7 +458,12 @@ mod tests {
                 assert!(Question::decode(&bytes.slice(..cut)).is_err());
             }
         }
-        let voter: Voter = Voter { name: "ada".into(), has_vote: true, is_reached: true, behind: Some(3) };
+        let voter: Voter = Voter {
+            name: "ada".into(),
+            has_vote: true,
+            is_reached: true,
+            behind: Some(3),
+        };
         let status: VoterStatus = VoterStatus {
             leader: Some("ada".into()),
             voters: vec![voter, Voter::default()],
@@ -438,13 +473,19 @@ mod tests {
             ..VoterStatus::default()
         };
         for answer in [
-            Answer::Published { time: 1, firsts: vec![2, 3] },
+            Answer::Published {
+                time: 1,
+                firsts: vec![2, 3],
+            },
             Answer::Ends(vec![1]),
             Answer::Status(Box::new(status)),
             Answer::Done,
             Answer::Led(None),
             Answer::Led(Some("ada".into())),
-            Answer::NoQuorum { reached: 1, voters: 3 },
+            Answer::NoQuorum {
+                reached: 1,
+                voters: 3,
+            },
             Answer::Busy,
             Answer::Forgotten,
             Answer::Refused("no".into()),
@@ -459,7 +500,10 @@ mod tests {
         let typed = Answer::encode_refusal(&error);
         assert_eq!(Answer::decode_or_refusal(&typed), Ok(Err(error)));
         let plain = Answer::Refused("d is no voter".to_owned());
-        assert_eq!(Answer::decode_or_refusal(&plain.encode()), Ok(Err(Error::not_found("d is no voter"))));
+        assert_eq!(
+            Answer::decode_or_refusal(&plain.encode()),
+            Ok(Err(Error::not_found("d is no voter")))
+        );
         assert_eq!(Answer::decode(&typed), Ok(plain));
     }
 }

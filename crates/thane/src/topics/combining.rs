@@ -45,20 +45,24 @@ impl Drop for InProgress<'_> {
 impl Topic {
     pub(super) async fn send_combined(&self, payloads: Vec<Bytes>) -> Sent {
         // An invalid publish must not fail the others.
-        if payloads.iter().any(|payload| payload.len() > MESSAGE_BYTES_MAX) {
+        if payloads
+            .iter()
+            .any(|payload| payload.len() > MESSAGE_BYTES_MAX)
+        {
             return self.send_in_turn(payloads).await;
         }
-        let queued = match lock(&self.node.feature::<Shared>().queues.0).entry(Arc::clone(&self.name)) {
-            Entry::Occupied(mut queue) => {
-                let (reply, result) = oneshot::channel();
-                queue.get_mut().push_back(Waiting { payloads, reply });
-                Ok(result)
-            }
-            Entry::Vacant(idle) => {
-                idle.insert(VecDeque::new());
-                Err(payloads)
-            }
-        };
+        let queued =
+            match lock(&self.node.feature::<Shared>().queues.0).entry(Arc::clone(&self.name)) {
+                Entry::Occupied(mut queue) => {
+                    let (reply, result) = oneshot::channel();
+                    queue.get_mut().push_back(Waiting { payloads, reply });
+                    Ok(result)
+                }
+                Entry::Vacant(idle) => {
+                    idle.insert(VecDeque::new());
+                    Err(payloads)
+                }
+            };
         match queued {
             Ok(result) => result.await.unwrap_or(Err(CommandError::Stopped)),
             Err(payloads) => {
@@ -70,7 +74,10 @@ impl Topic {
 
     async fn send_in_turn(&self, payloads: Vec<Bytes>) -> Sent {
         let send = || async { Some(self.send(self.publish_command(payloads.clone())).await) };
-        let sent = self.node.in_turn(&self.node.feature::<Shared>().turn, send).await;
+        let sent = self
+            .node
+            .in_turn(&self.node.feature::<Shared>().turn, send)
+            .await;
         sent.unwrap_or(Err(CommandError::Stopped))
     }
 
@@ -83,8 +90,11 @@ impl Topic {
             && let Some(waiting) = queues.get_mut(&self.name).and_then(VecDeque::pop_front)
         {
             if !waiting.reply.is_closed() {
-                bytes +=
-                    waiting.payloads.iter().map(|payload| size_of::<Bytes>() + payload.len()).sum::<usize>();
+                bytes += waiting
+                    .payloads
+                    .iter()
+                    .map(|payload| size_of::<Bytes>() + payload.len())
+                    .sum::<usize>();
                 batch.push(waiting);
             }
         }
@@ -96,12 +106,19 @@ impl Topic {
 
     async fn drain(self, mut batch: Vec<Waiting>) {
         while !batch.is_empty() {
-            let payloads = batch.iter().flat_map(|waiting| waiting.payloads.iter().cloned());
+            let payloads = batch
+                .iter()
+                .flat_map(|waiting| waiting.payloads.iter().cloned());
             let mut sent = self.send_in_turn(payloads.collect()).await;
             if matches!(sent, Err(CommandError::NotYet { .. })) {
                 // The rest would otherwise wait for the backlog once for each batch.
                 let mut queues = lock(&self.node.feature::<Shared>().queues.0);
-                batch.extend(queues.get_mut(&self.name).map(std::mem::take).unwrap_or_default());
+                batch.extend(
+                    queues
+                        .get_mut(&self.name)
+                        .map(std::mem::take)
+                        .unwrap_or_default(),
+                );
             }
             for Waiting { payloads, reply } in batch {
                 _ = reply.send(sent.clone());
@@ -122,11 +139,20 @@ mod tests {
 
     #[tokio::test]
     async fn each_concurrent_publish_gets_the_numbers_of_its_own_messages() {
-        let node = Node::builder().bind("127.0.0.1:0").topics(true).start().await.unwrap();
+        let node = Node::builder()
+            .bind("127.0.0.1:0")
+            .topics(true)
+            .start()
+            .await
+            .unwrap();
         node.create_topic("t", [("order", "causal")]).await.unwrap();
         let topic = node.topic("t");
         let payload = |call: usize| {
-            Bytes::from(if call == 7 { vec![0; MESSAGE_BYTES_MAX + 1] } else { vec![call as u8] })
+            Bytes::from(if call == 7 {
+                vec![0; MESSAGE_BYTES_MAX + 1]
+            } else {
+                vec![call as u8]
+            })
         };
         let calls = (0..50).map(|call| {
             let topic = topic.clone();
@@ -142,7 +168,10 @@ mod tests {
                 "call {call}"
             );
             for _ in 0..2 * usize::from(call != 7) {
-                let Delivery::Message { number, payload, .. } = messages.next().await.unwrap() else {
+                let Delivery::Message {
+                    number, payload, ..
+                } = messages.next().await.unwrap()
+                else {
                     panic!("a gap")
                 };
                 assert_eq!((number, payload[0]), (next, call as u8));

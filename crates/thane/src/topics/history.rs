@@ -15,7 +15,8 @@ impl Topic {
         let mut history = Vec::new();
         while history.len() < enough && subscription.read_on().await? {
             let deliveries = subscription.read.drain(..).map(|(delivery, _)| delivery);
-            history.extend(deliveries.filter(|delivery| matches!(delivery, Delivery::Message { .. })));
+            history
+                .extend(deliveries.filter(|delivery| matches!(delivery, Delivery::Message { .. })));
         }
         Ok(history)
     }

@@ -90,7 +90,10 @@ impl Waiting {
     }
 
     async fn publish_unordered(self, node: &Node) {
-        let outcome = node.topic(&self.topic).publish_unordered(self.payloads.clone()).await;
+        let outcome = node
+            .topic(&self.topic)
+            .publish_unordered(self.payloads.clone())
+            .await;
         self.end(outcome);
     }
 }
@@ -110,7 +113,9 @@ impl Topic {
         if !self.node.feature::<Orderer>().orders(&self.name) {
             return None;
         }
-        let outcome = self.node.try_queue(Arc::clone(&self.name), key.clone(), payloads.to_vec())?;
+        let outcome =
+            self.node
+                .try_queue(Arc::clone(&self.name), key.clone(), payloads.to_vec())?;
         let topic = self.clone();
         let payloads = payloads.to_vec();
         Some(async move {
@@ -119,7 +124,10 @@ impl Topic {
                 topic.node.feature::<Orderer>().note(&topic.name, false);
                 return Box::pin(topic.publish_with_key(key, payloads)).await;
             };
-            if outcome.as_ref().is_ok_and(|published| published.group.is_none()) {
+            if outcome
+                .as_ref()
+                .is_ok_and(|published| published.group.is_none())
+            {
                 Box::pin(topic.node.commit_topics("the message was published")).await?;
             }
             outcome
@@ -129,8 +137,13 @@ impl Topic {
     /// Asks the authority to sequence these messages. Returns `None` if the topic was replaced by one without a total
     /// order.
     pub(super) async fn order(&self, key: Option<Bytes>, payloads: Vec<Bytes>) -> Option<Outcome> {
-        if let Some(size) = payloads.iter().map(Bytes::len).find(|size| *size > MESSAGE_BYTES_MAX) {
-            let message = format!("a message has {size} bytes, and the maximum is {MESSAGE_BYTES_MAX}");
+        if let Some(size) = payloads
+            .iter()
+            .map(Bytes::len)
+            .find(|size| *size > MESSAGE_BYTES_MAX)
+        {
+            let message =
+                format!("a message has {size} bytes, and the maximum is {MESSAGE_BYTES_MAX}");
             return Some(Err(self.node.layer_error(Error::invalid(message))));
         }
         let mut first: Option<Published> = None;
@@ -149,12 +162,22 @@ impl Topic {
             let topic = Arc::clone(&self.name);
             let key = key.clone();
             let since = Instant::now();
-            let waiting = Waiting { topic, key, payloads: together, since, slack: Duration::ZERO, reply };
+            let waiting = Waiting {
+                topic,
+                key,
+                payloads: together,
+                since,
+                slack: Duration::ZERO,
+                reply,
+            };
             let queue = self.node.order_queue();
             let is_sent = match queue.try_send(waiting) {
                 Ok(()) => true,
                 Err(mpsc::error::TrySendError::Full(waiting)) => {
-                    matches!(self.node.within(TIMEOUT, queue.send(waiting)).await, Some(Ok(())))
+                    matches!(
+                        self.node.within(TIMEOUT, queue.send(waiting)).await,
+                        Some(Ok(()))
+                    )
                 }
                 Err(mpsc::error::TrySendError::Closed(_)) => false,
             };
@@ -185,7 +208,10 @@ impl Topic {
 }
 
 async fn revision(outcome: oneshot::Receiver<Outcome>) -> Result<u64, CommandError> {
-    outcome.await.map_err(|_dropped| CommandError::Stopped)?.map(|published| published.first)
+    outcome
+        .await
+        .map_err(|_dropped| CommandError::Stopped)?
+        .map(|published| published.first)
 }
 
 impl Node {
@@ -194,7 +220,11 @@ impl Node {
     ///
     /// # Errors
     /// If the command was not committed, or its outcome is unknown. The message states which.
-    pub(crate) async fn decide(&self, payloads: Vec<Bytes>, slack: Duration) -> Result<u64, CommandError> {
+    pub(crate) async fn decide(
+        &self,
+        payloads: Vec<Bytes>,
+        slack: Duration,
+    ) -> Result<u64, CommandError> {
         self.ensure_admitted()?;
         let size = payloads.iter().map(Bytes::len).sum::<usize>();
         if size > MESSAGE_BYTES_MAX {
@@ -205,9 +235,19 @@ impl Node {
         let (reply, outcome) = oneshot::channel();
         let topic = Arc::clone(&KEYS_NAME);
         let since = Instant::now();
-        let waiting = Waiting { topic, key: None, payloads, since, slack, reply };
+        let waiting = Waiting {
+            topic,
+            key: None,
+            payloads,
+            since,
+            slack,
+            reply,
+        };
         let queue = self.order_queue();
-        if !matches!(self.within(TIMEOUT, queue.send(waiting)).await, Some(Ok(()))) {
+        if !matches!(
+            self.within(TIMEOUT, queue.send(waiting)).await,
+            Some(Ok(()))
+        ) {
             return Err(self.not_queued(&queue, "commands"));
         }
         revision(outcome).await
@@ -218,7 +258,8 @@ impl Node {
         &self,
         commands: Vec<Bytes>,
     ) -> Option<impl Future<Output = Result<u64, CommandError>> + use<>> {
-        self.try_queue(Arc::clone(&KEYS_NAME), None, commands).map(revision)
+        self.try_queue(Arc::clone(&KEYS_NAME), None, commands)
+            .map(revision)
     }
 
     /// Queues one batch without waiting. The caller reports why that failed by taking the ordinary path.
@@ -232,7 +273,14 @@ impl Node {
             && payloads.iter().map(Bytes::len).sum::<usize>() <= BATCH_BYTES_MAX;
         self.ensure_admitted().ok().filter(|()| fits)?;
         let (reply, outcome) = oneshot::channel();
-        let waiting = Waiting { topic, key, payloads, since: Instant::now(), slack: Duration::ZERO, reply };
+        let waiting = Waiting {
+            topic,
+            key,
+            payloads,
+            since: Instant::now(),
+            slack: Duration::ZERO,
+            reply,
+        };
         self.order_queue().try_send(waiting).ok()?;
         Some(outcome)
     }
@@ -242,7 +290,10 @@ impl Node {
         if queue.is_closed() || self.inner.stopped.borrow().is_some() {
             CommandError::Stopped
         } else {
-            CommandError::NotYet { what, retry_after: RETRY_DELAY }
+            CommandError::NotYet {
+                what,
+                retry_after: RETRY_DELAY,
+            }
         }
     }
 
@@ -315,7 +366,10 @@ impl Node {
             return Some(problem);
         }
         let members = self.members().await;
-        let members: Vec<_> = members.iter().map(|member| (&*member.name, member.reached_at())).collect();
+        let members: Vec<_> = members
+            .iter()
+            .map(|member| (&*member.name, member.reached_at()))
+            .collect();
         Some(voters::what_is_missing(&expected, &members))
     }
 
@@ -365,7 +419,10 @@ impl Node {
         let is_driven = |handle: &Handle| {
             handle.id() == own.id() || handle.runtime_flavor() != RuntimeFlavor::CurrentThread
         };
-        let runtime = Handle::try_current().ok().filter(is_driven).unwrap_or_else(|| own.clone());
+        let runtime = Handle::try_current()
+            .ok()
+            .filter(is_driven)
+            .unwrap_or_else(|| own.clone());
         runtime.spawn(route_all(Arc::downgrade(&self.inner), waiting));
         current.insert(queue).clone()
     }

@@ -25,8 +25,11 @@ pub(super) fn lacking_role(voters: &[String], report: &IdentityReport) -> Option
 /// Explains to the operator why these voters have not started. `members` lists all members and their addresses.
 pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)]) -> String {
     let is_member = |voter: &&String| members.iter().any(|(name, _)| name == voter);
-    let strangers: Vec<String> =
-        voters.iter().filter(|voter| !is_member(voter)).map(|voter| described(voter, members)).collect();
+    let strangers: Vec<String> = voters
+        .iter()
+        .filter(|voter| !is_member(voter))
+        .map(|voter| described(voter, members))
+        .collect();
     if strangers.is_empty() {
         return format!(
             "the voters {} are waiting for each other; for the first start, all must be running with the same \
@@ -34,11 +37,19 @@ pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)])
             voters.join(", ")
         );
     }
-    let mut known: Vec<&str> = members.iter().map(|(name, _)| *name).take(NAMED_MAX).collect();
+    let mut known: Vec<&str> = members
+        .iter()
+        .map(|(name, _)| *name)
+        .take(NAMED_MAX)
+        .collect();
     if members.len() > NAMED_MAX {
         known.push("...");
     }
-    if voters.iter().filter(|voter| !is_member(voter)).all(|voter| meant(voter, members).is_none()) {
+    if voters
+        .iter()
+        .filter(|voter| !is_member(voter))
+        .all(|voter| meant(voter, members).is_none())
+    {
         return format!(
             "the voters {} have not joined yet, and all are required for the first start. Voters are listed by \
              member name; the current members are {}",
@@ -65,12 +76,16 @@ fn described(voter: &str, members: &[(&str, SocketAddr)]) -> String {
 /// or used different case, as other software expects.
 fn meant<'a>(voter: &str, members: &[(&'a str, SocketAddr)]) -> Option<&'a str> {
     let addr = voter.parse::<SocketAddr>().ok();
-    let ip = addr.map(|it| it.ip()).or_else(|| voter.parse::<IpAddr>().ok());
+    let ip = addr
+        .map(|it| it.ip())
+        .or_else(|| voter.parse::<IpAddr>().ok());
     let host = voter.rsplit_once(':').map_or(voter, |(host, _port)| host);
     let label = host.split('.').next().unwrap_or(host);
     let fits = |(name, at): &&(&str, SocketAddr)| match ip {
         Some(ip) => at.ip() == ip && addr.is_none_or(|addr| addr == *at),
-        None => [host, label].iter().any(|candidate| candidate.eq_ignore_ascii_case(name)),
+        None => [host, label]
+            .iter()
+            .any(|candidate| candidate.eq_ignore_ascii_case(name)),
     };
     let mut fitting = members.iter().filter(fits);
     let first = fitting.next()?;
@@ -83,10 +98,13 @@ mod tests {
 
     #[test]
     fn an_unknown_voter_is_reported_with_a_suggestion() {
-        let members: Vec<(&str, SocketAddr)> =
-            [("a", "10.0.0.1:7946"), ("b", "10.0.0.2:7946"), ("B2", "10.0.0.2:7947")]
-                .map(|(name, at)| (name, at.parse().unwrap()))
-                .to_vec();
+        let members: Vec<(&str, SocketAddr)> = [
+            ("a", "10.0.0.1:7946"),
+            ("b", "10.0.0.2:7946"),
+            ("B2", "10.0.0.2:7947"),
+        ]
+        .map(|(name, at)| (name, at.parse().unwrap()))
+        .to_vec();
         for (voter, member) in [
             ("A", Some("a")),
             ("a:7946", Some("a")),

@@ -15,9 +15,18 @@ use crate::{DEADLINE, builder, in_time};
 /// Starts a caller and a server named "server", which know each other's capabilities.
 async fn pair(caller: fn(Builder) -> Builder, server: fn(Builder) -> Builder) -> (Node, Node) {
     let net = Network::new(1);
-    let server = server(builder("server").test_network(&net)).start().await.unwrap();
-    let caller = caller(builder("caller").test_network(&net)).seeds("server").start().await.unwrap();
-    in_time("the caller joins", caller.joined(DEADLINE * 2)).await.unwrap();
+    let server = server(builder("server").test_network(&net))
+        .start()
+        .await
+        .unwrap();
+    let caller = caller(builder("caller").test_network(&net))
+        .seeds("server")
+        .start()
+        .await
+        .unwrap();
+    in_time("the caller joins", caller.joined(DEADLINE * 2))
+        .await
+        .unwrap();
     (caller, server)
 }
 
@@ -45,7 +54,10 @@ async fn greet(request: Request) -> Result<String, Error> {
 #[tokio::test(start_paused = true)]
 async fn named_and_numbered_calls_work_with_and_without_topics() {
     let settings: [fn(Builder) -> Builder; 2] = [calls, topics];
-    for (caller, server) in settings.into_iter().flat_map(|caller| settings.map(|server| (caller, server))) {
+    for (caller, server) in settings
+        .into_iter()
+        .flat_map(|caller| settings.map(|server| (caller, server)))
+    {
         let (caller, server) = pair(caller, server).await;
         server.serve("greet", greet).await.unwrap();
         assert_eq!(call(&caller, "greet", "").await.unwrap(), "hello caller");
@@ -62,16 +74,27 @@ async fn named_and_numbered_calls_work_with_and_without_topics() {
 async fn failures_reach_the_caller_with_their_kind() {
     let (caller, server) = pair(calls, calls).await;
     server.serve("greet", greet).await.unwrap();
-    let unknown = CallError::UnknownName { member: "server".into(), name: "other".into() };
+    let unknown = CallError::UnknownName {
+        member: "server".into(),
+        name: "other".into(),
+    };
     assert_eq!(call(&caller, "other", "").await, Err(unknown));
-    for (body, kind) in
-        [("missing", ErrorKind::NotFound), ("panic", ErrorKind::InDoubt), ("large", ErrorKind::Internal)]
-    {
+    for (body, kind) in [
+        ("missing", ErrorKind::NotFound),
+        ("panic", ErrorKind::InDoubt),
+        ("large", ErrorKind::Internal),
+    ] {
         let error = call(&caller, "greet", body).await.unwrap_err();
-        assert!(matches!(error, CallError::Failed(_)) && !error.is_certain(), "{body}: {error}");
+        assert!(
+            matches!(error, CallError::Failed(_)) && !error.is_certain(),
+            "{body}: {error}"
+        );
         assert_eq!(Error::from(error).kind(), kind, "{body}");
     }
-    assert!(call(&caller, "greet", "").await.is_ok(), "the handler survives a panic");
+    assert!(
+        call(&caller, "greet", "").await.is_ok(),
+        "the handler survives a panic"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -90,30 +113,58 @@ async fn a_saturated_handler_is_busy_and_does_not_delay_other_names() {
         waiting.spawn(async move { call(&caller, "hang", "").await });
         in_time("the handler starts", running.recv()).await.unwrap();
     }
-    assert_eq!(call(&caller, "hang", "").await, Err(CallError::Busy("server".into())));
+    assert_eq!(
+        call(&caller, "hang", "").await,
+        Err(CallError::Busy("server".into()))
+    );
     assert!(call(&caller, "greet", "").await.is_ok());
 
     server.shutdown().await;
-    assert_eq!(in_time("the handler is dropped", running.recv()).await, None);
+    assert_eq!(
+        in_time("the handler is dropped", running.recv()).await,
+        None
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_member_without_topics_provides_no_built_in_service() {
     let (caller, server) = pair(topics, calls).await;
     let _incoming = server.answer_calls(31);
-    assert_eq!(caller.call("server", 31, "", DEADLINE).await, Err(CallError::NoService("server".into())));
+    assert_eq!(
+        caller.call("server", 31, "", DEADLINE).await,
+        Err(CallError::NoService("server".into()))
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_disabled_feature_names_its_setting() {
-    let node = builder("plain").test_network(&Network::new(1)).start().await.unwrap();
+    let node = builder("plain")
+        .test_network(&Network::new(1))
+        .start()
+        .await
+        .unwrap();
     let errors = [
-        (node.serve("greet", greet).await.unwrap_err(), "Builder::calls"),
-        (call(&node, "greet", "").await.unwrap_err().into(), "Builder::calls"),
-        (Lock::acquire(&node, "backup").await.unwrap_err().into(), "Builder::locks"),
+        (
+            node.serve("greet", greet).await.unwrap_err(),
+            "Builder::calls",
+        ),
+        (
+            call(&node, "greet", "").await.unwrap_err().into(),
+            "Builder::calls",
+        ),
+        (
+            Lock::acquire(&node, "backup").await.unwrap_err().into(),
+            "Builder::locks",
+        ),
         (node.topics().await.unwrap_err().into(), "Builder::topics"),
-        (node.kv().put("key", "value").await.unwrap_err().into(), "Builder::kv"),
-        (node.services().status().await.unwrap_err().into(), "Builder::services"),
+        (
+            node.kv().put("key", "value").await.unwrap_err().into(),
+            "Builder::kv",
+        ),
+        (
+            node.services().status().await.unwrap_err().into(),
+            "Builder::services",
+        ),
     ];
     for (error, setting) in errors {
         assert!(error.message().contains(setting), "{error}");
@@ -123,14 +174,26 @@ async fn a_disabled_feature_names_its_setting() {
 
 #[tokio::test(start_paused = true)]
 async fn hung_handlers_are_canceled_and_hopeless_requests_are_not_retried() {
-    let node = builder("a").test_network(&Network::new(1)).calls(true).start().await.unwrap();
-    node.serve("hang", |_| pending::<Result<Bytes, Error>>()).await.unwrap();
+    let node = builder("a")
+        .test_network(&Network::new(1))
+        .calls(true)
+        .start()
+        .await
+        .unwrap();
+    node.serve("hang", |_| pending::<Result<Bytes, Error>>())
+        .await
+        .unwrap();
     for _ in 0..=QUEUE_MAX {
-        let result = node.call_named("a", "hang", "", Duration::from_secs(1)).await;
+        let result = node
+            .call_named("a", "hang", "", Duration::from_secs(1))
+            .await;
         assert_eq!(result, Err(CallError::NoAnswer("a".into())));
     }
     let too_large = vec![0; BODY_BYTES_MAX];
-    let error = node.call_named("a", "hang", too_large, Duration::MAX).await.unwrap_err();
+    let error = node
+        .call_named("a", "hang", too_large, Duration::MAX)
+        .await
+        .unwrap_err();
     assert_eq!(Error::from(error).kind(), ErrorKind::Invalid);
     let unknown = node.call_named("a", "unknown", "", Duration::MAX).await;
     assert!(matches!(unknown, Err(CallError::UnknownName { .. })));

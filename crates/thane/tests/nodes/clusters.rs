@@ -1,10 +1,13 @@
 //! Members that join, communicate, leave and fail.
 
 use thane::{
-    Cause, Coalesce, CommandError, Event, JoinError, LifeState, Prune, SetTagsError, StartError, Status, Tags,
+    Cause, Coalesce, CommandError, Event, JoinError, LifeState, Prune, SetTagsError, StartError,
+    Status, Tags,
 };
 
-use super::{Network, builder, cluster, cluster_on, event, eventually, start, status, wait_for_status};
+use super::{
+    Network, builder, cluster, cluster_on, event, eventually, start, status, wait_for_status,
+};
 
 #[tokio::test]
 async fn two_nodes_join_and_both_get_the_event() {
@@ -22,19 +25,33 @@ async fn two_nodes_join_and_both_get_the_event() {
         }
     }
     let seen = b.member("a").await.unwrap();
-    assert_eq!((seen.addr, seen.status), (a.advertise_addr(), Status::Alive));
+    assert_eq!(
+        (seen.addr, seen.status),
+        (a.advertise_addr(), Status::Alive)
+    );
     assert_eq!(a.stats().await.live, 2);
-    assert!(!a.evidence("b").await.is_empty(), "there is evidence for why b is alive");
+    assert!(
+        !a.evidence("b").await.is_empty(),
+        "there is evidence for why b is alive"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_meet_through_one_of_them_on_a_threaded_runtime() {
     let nodes = cluster(["a", "b", "c"]).await;
     for node in &nodes {
-        let names: Vec<_> = node.members().await.iter().map(|member| member.name.to_string()).collect();
+        let names: Vec<_> = node
+            .members()
+            .await
+            .iter()
+            .map(|member| member.name.to_string())
+            .collect();
         assert_eq!(names, ["a", "b", "c"]);
     }
-    eventually("they gossip", async || nodes[0].counters().await.packets_sent > 0).await;
+    eventually("they gossip", async || {
+        nodes[0].counters().await.packets_sent > 0
+    })
+    .await;
     assert_eq!(nodes[0].io_counters().await.send_errors, 0);
 }
 
@@ -43,12 +60,19 @@ async fn several_addresses_are_all_tried_and_one_is_enough() {
     let a = start("a").await;
     let b = start("b").await;
     let (_held, nobody) = refusing_port();
-    let given = [format!("127.0.0.1:{nobody}"), format!("a/{}", a.local_addr())];
+    let given = [
+        format!("127.0.0.1:{nobody}"),
+        format!("a/{}", a.local_addr()),
+    ];
     let report = b.join(&given).await.unwrap();
     assert_eq!(report.contacted, 1);
     assert_eq!(report.failed.len(), 1, "{report:?}");
     assert_eq!(report.failed[0].0, given[0]);
-    assert_eq!(b.join(Vec::<String>::new()).await.unwrap().contacted, 0, "an empty list succeeds");
+    assert_eq!(
+        b.join(Vec::<String>::new()).await.unwrap().contacted,
+        0,
+        "an empty list succeeds"
+    );
 }
 
 /// SF-684: joining IPv6 addresses, in brackets and with a member name as prefix. memberlist: `memberlist_test.go`,
@@ -66,9 +90,16 @@ async fn sf_684_members_meet_over_ipv6() {
     let b = b.start().await.unwrap();
     let c = c.start().await.unwrap();
     let port = a.local_addr().port();
-    for (node, address) in [(&b, format!("[::1]:{port}")), (&c, format!("a/[::1]:{port}"))] {
+    for (node, address) in [
+        (&b, format!("[::1]:{port}")),
+        (&c, format!("a/[::1]:{port}")),
+    ] {
         let report = node.join([&address]).await.unwrap();
-        assert_eq!((report.contacted, report.failed), (1, Vec::new()), "{address}");
+        assert_eq!(
+            (report.contacted, report.failed),
+            (1, Vec::new()),
+            "{address}"
+        );
     }
     // They learn of each other through gossip, with addresses that all of them can use.
     wait_for_status(&b, "c", Status::Alive).await;
@@ -89,10 +120,19 @@ async fn an_unreachable_seed_is_reported_with_serfs_message() {
         )
     );
     let error = node.join(["name.invalid"]).await.unwrap_err();
-    let JoinError::NoneContacted(failed) = &error else { panic!("{error:?}") };
+    let JoinError::NoneContacted(failed) = &error else {
+        panic!("{error:?}")
+    };
     assert_eq!(failed[0].0, "name.invalid");
-    assert!(failed[0].1.starts_with("Failed to resolve name.invalid"), "{failed:?}");
-    assert_eq!(node.members().await.len(), 1, "a failed join changes nothing");
+    assert!(
+        failed[0].1.starts_with("Failed to resolve name.invalid"),
+        "{failed:?}"
+    );
+    assert_eq!(
+        node.members().await.len(),
+        1,
+        "a failed join changes nothing"
+    );
 }
 
 /// A TCP port that refuses connections while the socket is held: nothing listens on it, and no other process can bind
@@ -119,7 +159,10 @@ async fn tags_travel_and_are_checked() {
     assert_eq!((&*updated.name, updated.tags()), ("a", tags.clone()));
 
     let large = Tags::from([("role".to_owned(), "x".repeat(600))]);
-    assert_eq!(a.set_tags(large).await, Err(SetTagsError::Refused(CommandError::TagsTooLarge)));
+    assert_eq!(
+        a.set_tags(large).await,
+        Err(SetTagsError::Refused(CommandError::TagsTooLarge))
+    );
     assert_eq!(a.tags().await, tags, "the old tags remain");
 }
 
@@ -130,14 +173,20 @@ async fn user_events_go_both_ways_and_to_the_sender() {
         let mut here = from.events();
         let mut there = to.events();
         let payload = format!("by {}", from.name()).into_bytes();
-        let ltime = from.user_event("deploy", payload.clone(), Coalesce::No).await.unwrap();
+        let ltime = from
+            .user_event("deploy", payload.clone(), Coalesce::No)
+            .await
+            .unwrap();
         for events in [&mut here, &mut there] {
             let heard = event(events, "the event", |event| match event {
                 Event::User(event) => Some(event.clone()),
                 _ => None,
             });
             let heard = heard.await;
-            assert_eq!((heard.ltime, &*heard.name, heard.coalesce), (ltime, "deploy", false));
+            assert_eq!(
+                (heard.ltime, &*heard.name, heard.coalesce),
+                (ltime, "deploy", false)
+            );
             assert_eq!(heard.payload, payload);
         }
     }
@@ -161,7 +210,10 @@ async fn a_leave_is_seen_as_such_and_is_final() {
     });
     assert_eq!(left.await, Ok("a".to_owned()));
     assert_eq!(a.leave().await, Ok(()), "a second leave succeeds");
-    assert_eq!(a.join([b.local_addr().to_string()]).await, Err(JoinError::AfterLeave));
+    assert_eq!(
+        a.join([b.local_addr().to_string()]).await,
+        Err(JoinError::AfterLeave)
+    );
     a.shutdown().await;
     assert_eq!(status(&b, "a").await, Some(Status::Left));
 }
@@ -172,8 +224,10 @@ async fn a_leave_continues_if_its_caller_gives_up() {
     // Poll once, which sends the command without waiting for its result.
     let mut leave = Box::pin(a.leave());
     assert!(
-        std::future::poll_fn(|context| std::task::Poll::Ready(leave.as_mut().poll(context).is_pending()))
-            .await
+        std::future::poll_fn(|context| std::task::Poll::Ready(
+            leave.as_mut().poll(context).is_pending()
+        ))
+        .await
     );
     drop(leave);
     wait_for_status(&b, "a", Status::Left).await;

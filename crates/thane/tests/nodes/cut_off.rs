@@ -19,7 +19,11 @@ fn builder(net: &Network, name: &str) -> Builder {
 }
 
 /// Starts `n0`, `n1` and so on. Each has a service that is named after it, and all but `n0` have an instance of `web`.
-async fn cluster(net: &Network, size: usize, builder: impl Fn(&Network, &str) -> Builder) -> Vec<Node> {
+async fn cluster(
+    net: &Network,
+    size: usize,
+    builder: impl Fn(&Network, &str) -> Builder,
+) -> Vec<Node> {
     let mut nodes = Vec::new();
     for number in 0..size {
         let name = format!("n{number}");
@@ -31,7 +35,10 @@ async fn cluster(net: &Network, size: usize, builder: impl Fn(&Network, &str) ->
         }
         nodes.push(node);
     }
-    until("all instances are known", async || nodes.iter().all(|node| web(node).len() == size - 1)).await;
+    until("all instances are known", async || {
+        nodes.iter().all(|node| web(node).len() == size - 1)
+    })
+    .await;
     // Observers connect gradually.
     sleep(Duration::from_secs(10)).await;
     nodes
@@ -39,7 +46,12 @@ async fn cluster(net: &Network, size: usize, builder: impl Fn(&Network, &str) ->
 
 async fn register(node: &Node, name: &str) {
     let tags = vec![node.name().to_owned()];
-    let service = Service { id: name.to_owned(), name: name.to_owned(), tags, ..Service::default() };
+    let service = Service {
+        id: name.to_owned(),
+        name: name.to_owned(),
+        tags,
+        ..Service::default()
+    };
     node.services().register(service, &[]).await.unwrap();
 }
 
@@ -55,8 +67,12 @@ async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
 fn passing(node: &Node, service: &str) -> Vec<String> {
     let services = node.services();
     let index = services.catalog().read();
-    let instances = index.service(service).filter(|instance| instance.health() == Health::Passing);
-    instances.map(|instance| instance.node.name.to_string()).collect()
+    let instances = index
+        .service(service)
+        .filter(|instance| instance.health() == Health::Passing);
+    instances
+        .map(|instance| instance.node.name.to_string())
+        .collect()
 }
 
 fn web(node: &Node) -> Vec<String> {
@@ -67,7 +83,10 @@ fn count_tagged(node: &Node, tag: &str) -> Result<usize, ErrorKind> {
     let services = node.services();
     let index = services.catalog().read();
     let is_wanted = |it: &Instance| it.health() == Health::Passing && it.service.tags == [tag];
-    index.select(index.service("web"), is_wanted).map(|found| found.len()).map_err(|error| error.kind())
+    index
+        .select(index.service("web"), is_wanted)
+        .map(|found| found.len())
+        .map_err(|error| error.kind())
 }
 
 fn names(nodes: &[Node]) -> Vec<&str> {
@@ -75,7 +94,11 @@ fn names(nodes: &[Node]) -> Vec<&str> {
 }
 
 async fn count(node: &Node, wanted: Status) -> usize {
-    node.members().await.iter().filter(|member| member.status == wanted).count()
+    node.members()
+        .await
+        .iter()
+        .filter(|member| member.status == wanted)
+        .count()
 }
 
 /// Cuts off the first `side` members and reconnects them. No service may ever look empty to them.
@@ -85,7 +108,11 @@ async fn survives_partition(seed: u64, size: usize, side: usize, failures: usize
     let (minority, majority) = nodes.split_at(side);
     let assert_complete = || {
         for other in names(&nodes) {
-            assert_eq!(passing(&nodes[0], other), [other], "seed {seed}, {side} of {size}");
+            assert_eq!(
+                passing(&nodes[0], other),
+                [other],
+                "seed {seed}, {side} of {size}"
+            );
         }
     };
 
@@ -97,8 +124,14 @@ async fn survives_partition(seed: u64, size: usize, side: usize, failures: usize
     .await;
     if failures == majority.len() {
         let preferred = if side == 1 { majority } else { &minority[1..] };
-        until("reachable instances are preferred", async || web(&nodes[0]).len() == preferred.len()).await;
-        assert!(matches!(nodes[0].services().catalog().freshness(), Freshness::Stale { .. }));
+        until("reachable instances are preferred", async || {
+            web(&nodes[0]).len() == preferred.len()
+        })
+        .await;
+        assert!(matches!(
+            nodes[0].services().catalog().freshness(),
+            Freshness::Stale { .. }
+        ));
     }
 
     net.heal();
@@ -134,20 +167,41 @@ async fn the_mark_removes_an_instance_unless_it_is_the_last() {
     queries.create(Definition::new("last", "n4")).await.unwrap();
 
     net.partition(names(&nodes[..4]), ["n4"]);
-    until("the member is marked", async || web(node) == ["n1", "n2", "n3"]).await;
+    until("the member is marked", async || {
+        web(node) == ["n1", "n2", "n3"]
+    })
+    .await;
     assert_eq!(status(node, "n4").await, Some(Status::Alive));
     assert_eq!(passing(node, "n4"), ["n4"]);
     assert_eq!(count_tagged(node, "n4"), Ok(1));
-    assert_eq!(queries.execute("last", &Options::default()).await.unwrap().matches.len(), 1);
+    assert_eq!(
+        queries
+            .execute("last", &Options::default())
+            .await
+            .unwrap()
+            .matches
+            .len(),
+        1
+    );
 
-    until("the member has failed", async || status(node, "n4").await == Some(Status::Failed)).await;
+    until("the member has failed", async || {
+        status(node, "n4").await == Some(Status::Failed)
+    })
+    .await;
     sleep(STEP).await;
     assert!(passing(node, "n4").is_empty());
     assert_eq!(count_tagged(node, "n4"), Ok(0));
 
     net.partition(["n0"], names(&nodes[1..4]));
-    until("all have failed", async || count(node, Status::Failed).await == 4).await;
-    assert_eq!(web(node), ["n1", "n2", "n3"], "an instance that was dropped stays out");
+    until("all have failed", async || {
+        count(node, Status::Failed).await == 4
+    })
+    .await;
+    assert_eq!(
+        web(node),
+        ["n1", "n2", "n3"],
+        "an instance that was dropped stays out"
+    );
     node.force_leave("n1", Prune::Keep).await.unwrap();
     until("the member is removed", async || web(node) == ["n2", "n3"]).await;
 }
@@ -157,10 +211,16 @@ async fn a_member_that_died_during_the_partition_is_dropped_after_it() {
     let net = Network::new(1);
     let nodes = cluster(&net, 4, builder).await;
     net.partition(["n0"], names(&nodes[1..]));
-    until("all have failed", async || count(&nodes[0], Status::Failed).await == 3).await;
+    until("all have failed", async || {
+        count(&nodes[0], Status::Failed).await == 3
+    })
+    .await;
     net.crash("n3").await;
     net.heal();
-    until("the dead member is dropped", async || passing(&nodes[0], "n3").is_empty()).await;
+    until("the dead member is dropped", async || {
+        passing(&nodes[0], "n3").is_empty()
+    })
+    .await;
     assert_eq!(web(&nodes[0]), ["n1", "n2"]);
 }
 
@@ -174,8 +234,13 @@ async fn a_restarted_node_does_not_deny_the_services_of_its_former_members() {
     let net = Network::new(1);
     let _nodes = cluster(&net, 3, builder).await;
     let restart = async || {
-        let node = net.restart("n0", async || builder(&net, "n0").start().await.unwrap()).await;
-        until("the search has ended", async || node.services().catalog().freshness().is_loaded()).await;
+        let node = net
+            .restart("n0", async || builder(&net, "n0").start().await.unwrap())
+            .await;
+        until("the search has ended", async || {
+            node.services().catalog().freshness().is_loaded()
+        })
+        .await;
         assert_eq!(count_tagged(&node, "n1"), Err(ErrorKind::Unavailable));
         node
     };
@@ -183,7 +248,10 @@ async fn a_restarted_node_does_not_deny_the_services_of_its_former_members() {
 
     let node = restart().await;
     let started = Instant::now();
-    until("the timeout expires", async || count_tagged(&node, "n1") == Ok(0)).await;
+    until("the timeout expires", async || {
+        count_tagged(&node, "n1") == Ok(0)
+    })
+    .await;
     assert!(started.elapsed() > TIMEOUT / 2);
 
     let node = restart().await;
@@ -196,23 +264,34 @@ async fn a_restarted_node_does_not_deny_the_services_of_its_former_members() {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_that_restart_in_a_minority_do_not_convince_each_other() {
-    let builder =
-        |net: &Network, name: &str| builder(net, name).snapshot_path(net.data_dir(name).join("snapshot"));
+    let builder = |net: &Network, name: &str| {
+        builder(net, name).snapshot_path(net.data_dir(name).join("snapshot"))
+    };
     let net = Network::new(1);
     let _nodes = cluster(&net, 5, builder).await;
     net.partition(["n0", "n1"], ["n2", "n3", "n4"]);
     net.partition(["n0"], ["n1"]);
-    let first = net.restart("n0", async || builder(&net, "n0").start().await.unwrap()).await;
-    let second = net.restart("n1", async || builder(&net, "n1").start().await.unwrap()).await;
+    let first = net
+        .restart("n0", async || builder(&net, "n0").start().await.unwrap())
+        .await;
+    let second = net
+        .restart("n1", async || builder(&net, "n1").start().await.unwrap())
+        .await;
     register(&second, "web").await;
     net.heal();
     net.partition(["n0", "n1"], ["n2", "n3", "n4"]);
 
-    until("they find each other", async || count_tagged(&first, "n1") == Ok(1)).await;
+    until("they find each other", async || {
+        count_tagged(&first, "n1") == Ok(1)
+    })
+    .await;
     sleep(Duration::from_secs(60)).await;
     for node in [&first, &second] {
         assert_eq!(count_tagged(node, "n4"), Err(ErrorKind::Unavailable));
-        assert!(matches!(node.services().catalog().freshness(), Freshness::Stale { .. }));
+        assert!(matches!(
+            node.services().catalog().freshness(),
+            Freshness::Stale { .. }
+        ));
     }
     net.heal();
     let healed = Instant::now();
@@ -225,22 +304,37 @@ async fn nodes_that_restart_in_a_minority_do_not_convince_each_other() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cluster_that_has_shrunk_is_not_cut_off() {
-    let builder =
-        |net: &Network, name: &str| builder(net, name).snapshot_path(net.data_dir(name).join("snapshot"));
+    let builder = |net: &Network, name: &str| {
+        builder(net, name).snapshot_path(net.data_dir(name).join("snapshot"))
+    };
     let net = Network::new(1);
     let nodes = cluster(&net, 9, builder).await;
     for name in ["n8", "n7", "n6", "n5", "n4"] {
         net.crash(name).await;
-        until("its instance is dropped", async || count_tagged(&nodes[0], name) == Ok(0)).await;
+        until("its instance is dropped", async || {
+            count_tagged(&nodes[0], name) == Ok(0)
+        })
+        .await;
         sleep(Duration::from_secs(5)).await;
     }
 
     net.partition(["n3"], ["n0", "n1", "n2"]);
-    until("a silent host is dropped too", async || count_tagged(&nodes[0], "n3") == Ok(0)).await;
+    until("a silent host is dropped too", async || {
+        count_tagged(&nodes[0], "n3") == Ok(0)
+    })
+    .await;
 
-    let node = net.restart("n0", async || builder(&net, "n0").start().await.unwrap()).await;
+    let node = net
+        .restart("n0", async || builder(&net, "n0").start().await.unwrap())
+        .await;
     let restarted = Instant::now();
-    until("the catalog is loaded", async || count_tagged(&node, "n1") == Ok(1)).await;
-    until("the catalog is complete", async || count_tagged(&node, "n8") == Ok(0)).await;
+    until("the catalog is loaded", async || {
+        count_tagged(&node, "n1") == Ok(1)
+    })
+    .await;
+    until("the catalog is complete", async || {
+        count_tagged(&node, "n8") == Ok(0)
+    })
+    .await;
     assert!(restarted.elapsed() < Duration::from_secs(60));
 }

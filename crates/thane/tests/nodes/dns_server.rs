@@ -35,13 +35,23 @@ pub(crate) enum Manner {
 pub(crate) enum Record {
     Address(IpAddr),
     Alias(String),
-    Service { priority: u16, weight: u16, port: u16, host: String },
+    Service {
+        priority: u16,
+        weight: u16,
+        port: u16,
+        host: String,
+    },
 }
 
 impl Record {
     /// A service's host and port. All such records have the same priority.
     pub(crate) fn service(host: &str, port: u16) -> Self {
-        Self::Service { priority: 1, weight: 1, port, host: host.to_owned() }
+        Self::Service {
+            priority: 1,
+            weight: 1,
+            port,
+            host: host.to_owned(),
+        }
     }
 
     pub(crate) fn address(text: &str) -> Self {
@@ -62,9 +72,12 @@ impl Record {
             Self::Address(IpAddr::V4(ip)) => A::new(*ip).into(),
             Self::Address(IpAddr::V6(ip)) => Aaaa::new(*ip).into(),
             Self::Alias(name) => Cname::new(name.parse::<Name>().unwrap()).into(),
-            Self::Service { priority, weight, port, host } => {
-                Srv::new(*priority, *weight, *port, host.parse::<Name>().unwrap()).into()
-            }
+            Self::Service {
+                priority,
+                weight,
+                port,
+                host,
+            } => Srv::new(*priority, *weight, *port, host.parse::<Name>().unwrap()).into(),
         }
     }
 }
@@ -100,13 +113,20 @@ impl DnsServer {
 
     /// Starts a server without records on this address and port.
     pub(crate) fn start_at(addr: &str) -> Self {
-        Self::serve(UdpSocket::bind(addr).unwrap(), TcpListener::bind(addr).unwrap())
+        Self::serve(
+            UdpSocket::bind(addr).unwrap(),
+            TcpListener::bind(addr).unwrap(),
+        )
     }
 
     fn serve(udp: UdpSocket, tcp: TcpListener) -> Self {
         let addr = udp.local_addr().unwrap();
-        let zone =
-            Zone { manner: Manner::Ordinary, names: BTreeMap::new(), failing: Vec::new(), asked: Vec::new() };
+        let zone = Zone {
+            manner: Manner::Ordinary,
+            names: BTreeMap::new(),
+            failing: Vec::new(),
+            asked: Vec::new(),
+        };
         let zone = Arc::new(Mutex::new(zone));
         let stop = Arc::new(AtomicBool::new(false));
         let threads = vec![
@@ -121,7 +141,12 @@ impl DnsServer {
                 move || serve_streams(&tcp, &zone, &stop)
             }),
         ];
-        Self { addr, zone, stop, threads }
+        Self {
+            addr,
+            zone,
+            stop,
+            threads,
+        }
     }
 
     /// Its address and port.
@@ -131,7 +156,9 @@ impl DnsServer {
 
     /// Replaces a name's records. The name exists even if the list is empty.
     pub(crate) fn set(&self, name: &str, records: impl IntoIterator<Item = Record>) {
-        lock(&self.zone).names.insert(name.to_owned(), records.into_iter().collect());
+        lock(&self.zone)
+            .names
+            .insert(name.to_owned(), records.into_iter().collect());
     }
 
     /// Makes queries for names in this domain fail from now on.
@@ -184,7 +211,9 @@ fn serve_streams(listener: &TcpListener, zone: &Mutex<Zone>, stop: &AtomicBool) 
         if stop.load(Ordering::SeqCst) {
             return;
         }
-        stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(5)))
+            .unwrap();
         // A client that disconnects gets no response.
         drop(serve_stream(&mut stream, zone));
     }
@@ -227,7 +256,11 @@ fn answer(question: &[u8], way: &str, zone: &Mutex<Zone>) -> Option<Vec<u8>> {
             bytes.extend([0xc0; 40]);
             return Some(bytes);
         }
-        _ if zone.failing.iter().any(|domain| name.ends_with(domain.as_str())) => {
+        _ if zone
+            .failing
+            .iter()
+            .any(|domain| name.ends_with(domain.as_str())) =>
+        {
             reply.header_mut().set_rcode(Rcode::SERVFAIL);
         }
         Manner::Ordinary | Manner::Truncating => fill(&mut reply, &name, rtype, &zone.names),
@@ -235,18 +268,30 @@ fn answer(question: &[u8], way: &str, zone: &Mutex<Zone>) -> Option<Vec<u8>> {
     Some(reply.finish())
 }
 
-fn fill(reply: &mut AnswerBuilder<Vec<u8>>, name: &str, rtype: Rtype, names: &BTreeMap<String, Vec<Record>>) {
+fn fill(
+    reply: &mut AnswerBuilder<Vec<u8>>,
+    name: &str,
+    rtype: Rtype,
+    names: &BTreeMap<String, Vec<Record>>,
+) {
     let Some((mut owner, mut records)) = names.get_key_value(name) else {
         reply.header_mut().set_rcode(Rcode::NXDOMAIN);
         return;
     };
     let mut push = |owner: &str, record: &Record| {
-        reply.push((owner.parse::<Name>().unwrap(), 1, record.data())).unwrap();
+        reply
+            .push((owner.parse::<Name>().unwrap(), 1, record.data()))
+            .unwrap();
     };
     while let [alias @ Record::Alias(to)] = &records[..] {
         push(owner, alias);
-        let Some(next) = names.get_key_value(to) else { return };
+        let Some(next) = names.get_key_value(to) else {
+            return;
+        };
         (owner, records) = next;
     }
-    records.iter().filter(|found| found.rtype() == rtype).for_each(|found| push(owner, found));
+    records
+        .iter()
+        .filter(|found| found.rtype() == rtype)
+        .for_each(|found| push(owner, found));
 }

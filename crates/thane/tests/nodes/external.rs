@@ -18,7 +18,9 @@ impl Storage for Disk {
     fn rows(&mut self, layer: u8) -> Result<Vec<Row>, String> {
         let rows = self.0.lock().unwrap();
         let of_layer = rows.iter().filter(|((number, _), _)| *number == layer);
-        Ok(of_layer.map(|((_, key), value)| (key.clone(), value.clone())).collect())
+        Ok(of_layer
+            .map(|((_, key), value)| (key.clone(), value.clone()))
+            .collect())
     }
 
     fn write(&mut self, changes: &[Changes]) -> Result<(), String> {
@@ -26,9 +28,13 @@ impl Storage for Disk {
         for Changes { layer, changes, .. } in changes {
             for change in changes {
                 match change {
-                    Change::Put { key, value } => _ = rows.insert((*layer, key.clone()), value.clone()),
+                    Change::Put { key, value } => {
+                        _ = rows.insert((*layer, key.clone()), value.clone())
+                    }
                     Change::Remove { from, until } => {
-                        rows.retain(|(number, key), _| number != layer || !(from..until).contains(&key));
+                        rows.retain(|(number, key), _| {
+                            number != layer || !(from..until).contains(&key)
+                        });
                     }
                 }
             }
@@ -38,13 +44,24 @@ impl Storage for Disk {
 }
 
 async fn start(name: &str, address: &str, disk: &Disk) -> Node {
-    let node = builder(name).bind(address).services(true).storage(disk.clone()).start().await.unwrap();
+    let node = builder(name)
+        .bind(address)
+        .services(true)
+        .storage(disk.clone())
+        .start()
+        .await
+        .unwrap();
     tokio::spawn(node.services().external().run_upkeep());
     node
 }
 
 fn service(id: &str, port: i64) -> Service {
-    Service { id: id.to_owned(), name: id.to_owned(), port, ..Service::default() }
+    Service {
+        id: id.to_owned(),
+        name: id.to_owned(),
+        port,
+        ..Service::default()
+    }
 }
 
 /// Without an address, the node stays as it is.
@@ -52,11 +69,19 @@ async fn register(at: &Node, (node, address): (&str, &str), id: &str, port: i64)
     let mut registration = Registration::new(ExternalNode::new(node, address));
     registration.service = Some(service(id, port));
     registration.keeps_node = address.is_empty();
-    at.services().external().register(registration).await.unwrap();
+    at.services()
+        .external()
+        .register(registration)
+        .await
+        .unwrap();
 }
 
 async fn deregister(at: &Node, node: &str, part: Part) {
-    at.services().external().deregister(node, &part).await.unwrap();
+    at.services()
+        .external()
+        .deregister(node, &part)
+        .await
+        .unwrap();
 }
 
 fn shown(at: &Node) -> Vec<String> {
@@ -65,29 +90,58 @@ fn shown(at: &Node) -> Vec<String> {
     let instances = index.instances();
     instances
         .map(|found| {
-            format!("{}/{} {}:{}", found.node.name, found.service.id, found.address(), found.service.port)
+            format!(
+                "{}/{} {}:{}",
+                found.node.name,
+                found.service.id,
+                found.address(),
+                found.service.port
+            )
         })
         .collect()
 }
 
 async fn converge(nodes: &[&Node], expected: &[&str]) {
     for node in nodes {
-        eventually(&format!("{} shows {expected:?}", node.name()), async || shown(node) == expected).await;
+        eventually(&format!("{} shows {expected:?}", node.name()), async || {
+            shown(node) == expected
+        })
+        .await;
     }
 }
 
 #[tokio::test]
 async fn changes_on_both_sides_of_a_partition_merge() {
     let disks = [Disk::default(), Disk::default()];
-    let start_both =
-        async || (start("a", "127.0.0.1:0", &disks[0]).await, start("b", "127.0.0.1:0", &disks[1]).await);
+    let start_both = async || {
+        (
+            start("a", "127.0.0.1:0", &disks[0]).await,
+            start("b", "127.0.0.1:0", &disks[1]).await,
+        )
+    };
     let (a, b) = start_both().await;
     a.join(b.local_addr()).await.unwrap();
-    for (node, id) in [("gone", "x"), ("moved", "x"), ("revived", "x"), ("shared", "x"), ("shared", "y")] {
+    for (node, id) in [
+        ("gone", "x"),
+        ("moved", "x"),
+        ("revived", "x"),
+        ("shared", "x"),
+        ("shared", "y"),
+    ] {
         register(&a, (node, "old"), id, 1).await;
     }
-    let before = ["gone/x old:1", "moved/x old:1", "revived/x old:1", "shared/x old:1", "shared/y old:1"];
-    assert_eq!(shown(&a), before, "a write is visible where it was acknowledged");
+    let before = [
+        "gone/x old:1",
+        "moved/x old:1",
+        "revived/x old:1",
+        "shared/x old:1",
+        "shared/y old:1",
+    ];
+    assert_eq!(
+        shown(&a),
+        before,
+        "a write is visible where it was acknowledged"
+    );
     converge(&[&b], &before).await;
     // Writes become durable in order, so this waits for the disk to have everything.
     register(&b, ("shared", ""), "x", 1).await;
@@ -95,7 +149,11 @@ async fn changes_on_both_sides_of_a_partition_merge() {
     tokio::join!(a.shutdown(), b.shutdown());
 
     let (a, b) = start_both().await;
-    assert_eq!(shown(&b), before, "they survive a restart of the whole cluster");
+    assert_eq!(
+        shown(&b),
+        before,
+        "they survive a restart of the whole cluster"
+    );
     deregister(&a, "gone", Part::Node).await;
     register(&a, ("moved", "new"), "x", 1).await;
     register(&b, ("moved", ""), "y", 2).await;
@@ -105,7 +163,13 @@ async fn changes_on_both_sides_of_a_partition_merge() {
     deregister(&b, "shared", Part::Service("y".to_owned())).await;
 
     a.join(b.local_addr()).await.unwrap();
-    let merged = ["moved/x new:1", "moved/y new:2", "revived/y old:2", "shared/x old:1", "shared/z old:3"];
+    let merged = [
+        "moved/x new:1",
+        "moved/y new:2",
+        "revived/y old:2",
+        "shared/x old:1",
+        "shared/z old:3",
+    ];
     converge(&[&a, &b], &merged).await;
     a.leave().await.unwrap();
 
@@ -115,7 +179,9 @@ async fn changes_on_both_sides_of_a_partition_merge() {
     assert_eq!(shown(&c), merged, "a loaded catalog includes them");
     let mut changes = b.services().catalog().watch(Subject::service("z"));
     deregister(&c, "shared", Part::Node).await;
-    in_time("the watcher wakes", changes.changed()).await.unwrap();
+    in_time("the watcher wakes", changes.changed())
+        .await
+        .unwrap();
     tokio::join!(a.shutdown(), b.shutdown(), c.shutdown());
 }
 
@@ -126,7 +192,16 @@ async fn the_services_of_a_dead_machine_can_be_deregistered_and_return_with_it()
     let b = start("b", "127.0.0.1:0", &Disk::default()).await;
     let c = start("c", "127.0.0.1:0", &Disk::default()).await;
     for id in ["api", "web"] {
-        a.services().register(Service { address: "host".to_owned(), ..service(id, 1) }, &[]).await.unwrap();
+        a.services()
+            .register(
+                Service {
+                    address: "host".to_owned(),
+                    ..service(id, 1)
+                },
+                &[],
+            )
+            .await
+            .unwrap();
     }
     for node in [&b, &c] {
         node.join(a.local_addr()).await.unwrap();
@@ -146,6 +221,9 @@ async fn the_services_of_a_dead_machine_can_be_deregistered_and_return_with_it()
     let a = start("a", &a.local_addr().to_string(), &disk).await;
     a.join(b.local_addr()).await.unwrap();
     converge(&[&a, &b, &c], &all).await;
-    eventually("the removals are discarded", async || b.system().list("").next().is_none()).await;
+    eventually("the removals are discarded", async || {
+        b.system().list("").next().is_none()
+    })
+    .await;
     tokio::join!(a.shutdown(), b.shutdown(), c.shutdown());
 }

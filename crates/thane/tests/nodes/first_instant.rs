@@ -8,7 +8,12 @@ use thane::{Builder, ErrorKind, Freshness, Node};
 use tokio::time::timeout;
 
 fn builder(net: &Network, name: &str) -> Builder {
-    Node::builder().name(name).test_network(net).topics(true).kv(true).typed_errors(true)
+    Node::builder()
+        .name(name)
+        .test_network(net)
+        .topics(true)
+        .kv(true)
+        .typed_errors(true)
 }
 
 #[tokio::test(start_paused = true)]
@@ -19,10 +24,26 @@ async fn a_newcomer_waits_for_the_clusters_topics() {
         a.create_topic("jobs", [("order", "causal")]).await.unwrap();
         // Each newcomer stops without leaving, so the next one finds dead peers that are listed as alive.
         let newcomer = async |name| builder(&net, name).seeds(["a"]).start().await.unwrap();
-        assert_eq!(newcomer("b").await.topics().await.unwrap().len(), 1, "seed {seed}");
-        newcomer("c").await.topic("jobs").publish("work").await.unwrap();
-        let created = newcomer("d").await.create_topic("jobs", [("order", "total")]).await;
-        assert_eq!(created.map_err(|error| error.kind()), Err(ErrorKind::Conflict), "seed {seed}");
+        assert_eq!(
+            newcomer("b").await.topics().await.unwrap().len(),
+            1,
+            "seed {seed}"
+        );
+        newcomer("c")
+            .await
+            .topic("jobs")
+            .publish("work")
+            .await
+            .unwrap();
+        let created = newcomer("d")
+            .await
+            .create_topic("jobs", [("order", "total")])
+            .await;
+        assert_eq!(
+            created.map_err(|error| error.kind()),
+            Err(ErrorKind::Conflict),
+            "seed {seed}"
+        );
     }
 }
 
@@ -47,7 +68,10 @@ async fn a_new_cluster_soon_knows_that_it_has_no_topics() {
         nodes.push(builder(&net, name).seeds(["a"]).start().await.unwrap());
     }
     for node in nodes.iter().rev() {
-        assert_eq!(timeout(Duration::from_secs(1), node.topics()).await, Ok(Ok(Vec::new())));
+        assert_eq!(
+            timeout(Duration::from_secs(1), node.topics()).await,
+            Ok(Ok(Vec::new()))
+        );
         assert_eq!(node.topics_freshness(), Freshness::Current);
     }
 }
@@ -56,11 +80,18 @@ async fn a_new_cluster_soon_knows_that_it_has_no_topics() {
 async fn topics_are_unavailable_until_the_first_join_has_failed() {
     let start = async |name| {
         let builder = builder(&Network::new(1), name).kv(false);
-        builder.expect_join(Duration::from_secs(15)).start().await.unwrap()
+        builder
+            .expect_join(Duration::from_secs(15))
+            .start()
+            .await
+            .unwrap()
     };
     let a = start("a").await;
     assert_eq!(a.topics().await.unwrap_err().kind(), ErrorKind::Unavailable);
-    assert_eq!(a.topic("jobs").publish("work").await.unwrap_err().kind(), ErrorKind::Unavailable);
+    assert_eq!(
+        a.topic("jobs").publish("work").await.unwrap_err().kind(),
+        ErrorKind::Unavailable
+    );
 
     let b = start("b").await;
     b.create_topic("jobs", [("order", "causal")]).await.unwrap();
@@ -80,17 +111,31 @@ async fn a_watch_is_synced_only_after_the_store_has_loaded() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_is_not_its_only_seed_while_other_seeds_do_not_resolve() {
-    let a = builder(&Network::new(1), "a").seeds(["a", "b"]).start().await.unwrap();
+    let a = builder(&Network::new(1), "a")
+        .seeds(["a", "b"])
+        .start()
+        .await
+        .unwrap();
     let members = a.watch_members(&[]);
     a.joined(Duration::from_secs(10)).await.unwrap_err();
-    assert_eq!(members.current().unwrap_err().kind(), ErrorKind::Unavailable);
-    assert_eq!([a.kv().freshness().name(), a.topics_freshness().name()], ["stale"; 2]);
+    assert_eq!(
+        members.current().unwrap_err().kind(),
+        ErrorKind::Unavailable
+    );
+    assert_eq!(
+        [a.kv().freshness().name(), a.topics_freshness().name()],
+        ["stale"; 2]
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn joining_itself_makes_a_node_current_only_if_every_name_resolves() {
     for (seeds, expected) in [(vec!["a"], "current"), (vec!["a", "b"], "stale")] {
-        let a = builder(&Network::new(1), "a").expect_join(Duration::from_secs(15)).start().await.unwrap();
+        let a = builder(&Network::new(1), "a")
+            .expect_join(Duration::from_secs(15))
+            .start()
+            .await
+            .unwrap();
         assert_eq!(a.join(seeds).await.unwrap().contacted, 1);
         assert_eq!(a.kv().freshness().name(), expected);
     }
@@ -103,9 +148,17 @@ async fn a_stopped_node_does_not_look_healthy() {
     net.crash("a").await;
     a.stopped().await;
     a.kv().loaded().await.unwrap_err();
-    a.serve("echo", async |request| Ok(request.body)).await.unwrap_err();
-    let call = a.call_named("a", "echo", "", Duration::from_secs(1)).await.unwrap_err();
-    assert_eq!(thane::Error::from(call).code(), Some(thane::ErrorCode::Stopped));
+    a.serve("echo", async |request| Ok(request.body))
+        .await
+        .unwrap_err();
+    let call = a
+        .call_named("a", "echo", "", Duration::from_secs(1))
+        .await
+        .unwrap_err();
+    assert_eq!(
+        thane::Error::from(call).code(),
+        Some(thane::ErrorCode::Stopped)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -129,7 +182,10 @@ async fn a_node_that_has_lost_its_peers_is_not_a_newcomer() {
     let mut earlier = b.watch_members(&[]);
     earlier.changed().await.unwrap();
     net.crash("a").await;
-    earlier.wait_for(|members| members.len() == 1).await.unwrap();
+    earlier
+        .wait_for(|members| members.len() == 1)
+        .await
+        .unwrap();
     tokio::time::sleep(Duration::from_secs(30)).await;
     let later = timeout(Duration::from_secs(1), b.watch_members(&[]).changed()).await;
     assert_eq!(later.unwrap().unwrap().len(), 1);

@@ -66,7 +66,8 @@ async fn malformed_packets_do_not_disturb() {
     }
     eventually("packets are counted as dropped", async || {
         let now = a.counters().await;
-        now.packets_dropped + now.messages_dropped > before.packets_dropped + before.messages_dropped
+        now.packets_dropped + now.messages_dropped
+            > before.packets_dropped + before.messages_dropped
     })
     .await;
     still_well(&a, &b).await;
@@ -84,7 +85,10 @@ async fn malformed_streams_do_not_disturb() {
         // The node may close it before it has read everything.
         _ = stream.write_all(&bytes).await;
     }
-    eventually("streams are counted as failed", async || a.counters().await.streams_failed > 0).await;
+    eventually("streams are counted as failed", async || {
+        a.counters().await.streams_failed > 0
+    })
+    .await;
     still_well(&a, &b).await;
 }
 
@@ -92,7 +96,12 @@ async fn malformed_streams_do_not_disturb() {
 fn call_by(name: &str) -> Vec<u8> {
     let mut said = Vec::new();
     let mut framed = Vec::new();
-    Writer::rpc(&mut said).uint(0_u8).uint(7_u8).uint(1_u8).str(name).bytes(b"hello");
+    Writer::rpc(&mut said)
+        .uint(0_u8)
+        .uint(7_u8)
+        .uint(1_u8)
+        .str(name)
+        .bytes(b"hello");
     encode_talk(CALLS_LAYER, &said, &mut framed);
     framed
 }
@@ -150,7 +159,10 @@ async fn a_packet_flood_does_not_block_the_node() {
         })
     };
     let before = a.counters().await.packets_received;
-    eventually("the flood arrives", async || a.counters().await.packets_received > before + 1000).await;
+    eventually("the flood arrives", async || {
+        a.counters().await.packets_received > before + 1000
+    })
+    .await;
     // This test's one thread runs both nodes and their streams too.
     still_well(&a, &b).await;
     over.store(true, Ordering::Relaxed);
@@ -161,7 +173,10 @@ async fn a_packet_flood_does_not_block_the_node() {
 async fn still_well(a: &Node, b: &Node) {
     for (here, there) in [(a, b), (b, a)] {
         let before = here.counters().await.probes_answered;
-        eventually("probes get responses", async || here.counters().await.probes_answered > before).await;
+        eventually("probes get responses", async || {
+            here.counters().await.probes_answered > before
+        })
+        .await;
         // A flooded node loses acks, and then refutes the resulting suspicion.
         wait_for_status(here, there.name(), Status::Alive).await;
     }

@@ -7,13 +7,22 @@ use thane::{JoinError, Node};
 use super::{DEADLINE, builder, own_address, start};
 
 async fn with_topics(name: &str, bind: &str, seed: &str) -> Node {
-    builder(name).bind(bind).topics(true).seeds([seed]).start().await.unwrap()
+    builder(name)
+        .bind(bind)
+        .topics(true)
+        .seeds([seed])
+        .start()
+        .await
+        .unwrap()
 }
 
 #[tokio::test]
 async fn a_joined_node_knows_the_members_and_the_topics() {
     let first = builder("first").topics(true).start().await.unwrap();
-    first.create_topic("deploys", [("order", "causal")]).await.unwrap();
+    first
+        .create_topic("deploys", [("order", "causal")])
+        .await
+        .unwrap();
     let seed = first.local_addr().to_string();
     for number in 0..20 {
         let node = with_topics(&format!("node-{number}"), "127.0.0.1:0", &seed).await;
@@ -44,13 +53,20 @@ async fn an_error_names_each_seed_and_the_reason() {
     let taken = start("gone").await;
     let seed = taken.local_addr().to_string();
     taken.shutdown().await;
-    let node = builder("node").seeds([&seed, "not a name"]).start().await.unwrap();
+    let node = builder("node")
+        .seeds([&seed, "not a name"])
+        .start()
+        .await
+        .unwrap();
     let Err(JoinError::NoneContacted(failed)) = node.joined(Duration::from_secs(2)).await else {
         panic!("there is no member to join")
     };
     let why = |given: &str| &failed.iter().find(|(seed, _)| seed == given).unwrap().1;
     assert!(why(&seed).contains("connection refused"), "{failed:?}");
-    assert!(why("not a name").contains("several addresses"), "{failed:?}");
+    assert!(
+        why("not a name").contains("several addresses"),
+        "{failed:?}"
+    );
     // Before the first attempt.
     let node = builder("hasty").seeds([&seed]).start().await.unwrap();
     let Err(JoinError::NoneContacted(failed)) = node.joined(Duration::ZERO).await else {

@@ -19,7 +19,10 @@ fn key(n: u8) -> Key {
 
 /// Writes a keyring file with these keys.
 fn ring_file(directory: &Directory, name: &str, keys: &[Key]) -> PathBuf {
-    let keys: Vec<String> = keys.iter().map(|key| format!("{:?}", key.to_base64())).collect();
+    let keys: Vec<String> = keys
+        .iter()
+        .map(|key| format!("{:?}", key.to_base64()))
+        .collect();
     let path = directory.path(name);
     fs::write(&path, format!("[{}]", keys.join(", "))).unwrap();
     path
@@ -31,7 +34,10 @@ fn in_file(path: &Path) -> String {
 }
 
 fn layout(keys: &[Key]) -> String {
-    let lines: Vec<String> = keys.iter().map(|key| format!("  \"{}\"", key.to_base64())).collect();
+    let lines: Vec<String> = keys
+        .iter()
+        .map(|key| format!("  \"{}\"", key.to_base64()))
+        .collect();
     format!("[\n{}\n]", lines.join(",\n"))
 }
 
@@ -45,7 +51,11 @@ async fn all_see_each_other(nodes: &[Node]) {
 
 fn all_of(report: &KeyReport, nodes: usize) {
     assert_eq!(report.result(), Ok(()), "{report:?}");
-    assert_eq!((report.nodes, report.responses, report.errors), (nodes, nodes, 0), "{report:?}");
+    assert_eq!(
+        (report.nodes, report.responses, report.errors),
+        (nodes, nodes, 0),
+        "{report:?}"
+    );
 }
 
 #[tokio::test]
@@ -79,9 +89,18 @@ async fn three_nodes_change_their_key_and_their_files() {
         assert_eq!(in_file(file), layout(&[new.clone(), old.clone()]));
     }
     let refused = nodes[2].remove_key(new.clone()).await.unwrap();
-    assert_eq!(refused.result(), Err("3/3 nodes reported failure".to_owned()));
+    assert_eq!(
+        refused.result(),
+        Err("3/3 nodes reported failure".to_owned())
+    );
     assert!(refused.messages["a"].contains("not allowed"), "{refused:?}");
-    all_of(&nodes[2].keys(KeyCommand::Remove(old.clone()), 1).await.unwrap(), 3);
+    all_of(
+        &nodes[2]
+            .keys(KeyCommand::Remove(old.clone()), 1)
+            .await
+            .unwrap(),
+        3,
+    );
     let list = nodes[0].list_keys().await.unwrap();
     all_of(&list, 3);
     assert_eq!(list.keys, [(new.to_base64(), 3)].into());
@@ -104,15 +123,24 @@ async fn a_key_that_a_member_is_missing_is_not_used_and_the_member_is_named() {
     let c = builder("c").key(old.clone()).start().await.unwrap();
     let nodes = [a, b, c];
     for node in &nodes[1..] {
-        node.join([nodes[0].local_addr().to_string()]).await.unwrap();
+        node.join([nodes[0].local_addr().to_string()])
+            .await
+            .unwrap();
     }
     all_see_each_other(&nodes).await;
 
     let report = nodes[0].use_key(new.clone()).await.unwrap();
-    assert_eq!(report.result(), Err("1/3 nodes reported failure".to_owned()));
+    assert_eq!(
+        report.result(),
+        Err("1/3 nodes reported failure".to_owned())
+    );
     assert_eq!(report.messages.keys().collect::<Vec<_>>(), ["c"]);
     let list = nodes[1].list_keys().await.unwrap();
-    assert_eq!(list.primary_keys, [(old.to_base64(), 3)].into(), "no member changed its key");
+    assert_eq!(
+        list.primary_keys,
+        [(old.to_base64(), 3)].into(),
+        "no member changed its key"
+    );
 }
 
 #[tokio::test]
@@ -122,18 +150,32 @@ async fn a_key_that_a_member_still_uses_is_not_removed_and_the_member_is_named()
     let changed = thane::Keyring::new([new.clone(), old.clone()]);
     let a = builder("a").keyring(changed.clone()).start().await.unwrap();
     let b = builder("b").keyring(changed).start().await.unwrap();
-    let c = builder("c").keyring(thane::Keyring::new([old.clone(), new.clone()])).start().await.unwrap();
+    let c = builder("c")
+        .keyring(thane::Keyring::new([old.clone(), new.clone()]))
+        .start()
+        .await
+        .unwrap();
     let nodes = [a, b, c];
     for node in &nodes[1..] {
-        node.join([nodes[0].local_addr().to_string()]).await.unwrap();
+        node.join([nodes[0].local_addr().to_string()])
+            .await
+            .unwrap();
     }
     all_see_each_other(&nodes).await;
 
     let report = nodes[0].remove_key(old.clone()).await.unwrap();
-    assert_eq!(report.result(), Err("1/3 nodes reported failure".to_owned()), "{report:?}");
+    assert_eq!(
+        report.result(),
+        Err("1/3 nodes reported failure".to_owned()),
+        "{report:?}"
+    );
     assert_eq!(report.messages.keys().collect::<Vec<_>>(), ["c"]);
     let list = nodes[1].list_keys().await.unwrap();
-    assert_eq!(list.keys, [(old.to_base64(), 3), (new.to_base64(), 3)].into(), "no member removed the key");
+    assert_eq!(
+        list.keys,
+        [(old.to_base64(), 3), (new.to_base64(), 3)].into(),
+        "no member removed the key"
+    );
 
     // Once it encrypts with the new key like the other members, the old key can be removed.
     all_of(&nodes[0].use_key(new.clone()).await.unwrap(), 3);
@@ -144,7 +186,10 @@ async fn a_key_that_a_member_still_uses_is_not_removed_and_the_member_is_named()
 async fn without_encryption_there_are_no_keys_to_change() {
     let a = builder("a").start().await.unwrap();
     let report = a.install_key(key(1)).await.unwrap();
-    assert_eq!(report.messages["a"], "No keyring to modify (encryption not enabled)");
+    assert_eq!(
+        report.messages["a"],
+        "No keyring to modify (encryption not enabled)"
+    );
     a.shutdown().await;
     assert_eq!(a.list_keys().await.unwrap_err(), thane::KeysError::Stopped);
 }
@@ -162,7 +207,10 @@ async fn an_unusable_keyring_file_is_reported_with_serfs_message() {
         format!("stat {}: no such file or directory", missing.display())
     );
     let empty = ring_file(&directory, "empty", &[]);
-    assert_eq!(failed(builder("a").keyring_file(empty)).await, "Keyring file contains no keys");
+    assert_eq!(
+        failed(builder("a").keyring_file(empty)).await,
+        "Keyring file contains no keys"
+    );
     let good = ring_file(&directory, "good", &[key(1)]);
     assert_eq!(
         failed(builder("a").keyring_file(good).key(key(1))).await,
@@ -180,14 +228,23 @@ async fn a_keyring_write_failure_is_reported_in_the_response() {
     fs::create_dir_all(directory.path("ring.thane.tmp").join("in the way")).unwrap();
     let before = in_file(&path);
     let report = a.install_key(key(2)).await.unwrap();
-    assert_eq!(report.result(), Err("1/1 nodes reported failure".to_owned()));
-    assert!(report.messages["a"].starts_with("Failed to write keyring file: open "), "{report:?}");
+    assert_eq!(
+        report.result(),
+        Err("1/1 nodes reported failure".to_owned())
+    );
+    assert!(
+        report.messages["a"].starts_with("Failed to write keyring file: open "),
+        "{report:?}"
+    );
     assert_eq!(in_file(&path), before);
     // As in Serf, the key is installed anyway. Otherwise the next step would lock this member out.
     assert_eq!(a.list_keys().await.unwrap().keys.len(), 2);
     // The file is written as soon as possible, without another request.
     fs::remove_dir_all(directory.path("ring.thane.tmp")).unwrap();
-    eventually("the file has both keys", async || in_file(&path) == layout(&[key(1), key(2)])).await;
+    eventually("the file has both keys", async || {
+        in_file(&path) == layout(&[key(1), key(2)])
+    })
+    .await;
 }
 
 #[cfg(unix)]
@@ -202,6 +259,9 @@ async fn the_mode_of_the_file_and_a_link_to_it_stay() {
     let a = builder("a").keyring_file(&link).start().await.unwrap();
     all_of(&a.install_key(key(2)).await.unwrap(), 1);
     assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
-    assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o640);
+    assert_eq!(
+        fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+        0o640
+    );
     assert_eq!(in_file(&path), layout(&[key(1), key(2)]));
 }

@@ -28,7 +28,10 @@ impl Notes {
     }
 
     fn all(&self) -> String {
-        self.known.iter().flat_map(|note| [note.as_str(), "\n"]).collect()
+        self.known
+            .iter()
+            .flat_map(|note| [note.as_str(), "\n"])
+            .collect()
     }
 }
 
@@ -37,12 +40,19 @@ impl Layer for Notes {
         NOTES
     }
 
-    fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
+    fn on_message(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        _from: SocketAddr,
+        message: &[u8],
+    ) -> Heard {
         str::from_utf8(message).map_or(Heard::Malformed, |note| self.take(cx, note))
     }
 
     fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
-        let Some(heard) = heard else { return Some(self.all().into()) };
+        let Some(heard) = heard else {
+            return Some(self.all().into());
+        };
         let heard: &str = str::from_utf8(heard).ok()?;
         for note in heard.lines() {
             self.take(cx, note);
@@ -61,7 +71,10 @@ impl Layer for Notes {
     }
 
     fn on_persisted(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
-        let note: String = self.being_kept.remove(&record).expect("the record was submitted for persisting");
+        let note: String = self
+            .being_kept
+            .remove(&record)
+            .expect("the record was submitted for persisting");
         match result {
             Ok(()) => {
                 self.take(cx, &note);
@@ -77,10 +90,16 @@ fn with_notes(name: &str) -> Builder {
 }
 
 async fn told(events: &mut Events) -> String {
-    event(events, "a notification from the layer", |event| match event {
-        Event::Told(told) if told.layer == NOTES => Some(String::from_utf8_lossy(&told.what).into_owned()),
-        _ => None,
-    })
+    event(
+        events,
+        "a notification from the layer",
+        |event| match event {
+            Event::Told(told) if told.layer == NOTES => {
+                Some(String::from_utf8_lossy(&told.what).into_owned())
+            }
+            _ => None,
+        },
+    )
     .await
 }
 
@@ -96,13 +115,25 @@ async fn a_layer_persists_before_it_gossips_and_late_joiners_catch_up() {
         store.lock().unwrap().extend_from_slice(records);
         Ok(())
     };
-    let author = with_notes("author").keep_records(keep).start().await.unwrap();
+    let author = with_notes("author")
+        .keep_records(keep)
+        .start()
+        .await
+        .unwrap();
     let (reader, mut heard) = with_notes("reader").start_with_events().await.unwrap();
     join(&reader, &author).await;
-    assert_eq!(author.command_layer(NOTES, "one").await.unwrap(), "", "the record is not persisted yet");
+    assert_eq!(
+        author.command_layer(NOTES, "one").await.unwrap(),
+        "",
+        "the record is not persisted yet"
+    );
     assert_eq!(told(&mut heard).await, "one");
-    let records: Vec<(u8, Bytes)> =
-        stored.lock().unwrap().iter().map(|record| (record.layer, record.bytes.clone())).collect();
+    let records: Vec<(u8, Bytes)> = stored
+        .lock()
+        .unwrap()
+        .iter()
+        .map(|record| (record.layer, record.bytes.clone()))
+        .collect();
     assert_eq!(records, [(NOTES, Bytes::from("one"))]);
 
     let late = with_notes("late").start().await.unwrap();
@@ -113,7 +144,10 @@ async fn a_layer_persists_before_it_gossips_and_late_joiners_catch_up() {
     .await;
     author.shutdown().await;
     assert_eq!(author.io_counters().await.records_lost, 0);
-    assert_eq!(author.command_layer(NOTES, "two").await, Err(CommandError::Stopped));
+    assert_eq!(
+        author.command_layer(NOTES, "two").await,
+        Err(CommandError::Stopped)
+    );
 }
 
 #[tokio::test]
@@ -123,7 +157,18 @@ async fn without_a_store_a_layer_gets_an_error_with_a_fix() {
     let refused: String = told(&mut events).await;
     assert!(refused.contains("Builder::keep_records"), "{refused}");
     assert_eq!(node.io_counters().await.records_lost, 1);
-    assert_eq!(node.command_layer(41, "one").await, Err(CommandError::NoLayer { number: 41 }));
-    let twice: String = with_notes("twice").layer(Notes::default()).start().await.unwrap_err().to_string();
-    assert!(twice.contains("must be from 32 to 63, and unique"), "{twice}");
+    assert_eq!(
+        node.command_layer(41, "one").await,
+        Err(CommandError::NoLayer { number: 41 })
+    );
+    let twice: String = with_notes("twice")
+        .layer(Notes::default())
+        .start()
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(
+        twice.contains("must be from 32 to 63, and unique"),
+        "{twice}"
+    );
 }

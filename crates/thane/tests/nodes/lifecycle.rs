@@ -3,15 +3,19 @@
 use std::net::SocketAddr;
 
 use thane::{
-    Coalesce, CommandError, EVENT_QUEUE_MAX, Event, JoinError, Key, LeaveError, Node, StartError, Status,
-    Stopped,
+    Coalesce, CommandError, EVENT_QUEUE_MAX, Event, JoinError, Key, LeaveError, Node, StartError,
+    Status, Stopped,
 };
 
 use super::{builder, cluster, event, eventually, in_time, own_address, start, wait_for_status};
 
 #[tokio::test]
 async fn a_leave_that_a_shutdown_cuts_short_has_begun() {
-    let (node, mut events) = builder("hasty").own_thread().start_with_events().await.unwrap();
+    let (node, mut events) = builder("hasty")
+        .own_thread()
+        .start_with_events()
+        .await
+        .unwrap();
     let mut leave = std::pin::pin!(node.leave());
     tokio::select! {
         biased;
@@ -19,23 +23,35 @@ async fn a_leave_that_a_shutdown_cuts_short_has_begun() {
         () = std::future::ready(()) => {}
     }
     node.shutdown().await;
-    event(&mut events, "the node has left", |event| matches!(event, Event::Left(_)).then_some(())).await;
+    event(&mut events, "the node has left", |event| {
+        matches!(event, Event::Left(_)).then_some(())
+    })
+    .await;
     assert_eq!(leave.await, Err(LeaveError::Stopped));
 }
 
 #[tokio::test]
 async fn an_occupied_port_is_named_with_the_remedy() {
     let first = start("a").await;
-    let error = builder("b").bind(first.local_addr().to_string()).start().await.unwrap_err();
+    let error = builder("b")
+        .bind(first.local_addr().to_string())
+        .start()
+        .await
+        .unwrap_err();
     let text = error.to_string();
     assert!(text.contains(&first.local_addr().to_string()), "{text}");
-    assert!(text.contains("another node: choose another port with Builder::bind"), "{text}");
+    assert!(
+        text.contains("another node: choose another port with Builder::bind"),
+        "{text}"
+    );
 }
 
 #[tokio::test]
 async fn unusable_settings_are_reported_together_and_by_name() {
     let error = builder("").protocol(9).start().await.unwrap_err();
-    let StartError::Config(problems) = &error else { panic!("{error}") };
+    let StartError::Config(problems) = &error else {
+        panic!("{error}")
+    };
     let fields: Vec<_> = problems.iter().map(|problem| problem.field).collect();
     assert_eq!(fields, ["name", "protocol"]);
 
@@ -44,12 +60,30 @@ async fn unusable_settings_are_reported_together_and_by_name() {
         ("name.invalid", "lookup name.invalid"),
         ("127.0.0.1:x", "invalid port"),
     ] {
-        let text = builder("a").bind(bind).start().await.unwrap_err().to_string();
-        assert!(text.contains("bind") && text.contains(part), "{bind}: {text}");
+        let text = builder("a")
+            .bind(bind)
+            .start()
+            .await
+            .unwrap_err()
+            .to_string();
+        assert!(
+            text.contains("bind") && text.contains(part),
+            "{bind}: {text}"
+        );
     }
-    let text = builder("a").advertise("[::]:1").start().await.unwrap_err().to_string();
+    let text = builder("a")
+        .advertise("[::]:1")
+        .start()
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(text.contains("advertise"), "{text}");
-    let text = builder("a").interface("nosuch0").start().await.unwrap_err().to_string();
+    let text = builder("a")
+        .interface("nosuch0")
+        .start()
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(text.contains("nosuch0"), "{text}");
 }
 
@@ -58,7 +92,10 @@ async fn addresses_match_the_configuration() {
     let node = builder("a").advertise("10.9.8.7").start().await.unwrap();
     assert_eq!(node.name(), "a");
     assert_ne!(node.local_addr().port(), 0);
-    assert_eq!(node.advertise_addr(), SocketAddr::from(([10, 9, 8, 7], node.local_addr().port())));
+    assert_eq!(
+        node.advertise_addr(),
+        SocketAddr::from(([10, 9, 8, 7], node.local_addr().port()))
+    );
     assert_eq!(node.local_member().await.addr, node.advertise_addr());
     let node = builder("b").advertise("10.9.8.7:9").start().await.unwrap();
     assert_eq!(node.advertise_addr(), SocketAddr::from(([10, 9, 8, 7], 9)));
@@ -66,7 +103,11 @@ async fn addresses_match_the_configuration() {
 
 #[tokio::test]
 async fn a_wildcard_node_talks_to_ipv4_members() {
-    let a = builder("a").bind("[::]:0").advertise("127.0.0.1").start().await;
+    let a = builder("a")
+        .bind("[::]:0")
+        .advertise("127.0.0.1")
+        .start()
+        .await;
     let a = match a {
         Ok(node) => node,
         // A machine without IPv6 has nothing to test here.
@@ -78,21 +119,35 @@ async fn a_wildcard_node_talks_to_ipv4_members() {
     wait_for_status(&a, "b", Status::Alive).await;
     // Probes use UDP in both directions.
     for node in [&a, &b] {
-        eventually("a probe gets a response", async || node.counters().await.probes_answered > 0).await;
+        eventually("a probe gets a response", async || {
+            node.counters().await.probes_answered > 0
+        })
+        .await;
     }
     assert_eq!(a.io_counters().await.send_errors, 0);
 }
 
 #[tokio::test]
 async fn dropping_the_last_handle_stops_the_node_and_frees_the_port() {
-    let (node, mut events) = builder("a").bind(own_address()).start_with_events().await.unwrap();
+    let (node, mut events) = builder("a")
+        .bind(own_address())
+        .start_with_events()
+        .await
+        .unwrap();
     let addr = node.local_addr();
     let other = node.clone();
     drop(node);
     assert_eq!(other.members().await.len(), 1, "one handle is enough");
     drop(other);
-    in_time("the subscription ends", async { while events.next().await.is_some() {} }).await;
-    builder("b").bind(addr.to_string()).start().await.expect("the port is free");
+    in_time("the subscription ends", async {
+        while events.next().await.is_some() {}
+    })
+    .await;
+    builder("b")
+        .bind(addr.to_string())
+        .start()
+        .await
+        .expect("the port is free");
 }
 
 #[tokio::test]
@@ -108,13 +163,22 @@ async fn shutdown_is_idempotent_and_leaves_answers_not_hangs() {
     };
     a.shutdown().await;
     let again = builder("c").bind(addr.to_string()).start().await;
-    assert!(again.is_ok(), "the port is free when shutdown returns: {again:?}");
+    assert!(
+        again.is_ok(),
+        "the port is free when shutdown returns: {again:?}"
+    );
     a.shutdown().await;
     assert_eq!(waiting.await.unwrap(), Stopped::Requested);
     assert_eq!(a.stopped().await, Stopped::Requested);
 
-    assert_eq!(a.user_event("e", "", Coalesce::No).await, Err(CommandError::Stopped));
-    assert_eq!(a.join([b.local_addr().to_string()]).await, Err(JoinError::Stopped));
+    assert_eq!(
+        a.user_event("e", "", Coalesce::No).await,
+        Err(CommandError::Stopped)
+    );
+    assert_eq!(
+        a.join([b.local_addr().to_string()]).await,
+        Err(JoinError::Stopped)
+    );
     assert_eq!(a.leave().await, Err(LeaveError::Stopped));
     assert_eq!(a.events().next().await, None);
     // Its last known state can still be read.
@@ -169,5 +233,8 @@ async fn a_subscriber_that_does_not_read_gets_one_marker_and_blocks_nothing() {
 async fn secrets_stay_out_of_debug_output() {
     let key = Key::new(&[0xab; 16]).unwrap();
     let text = format!("{:?}", Node::builder().key(key.clone()));
-    assert!(!text.contains("171") && !text.contains(&key.to_base64()), "{text}");
+    assert!(
+        !text.contains("171") && !text.contains(&key.to_base64()),
+        "{text}"
+    );
 }

@@ -32,13 +32,19 @@ impl Block {
     pub(crate) fn take() -> Self {
         reserve("block of addresses", BLOCKS, |number| {
             let lock = UdpSocket::bind((address_in(number, 254), LOCK_PORT)).ok()?;
-            Some(Self { number, _lock: lock })
+            Some(Self {
+                number,
+                _lock: lock,
+            })
         })
     }
 
     /// The `host`th address of the block, from 1.
     pub(crate) fn address(&self, host: u8) -> Ipv4Addr {
-        assert!((1..254).contains(&host), "a block has hosts 1 to 253, not {host}");
+        assert!(
+            (1..254).contains(&host),
+            "a block has hosts 1 to 253, not {host}"
+        );
         address_in(self.number, host)
     }
 }
@@ -56,7 +62,10 @@ pub(crate) fn own_host(host: u8) -> String {
 
 /// A different address on each call, reserved until the process exits.
 pub(crate) fn fresh_host() -> String {
-    let Block { number, _lock: lock } = Block::take();
+    let Block {
+        number,
+        _lock: lock,
+    } = Block::take();
     keep(lock);
     address_in(number, 1).to_string()
 }
@@ -77,7 +86,10 @@ pub(crate) fn short_port() -> u16 {
     reserve("port below 10000", 8000, |number| {
         let port = 2000 + number as u16;
         // Tests rely on the default ports being unused, and on the ports of the examples being free.
-        if [7373..=7379, 7946..=7952, 8500..=8500, 8600..=8600].iter().any(|ports| ports.contains(&port)) {
+        if [7373..=7379, 7946..=7952, 8500..=8500, 8600..=8600]
+            .iter()
+            .any(|ports| ports.contains(&port))
+        {
             return None;
         }
         let lock = UdpSocket::bind((LOCK_HOST, port)).ok()?;
@@ -92,13 +104,21 @@ pub(crate) fn short_port() -> u16 {
 fn reserve<T>(what: &str, count: u32, attempt: impl Fn(u32) -> Option<T>) -> T {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     // Start at a different place each time: the sockets of a test that just ended may still be closing.
-    let first = process::id().wrapping_mul(97).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % count;
+    let first = process::id()
+        .wrapping_mul(97)
+        .wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed))
+        % count;
     let found = (first..count).chain(0..first).find_map(attempt);
-    found.unwrap_or_else(|| panic!("no {what} is free; does this system allow binding all of 127.0.0.0/8?"))
+    found.unwrap_or_else(|| {
+        panic!("no {what} is free; does this system allow binding all of 127.0.0.0/8?")
+    })
 }
 
 /// Holds a reservation until the process exits.
 fn keep(lock: UdpSocket) {
     static LOCKS: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
-    LOCKS.lock().unwrap_or_else(PoisonError::into_inner).push(lock);
+    LOCKS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .push(lock);
 }

@@ -46,7 +46,11 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A builder for a node on a free loopback port, with intervals short enough for tests.
 fn builder(name: &str) -> Builder {
-    Node::builder().name(name).bind("127.0.0.1:0").profile(Profile::Local).configure(hasten)
+    Node::builder()
+        .name(name)
+        .bind("127.0.0.1:0")
+        .profile(Profile::Local)
+        .configure(hasten)
 }
 
 fn hasten(config: &mut Config) {
@@ -78,7 +82,10 @@ async fn cluster_on<const N: usize>(net: &Network, names: [&str; N]) -> [Node; N
     cluster_of(names, |name| builder(name).test_network(net)).await
 }
 
-async fn cluster_of<const N: usize>(names: [&str; N], builder: impl Fn(&str) -> Builder) -> [Node; N] {
+async fn cluster_of<const N: usize>(
+    names: [&str; N],
+    builder: impl Fn(&str) -> Builder,
+) -> [Node; N] {
     let mut nodes = Vec::new();
     for name in names {
         nodes.push(builder(name).start().await.unwrap());
@@ -100,9 +107,10 @@ async fn status(node: &Node, name: &str) -> Option<Status> {
 }
 
 async fn wait_for_status(node: &Node, name: &str, wanted: Status) {
-    eventually(&format!("{} sees {name} as {wanted}", node.name()), async || {
-        status(node, name).await == Some(wanted)
-    })
+    eventually(
+        &format!("{} sees {name} as {wanted}", node.name()),
+        async || status(node, name).await == Some(wanted),
+    )
     .await;
 }
 
@@ -123,10 +131,17 @@ async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
 }
 
 /// Returns the first result for which `wanted` returns `Some`, skipping earlier events.
-async fn event<T>(events: &mut Events, what: &str, mut wanted: impl FnMut(&Event) -> Option<T>) -> T {
+async fn event<T>(
+    events: &mut Events,
+    what: &str,
+    mut wanted: impl FnMut(&Event) -> Option<T>,
+) -> T {
     in_time(what, async {
         loop {
-            let event = events.next().await.unwrap_or_else(|| panic!("the node stopped before: {what}"));
+            let event = events
+                .next()
+                .await
+                .unwrap_or_else(|| panic!("the node stopped before: {what}"));
             if let Some(found) = wanted(&event) {
                 return found;
             }

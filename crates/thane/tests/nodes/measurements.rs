@@ -11,8 +11,15 @@ use super::{DEADLINE, builder, cluster};
 async fn a_running_node_measures_all_that_it_does() {
     let directory = Directory::new("measurements");
     let [other] = cluster(["other"]).await;
-    let node = builder("measured").snapshot_path(directory.path("snapshot")).start().await.unwrap();
-    assert!(node.take_measurements().await.kept.is_empty(), "the first call starts measuring");
+    let node = builder("measured")
+        .snapshot_path(directory.path("snapshot"))
+        .start()
+        .await
+        .unwrap();
+    assert!(
+        node.take_measurements().await.kept.is_empty(),
+        "the first call starts measuring"
+    );
     node.join([other.local_addr().to_string()]).await.unwrap();
     node.user_event("deploy", "v1", Coalesce::No).await.unwrap();
     let wanted = [

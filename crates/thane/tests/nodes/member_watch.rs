@@ -13,11 +13,15 @@ fn names(members: &[Member]) -> Vec<&str> {
 
 async fn wait_for_names(watch: &mut MemberWatch, wanted: &[&str]) {
     let listed = watch.wait_for(|members| names(members) == wanted);
-    in_time(&format!("the members are {wanted:?}"), listed).await.unwrap();
+    in_time(&format!("the members are {wanted:?}"), listed)
+        .await
+        .unwrap();
 }
 
 async fn set_role(node: &Node, role: &str) {
-    node.set_tags(Tags::from([("role".into(), role.into())])).await.unwrap();
+    node.set_tags(Tags::from([("role".into(), role.into())]))
+        .await
+        .unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -39,7 +43,9 @@ async fn the_list_follows_tags_leaves_and_failures() {
     wait_for_names(&mut all, &["a"]).await;
 
     a.shutdown().await;
-    let stopped = in_time("the watch ends", all.wait_for(|_| false)).await.unwrap_err();
+    let stopped = in_time("the watch ends", all.wait_for(|_| false))
+        .await
+        .unwrap_err();
     assert_eq!(stopped.code(), Some(ErrorCode::Stopped));
     assert_eq!(all.current(), Err(stopped));
 }
@@ -47,24 +53,51 @@ async fn the_list_follows_tags_leaves_and_failures() {
 #[tokio::test(start_paused = true)]
 async fn the_list_is_unknown_until_a_seed_responds() {
     let net = Network::new(1);
-    let web = builder("web").test_network(&net).seeds("db").start().await.unwrap();
+    let web = builder("web")
+        .test_network(&net)
+        .seeds("db")
+        .start()
+        .await
+        .unwrap();
     let mut databases = web.watch_members(&[("role", "db")]);
     web.joined(Duration::from_secs(1)).await.unwrap_err();
-    assert_eq!(databases.current().unwrap_err().kind(), ErrorKind::Unavailable);
+    assert_eq!(
+        databases.current().unwrap_err().kind(),
+        ErrorKind::Unavailable
+    );
 
-    let _db = builder("db").test_network(&net).tag("role", "db").start().await.unwrap();
-    assert_eq!(names(&in_time("the first list", databases.changed()).await.unwrap()), ["db"]);
+    let _db = builder("db")
+        .test_network(&net)
+        .tag("role", "db")
+        .start()
+        .await
+        .unwrap();
+    assert_eq!(
+        names(
+            &in_time("the first list", databases.changed())
+                .await
+                .unwrap()
+        ),
+        ["db"]
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn watches_do_not_keep_the_node_running() {
     for seeds in [vec![], vec!["absent"]] {
-        let node = builder("a").test_network(&Network::new(1)).seeds(seeds).start().await.unwrap();
+        let node = builder("a")
+            .test_network(&Network::new(1))
+            .seeds(seeds)
+            .start()
+            .await
+            .unwrap();
         let watches = [node.watch_members(&[]), node.watch_members(&[])];
         _ = node.joined(Duration::from_secs(1)).await;
         drop(node);
         for mut watch in watches {
-            in_time("the watch ends", watch.wait_for(|_| false)).await.unwrap_err();
+            in_time("the watch ends", watch.wait_for(|_| false))
+                .await
+                .unwrap_err();
         }
     }
 }

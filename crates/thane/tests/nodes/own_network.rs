@@ -9,7 +9,10 @@ use std::process::Command;
 const MARK: &str = "THANE_TEST_IN_OWN_NETWORK";
 
 /// The ways to create the namespaces: as root, or as the owner of a user namespace.
-const WAYS: [&[&str]; 2] = [&["--net", "--mount"], &["--map-root-user", "--net", "--mount"]];
+const WAYS: [&[&str]; 2] = [
+    &["--net", "--mount"],
+    &["--map-root-user", "--net", "--mount"],
+];
 
 /// Returns true if the test is now in its private network, which has only loopback. Otherwise the test has already run
 /// there, or cannot run, and must return. The arguments are `module_path!()` and the test's name.
@@ -19,7 +22,10 @@ pub(crate) fn entered(module: &str, test: &str) -> bool {
     }
     let unshare = |way: &[&str], program: &[&str]| {
         let mut command = Command::new("unshare");
-        command.args(way).args(["--", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"]).args(program);
+        command
+            .args(way)
+            .args(["--", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"])
+            .args(program);
         command.env(MARK, "1").output()
     };
     let works = |way: &&&[&str]| unshare(way, &["true"]).is_ok_and(|made| made.status.success());
@@ -28,18 +34,34 @@ pub(crate) fn entered(module: &str, test: &str) -> bool {
         return false;
     };
     // The first segment is the crate, which test names omit.
-    let name = format!("{}::{test}", module.split_once("::").map_or("", |(_crate, path)| path));
+    let name = format!(
+        "{}::{test}",
+        module.split_once("::").map_or("", |(_crate, path)| path)
+    );
     let program = std::env::current_exe().unwrap();
-    let ran = unshare(way, &[program.to_str().unwrap(), "--exact", &name, "--nocapture"]).unwrap();
-    let said = [ran.stdout, ran.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
-    assert!(ran.status.success() && said.contains("1 passed"), "{name} in its private network:\n{said}");
+    let ran = unshare(
+        way,
+        &[program.to_str().unwrap(), "--exact", &name, "--nocapture"],
+    )
+    .unwrap();
+    let said = [ran.stdout, ran.stderr]
+        .map(|text| String::from_utf8_lossy(&text).into_owned())
+        .concat();
+    assert!(
+        ran.status.success() && said.contains("1 passed"),
+        "{name} in its private network:\n{said}"
+    );
     false
 }
 
 /// Runs a command that must succeed, such as `ip link add …`.
 pub(crate) fn run(command: &str) {
     let done = Command::new("sh").args(["-c", command]).output().unwrap();
-    assert!(done.status.success(), "{command}: {}", String::from_utf8_lossy(&done.stderr));
+    assert!(
+        done.status.success(),
+        "{command}: {}",
+        String::from_utf8_lossy(&done.stderr)
+    );
 }
 
 /// Gives this network its own `/etc/resolv.conf`.

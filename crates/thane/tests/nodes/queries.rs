@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use thane::{CommandError, Event, IncomingQuery, Node, Query, QueryError, QueryReplies, Reply, RespondError};
+use thane::{
+    CommandError, Event, IncomingQuery, Node, Query, QueryError, QueryReplies, Reply, RespondError,
+};
 
 use super::{Network, builder, cluster_on, event, in_time, start};
 
@@ -27,7 +29,9 @@ async fn all(mut replies: QueryReplies) -> (BTreeSet<String>, BTreeSet<String>) 
     in_time("the query ends", async {
         while let Some(reply) = replies.next().await {
             match reply {
-                Reply::Ack { from } => assert!(acks.insert(from.to_string()), "{from} acknowledged twice"),
+                Reply::Ack { from } => {
+                    assert!(acks.insert(from.to_string()), "{from} acknowledged twice")
+                }
                 Reply::Response { from, payload } => {
                     assert_eq!(payload, from.as_bytes());
                     assert!(responses.insert(from.to_string()), "{from} answered twice");
@@ -65,7 +69,10 @@ async fn sf_398_509_a_query_reaches_all_members_and_ends_with_the_last_response(
     let nodes = cluster_on(&Network::new(1), ["a", "b", "c"]).await;
     nodes.iter().for_each(answering);
     let replies = nodes[0].query(long("q").acks()).await.unwrap();
-    assert_eq!(all(replies).await, (set(["a", "b", "c"]), set(["a", "b", "c"])));
+    assert_eq!(
+        all(replies).await,
+        (set(["a", "b", "c"]), set(["a", "b", "c"]))
+    );
     let replies = nodes[1].query(long("q").relay_factor(1)).await.unwrap();
     assert_eq!(all(replies).await, (set([]), set(["a", "b", "c"])));
 }
@@ -83,7 +90,10 @@ async fn filters_select_the_queried_members() {
         (long("q").to_nodes(["a"]).to_nodes(["b"]), set(["a", "b"])),
         (long("q").to_tag("role", "^w"), set(["a"])),
         (long("q").to_tag("role", "d.*b$"), set(["b"])),
-        (long("q").to_tag("role", "^(web|db)$").to_nodes(["a"]), set(["a"])),
+        (
+            long("q").to_tag("role", "^(web|db)$").to_nodes(["a"]),
+            set(["a"]),
+        ),
     ] {
         let text = format!("{query:?}");
         assert_eq!(all(a.query(query).await.unwrap()).await.1, wanted, "{text}");
@@ -94,7 +104,10 @@ async fn filters_select_the_queried_members() {
 async fn a_query_runs_until_its_deadline_on_request_or_if_responses_are_missing() {
     let a = start("a").await;
     let timeout = Duration::from_secs(2);
-    for query in [Query::new("silence").acks(), Query::new("silence").acks().until_deadline()] {
+    for query in [
+        Query::new("silence").acks(),
+        Query::new("silence").acks().until_deadline(),
+    ] {
         let begun = Instant::now();
         let replies = a.query(query.timeout(timeout)).await.unwrap();
         assert_eq!(all(replies).await, (set(["a"]), set([])));
@@ -102,9 +115,15 @@ async fn a_query_runs_until_its_deadline_on_request_or_if_responses_are_missing(
     }
     answering(&a);
     let begun = Instant::now();
-    let replies = a.query(Query::new("q").timeout(timeout).until_deadline()).await.unwrap();
+    let replies = a
+        .query(Query::new("q").timeout(timeout).until_deadline())
+        .await
+        .unwrap();
     assert_eq!(all(replies).await.1, set(["a"]));
-    assert!(begun.elapsed() >= timeout, "the query must run until its deadline");
+    assert!(
+        begun.elapsed() >= timeout,
+        "the query must run until its deadline"
+    );
 }
 
 #[tokio::test]
@@ -113,7 +132,10 @@ async fn a_query_names_its_sender_and_accepts_one_response() {
     let mut second = a.events();
     let replies = a.query(long("what").payload("this")).await.unwrap();
     let query = next_query(&mut events).await;
-    assert_eq!((&*query.name, &*query.payload, &*query.source), ("what", b"this".as_slice(), "a"));
+    assert_eq!(
+        (&*query.name, &*query.payload, &*query.source),
+        ("what", b"this".as_slice(), "a")
+    );
     assert!(query.deadline.since(a.now()) > Duration::from_secs(500));
     // Another subscriber receives the same query.
     let same = next_query(&mut second).await;
@@ -124,7 +146,10 @@ async fn a_query_names_its_sender_and_accepts_one_response() {
     assert_eq!(error.to_string(), "response exceeds limit of 1024 bytes");
     same.respond("a").await.unwrap();
     let error = query.respond("again").await.unwrap_err();
-    assert_eq!((&error, error.to_string().as_str()), (&RespondError::AlreadySent, "response already sent"));
+    assert_eq!(
+        (&error, error.to_string().as_str()),
+        (&RespondError::AlreadySent, "response already sent")
+    );
     assert_eq!(all(replies).await.1, set(["a"]));
     a.shutdown().await;
     assert_eq!(query.respond("a").await, Err(RespondError::Stopped));
@@ -133,7 +158,10 @@ async fn a_query_names_its_sender_and_accepts_one_response() {
 #[tokio::test]
 async fn an_answer_after_the_deadline_is_refused() {
     let (a, mut events) = builder("a").start_with_events().await.unwrap();
-    let replies = a.query(Query::new("q").timeout(Duration::from_millis(50))).await.unwrap();
+    let replies = a
+        .query(Query::new("q").timeout(Duration::from_millis(50)))
+        .await
+        .unwrap();
     let query = next_query(&mut events).await;
     assert_eq!(all(replies).await.1, set([]));
     // The query ends exactly at its deadline, and the response must come later.
@@ -141,17 +169,29 @@ async fn an_answer_after_the_deadline_is_refused() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let error = query.respond("late").await.unwrap_err();
-    assert_eq!((&error, error.to_string().as_str()), (&RespondError::Late, "response is past the deadline"));
+    assert_eq!(
+        (&error, error.to_string().as_str()),
+        (&RespondError::Late, "response is past the deadline")
+    );
 }
 
 #[tokio::test]
 async fn too_large_a_question_is_refused() {
     let a = start("a").await;
-    let error = a.query(Query::new("q").payload(vec![0; 1024])).await.unwrap_err();
-    assert_eq!(error, QueryError::Refused(CommandError::QueryTooLarge { limit: 1024 }));
+    let error = a
+        .query(Query::new("q").payload(vec![0; 1024]))
+        .await
+        .unwrap_err();
+    assert_eq!(
+        error,
+        QueryError::Refused(CommandError::QueryTooLarge { limit: 1024 })
+    );
     assert_eq!(error.to_string(), "query exceeds limit of 1024 bytes");
     a.shutdown().await;
-    assert_eq!(a.query(Query::new("q")).await.unwrap_err(), QueryError::Stopped);
+    assert_eq!(
+        a.query(Query::new("q")).await.unwrap_err(),
+        QueryError::Stopped
+    );
 }
 
 /// Sends the maximum number of concurrent queries twice. Dropping the first batch frees its capacity.
@@ -163,9 +203,15 @@ async fn an_abandoned_query_frees_its_capacity() {
         replies.push(a.query(long("q")).await.unwrap());
     }
     let full = a.query(long("q")).await.unwrap_err();
-    assert_eq!(full, QueryError::Refused(CommandError::TooManyQueries { limit: 1024 }));
+    assert_eq!(
+        full,
+        QueryError::Refused(CommandError::TooManyQueries { limit: 1024 })
+    );
     replies.clear();
-    super::eventually("capacity is available again", async || a.query(long("q")).await.is_ok()).await;
+    super::eventually("capacity is available again", async || {
+        a.query(long("q")).await.is_ok()
+    })
+    .await;
 }
 
 #[tokio::test]

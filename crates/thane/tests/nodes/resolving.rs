@@ -11,7 +11,10 @@ use super::{in_time, start, wait_for_status};
 /// `getent` and Serf manage this too. The system waits 5 s for the first server, for each of the domains.
 #[tokio::test]
 async fn a_host_is_found_past_a_dead_server_and_failing_domains() {
-    if !entered(module_path!(), "a_host_is_found_past_a_dead_server_and_failing_domains") {
+    if !entered(
+        module_path!(),
+        "a_host_is_found_past_a_dead_server_and_failing_domains",
+    ) {
         return;
     }
     let dead = DnsServer::start_at("127.0.0.53:53");
@@ -19,7 +22,9 @@ async fn a_host_is_found_past_a_dead_server_and_failing_domains() {
     dead.behave(Manner::Silent);
     dns.fail("one.test");
     dns.set("seed.three.test", [Record::address("127.0.0.1")]);
-    set_resolv_conf("nameserver 127.0.0.53\nnameserver 127.0.0.54\nsearch one.test two.test three.test\n");
+    set_resolv_conf(
+        "nameserver 127.0.0.53\nnameserver 127.0.0.54\nsearch one.test two.test three.test\n",
+    );
     let a = start("a").await;
     let c = start("c").await;
     let seed = format!("seed:{}", a.local_addr().port());
@@ -36,7 +41,10 @@ async fn a_host_is_found_past_a_dead_server_and_failing_domains() {
 
 #[tokio::test]
 async fn a_service_is_found_past_a_dead_server_and_failing_domains() {
-    if !entered(module_path!(), "a_service_is_found_past_a_dead_server_and_failing_domains") {
+    if !entered(
+        module_path!(),
+        "a_service_is_found_past_a_dead_server_and_failing_domains",
+    ) {
         return;
     }
     let dead = DnsServer::start_at("127.0.0.53:53");
@@ -46,28 +54,48 @@ async fn a_service_is_found_past_a_dead_server_and_failing_domains() {
     let a = start("a").await;
     let c = start("c").await;
     dns.set("here.test", [Record::address("127.0.0.1")]);
-    dns.set("_serf.three.test", [Record::service("here.test", a.local_addr().port())]);
+    dns.set(
+        "_serf.three.test",
+        [Record::service("here.test", a.local_addr().port())],
+    );
     set_resolv_conf(
         "nameserver 127.0.0.53\nnameserver 127.0.0.54\nsearch one.test two.test three.test\noptions timeout:2\n",
     );
-    assert_eq!(in_time("a join through a short service name", c.join(["_serf"])).await.unwrap().contacted, 1);
+    assert_eq!(
+        in_time("a join through a short service name", c.join(["_serf"]))
+            .await
+            .unwrap()
+            .contacted,
+        1
+    );
     wait_for_status(&c, "a", Status::Alive).await;
     // The dead server was waited for once.
-    assert!(dead.take_asked().iter().filter(|asked| asked.contains("three.test")).count() == 0);
+    assert!(
+        dead.take_asked()
+            .iter()
+            .filter(|asked| asked.contains("three.test"))
+            .count()
+            == 0
+    );
 }
 
 /// Blocking tasks write files such as the keyring, so lookups that get no response must not delay them.
 #[test]
 fn a_silent_server_delays_neither_blocking_tasks_nor_a_join_to_a_resolved_seed() {
-    if !entered(module_path!(), "a_silent_server_delays_neither_blocking_tasks_nor_a_join_to_a_resolved_seed")
-    {
+    if !entered(
+        module_path!(),
+        "a_silent_server_delays_neither_blocking_tasks_nor_a_join_to_a_resolved_seed",
+    ) {
         return;
     }
     let dead = DnsServer::start_at("127.0.0.53:53");
     dead.behave(Manner::Silent);
     set_resolv_conf("nameserver 127.0.0.53\noptions timeout:30 attempts:5\n");
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .max_blocking_threads(1)
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let a = start("a").await;
         let c = start("c").await;
@@ -76,12 +104,29 @@ fn a_silent_server_delays_neither_blocking_tasks_nor_a_join_to_a_resolved_seed()
                 tokio::time::timeout(Duration::from_secs(60), thane::look_up(name, 1)).await
             })
         });
-        super::eventually("the server was queried", async || !dead.take_asked().is_empty()).await;
+        super::eventually("the server was queried", async || {
+            !dead.take_asked().is_empty()
+        })
+        .await;
         let written = tokio::task::spawn_blocking(|| "written");
-        assert_eq!(tokio::time::timeout(Duration::from_secs(5), written).await.unwrap().unwrap(), "written");
-        let report =
-            in_time("a join", c.join([a.local_addr().to_string(), "four.test".to_owned()])).await.unwrap();
-        assert_eq!((report.contacted, report.failed.len()), (1, 1), "{report:?}");
+        assert_eq!(
+            tokio::time::timeout(Duration::from_secs(5), written)
+                .await
+                .unwrap()
+                .unwrap(),
+            "written"
+        );
+        let report = in_time(
+            "a join",
+            c.join([a.local_addr().to_string(), "four.test".to_owned()]),
+        )
+        .await
+        .unwrap();
+        assert_eq!(
+            (report.contacted, report.failed.len()),
+            (1, 1),
+            "{report:?}"
+        );
         for name in names {
             name.abort();
         }

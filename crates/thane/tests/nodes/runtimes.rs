@@ -31,14 +31,21 @@ fn plainly<T>(future: impl Future<Output = T>) -> T {
 }
 
 fn runtime() -> Runtime {
-    Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
+    Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap()
 }
 
 #[test]
 fn without_a_runtime_that_can_run_it_no_node_starts() {
     let error = plainly(builder("a").start()).unwrap_err();
     assert!(matches!(error, StartError::Runtime { .. }));
-    assert!(error.to_string().contains("no tokio runtime is running"), "{error}");
+    assert!(
+        error.to_string().contains("no tokio runtime is running"),
+        "{error}"
+    );
 
     let bare = Builder::new_current_thread().build().unwrap();
     let error = bare.block_on(builder("a").start()).unwrap_err();
@@ -57,10 +64,18 @@ fn a_running_node_can_be_used_from_anywhere() {
     plainly(async {
         assert!(matches!(events.next().await, Some(Event::Joined(_))));
         assert_eq!(a.join(b.local_addr()).await.unwrap().contacted, 1);
-        assert_eq!(a.join(("localhost", b.local_addr().port())).await.unwrap().contacted, 1);
+        assert_eq!(
+            a.join(("localhost", b.local_addr().port()))
+                .await
+                .unwrap()
+                .contacted,
+            1
+        );
         assert_eq!(a.members().await.len(), 2);
         a.set_seeds(b.local_addr()).await;
-        a.set_tags([("role".to_owned(), "web".to_owned())].into()).await.unwrap();
+        a.set_tags([("role".to_owned(), "web".to_owned())].into())
+            .await
+            .unwrap();
         a.user_event("deploy", "7", Coalesce::No).await.unwrap();
         let mut replies = a.query(Query::new("q").acks()).await.unwrap();
         assert!(replies.next().await.is_some());

@@ -10,7 +10,12 @@ async fn start(name: &str) -> Node {
 }
 
 fn web(id: &str, port: i64) -> Service {
-    Service { id: id.to_owned(), name: "web".to_owned(), port, ..Service::default() }
+    Service {
+        id: id.to_owned(),
+        name: "web".to_owned(),
+        port,
+        ..Service::default()
+    }
 }
 
 /// The instances of `web`: their nodes, ports and health.
@@ -18,7 +23,13 @@ fn found(services: &Services) -> Vec<(String, i64, Health)> {
     let catalog = services.catalog().read();
     catalog
         .service("web")
-        .map(|instance| (instance.node.name.to_string(), instance.service.port, instance.health()))
+        .map(|instance| {
+            (
+                instance.node.name.to_string(),
+                instance.service.port,
+                instance.health(),
+            )
+        })
         .collect()
 }
 
@@ -32,8 +43,10 @@ async fn a_service_is_found_everywhere_until_its_member_is_gone() {
         assert_eq!(node.join([&seed]).await.unwrap().contacted, 1);
     }
     let has = async |node: &Node, expected: &[(&str, i64, Health)]| {
-        let expected: Vec<_> =
-            expected.iter().map(|(name, port, health)| ((*name).to_owned(), *port, *health)).collect();
+        let expected: Vec<_> = expected
+            .iter()
+            .map(|(name, port, health)| ((*name).to_owned(), *port, *health))
+            .collect();
         eventually(&format!("{} has {expected:?}", node.name()), async || {
             found(&node.services()) == expected
         })
@@ -45,8 +58,14 @@ async fn a_service_is_found_everywhere_until_its_member_is_gone() {
     }
     let mut watch = a.services().catalog().watch(Subject::service("Web"));
     c.services().register(web("late", 2), &[]).await.unwrap();
-    assert_eq!(found(&c.services()).len(), 2, "the local catalog has the service immediately");
-    in_time("the watcher is woken", watch.changed()).await.unwrap();
+    assert_eq!(
+        found(&c.services()).len(),
+        2,
+        "the local catalog has the service immediately"
+    );
+    in_time("the watcher is woken", watch.changed())
+        .await
+        .unwrap();
     for node in [a, b, c] {
         has(node, &[("b", 1, passing), ("c", 2, passing)]).await;
     }

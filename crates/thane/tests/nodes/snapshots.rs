@@ -10,10 +10,17 @@ use super::{builder, event, eventually, own_address, start, wait_for_status};
 /// A node with a snapshot, on a port that it can bind again after a restart.
 async fn first_life(name: &str, directory: &Directory) -> (Node, impl Fn() -> Builder) {
     let path = directory.path(name);
-    let first = builder(name).bind(own_address()).snapshot_path(&path).start().await.unwrap();
+    let first = builder(name)
+        .bind(own_address())
+        .snapshot_path(&path)
+        .start()
+        .await
+        .unwrap();
     let name = name.to_owned();
     let addr = first.local_addr().to_string();
-    (first, move || builder(&name).bind(addr.clone()).snapshot_path(&path))
+    (first, move || {
+        builder(&name).bind(addr.clone()).snapshot_path(&path)
+    })
 }
 
 fn user_event(event: &Event) -> Option<String> {
@@ -50,9 +57,14 @@ async fn a_killed_node_rejoins_its_cluster_without_duplicate_events() {
     wait_for_status(&b, "a", Status::Alive).await;
     wait_for_status(&a, "b", Status::Alive).await;
     assert_eq!(event(&mut events, "an event", user_event).await, "missed");
-    assert!(b.local_member().await.incarnation >= 2, "the incarnation is higher than in the previous run");
+    assert!(
+        b.local_member().await.incarnation >= 2,
+        "the incarnation is higher than in the previous run"
+    );
     // This holds even if it requests a replay of all old events.
-    b.join_with([a.local_addr().to_string()], Replay::Old).await.unwrap();
+    b.join_with([a.local_addr().to_string()], Replay::Old)
+        .await
+        .unwrap();
     a.user_event("next", "", Coalesce::No).await.unwrap();
     assert_eq!(event(&mut events, "an event", user_event).await, "next");
 }
@@ -103,14 +115,27 @@ async fn a_node_starts_from_a_serf_snapshot() {
     let b = builder("b").snapshot_path(&path).start().await.unwrap();
     wait_for_status(&b, "a", Status::Alive).await;
     let stats = b.stats().await;
-    assert!(stats.member_time >= 5 && stats.event_time == 10 && stats.query_time == 4, "{stats:?}");
+    assert!(
+        stats.member_time >= 5 && stats.event_time == 10 && stats.query_time == 4,
+        "{stats:?}"
+    );
     b.shutdown().await;
     let text = fs::read_to_string(&path).unwrap();
     assert!(text.ends_with('\n'), "{text}");
     for line in text.lines() {
-        let known =
-            ["alive: ", "not-alive: ", "clock: ", "event-clock: ", "query-clock: ", "coordinate: ", "#"];
-        assert!(known.iter().any(|known| line.starts_with(known)), "Serf would warn of {line:?}");
+        let known = [
+            "alive: ",
+            "not-alive: ",
+            "clock: ",
+            "event-clock: ",
+            "query-clock: ",
+            "coordinate: ",
+            "#",
+        ];
+        assert!(
+            known.iter().any(|known| line.starts_with(known)),
+            "Serf would warn of {line:?}"
+        );
     }
 }
 
@@ -118,8 +143,16 @@ async fn a_node_starts_from_a_serf_snapshot() {
 async fn an_unreadable_snapshot_prevents_startup() {
     let directory = Directory::new("unopened");
     let path = directory.path("no").join("snapshot");
-    let text = builder("a").snapshot_path(&path).start().await.unwrap_err().to_string();
-    assert!(text.starts_with("Failed to setup snapshot: failed to open snapshot: open "), "{text}");
+    let text = builder("a")
+        .snapshot_path(&path)
+        .start()
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(
+        text.starts_with("Failed to setup snapshot: failed to open snapshot: open "),
+        "{text}"
+    );
     assert!(text.ends_with("no such file or directory"), "{text}");
 }
 
@@ -137,8 +170,15 @@ async fn sf_333_a_snapshot_leads_back_to_a_member_that_had_failed() {
     b.shutdown().await;
     let path = directory.path("b");
     let text = fs::read_to_string(&path).unwrap();
-    assert!(text.contains(&format!("\nnot-alive: a\n# failed: a {at}\n")), "{text}");
-    fs::write(&path, [text.as_bytes(), b"garbage\n\0\0\nalive: a 10."].concat()).unwrap();
+    assert!(
+        text.contains(&format!("\nnot-alive: a\n# failed: a {at}\n")),
+        "{text}"
+    );
+    fs::write(
+        &path,
+        [text.as_bytes(), b"garbage\n\0\0\nalive: a 10."].concat(),
+    )
+    .unwrap();
 
     let b = again().start().await.unwrap();
     let a = builder("a").bind(at).start().await.unwrap();

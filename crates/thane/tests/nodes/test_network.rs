@@ -19,7 +19,13 @@ async fn a_partition_separates_two_sides_until_it_heals() {
     wait_for_status(&a, "b", Status::Failed).await;
     wait_for_status(&b, "a", Status::Failed).await;
     assert_eq!(status(&c, "b").await, Some(Status::Alive));
-    assert!(a.join(["b"]).await.unwrap_err().to_string().contains("timeout"));
+    assert!(
+        a.join(["b"])
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("timeout")
+    );
     net.heal();
     wait_for_status(&a, "b", Status::Alive).await;
 }
@@ -43,7 +49,10 @@ async fn a_silent_member_is_unreachable_but_stays_alive_and_watched() {
     net.heal();
     while !matches!(events.next().await.unwrap(), Event::Reachable(_)) {}
     assert!(!a.is_unreachable("d").await);
-    assert!(tokio::time::timeout(MINUTE, watch.changed()).await.is_err(), "the list never changes");
+    assert!(
+        tokio::time::timeout(MINUTE, watch.changed()).await.is_err(),
+        "the list never changes"
+    );
 }
 
 /// Chooses as many peers as its command has bytes.
@@ -63,8 +72,10 @@ impl Layer for Chooser {
 #[tokio::test(start_paused = true)]
 async fn layers_choose_an_unreachable_peer_last() {
     let net = Network::new(1);
-    let [a, _b, _c, d] =
-        cluster_of(["a", "b", "c", "d"], |name| builder(name).test_network(&net).layer(Chooser)).await;
+    let [a, _b, _c, d] = cluster_of(["a", "b", "c", "d"], |name| {
+        builder(name).test_network(&net).layer(Chooser)
+    })
+    .await;
     while d.observers().await.len() < 3 {
         sleep(Duration::from_secs(1)).await;
     }
@@ -83,7 +94,10 @@ async fn a_third_node_bridges_a_one_way_cut() {
     let [a, b, _c] = cluster_on(&net, ["a", "b", "c"]).await;
     net.cut("a", "b");
     sleep(MINUTE).await;
-    assert_eq!([status(&a, "b").await, status(&b, "a").await], [Some(Status::Alive); 2]);
+    assert_eq!(
+        [status(&a, "b").await, status(&b, "a").await],
+        [Some(Status::Alive); 2]
+    );
     b.join(["a"]).await.unwrap_err();
 }
 
@@ -106,7 +120,11 @@ async fn a_join_takes_a_few_delays() {
     net.delay(Duration::from_millis(30));
     let begun = Instant::now();
     b.join(["a"]).await.unwrap();
-    assert_eq!(begun.elapsed(), Duration::from_millis(90), "the connection, the request and the response");
+    assert_eq!(
+        begun.elapsed(),
+        Duration::from_millis(90),
+        "the connection, the request and the response"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -114,13 +132,24 @@ async fn a_crashed_node_fails_and_returns_at_the_same_address() {
     let net = Network::new(1);
     let [a, b] = cluster_on(&net, ["a", "b"]).await;
     let start = async || builder("b").test_network(&net).seeds(["a"]).start().await;
-    let Err(StartError::Listen { error, .. }) = start().await else { panic!("b is still running") };
+    let Err(StartError::Listen { error, .. }) = start().await else {
+        panic!("b is still running")
+    };
     assert!(error.to_string().contains("already running"), "{error}");
 
     net.crash("b").await;
-    assert!(a.join(["b"]).await.unwrap_err().to_string().contains("refused"));
+    assert!(
+        a.join(["b"])
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("refused")
+    );
     wait_for_status(&a, "b", Status::Failed).await;
-    assert_eq!(net.restart("b", start).await.unwrap().local_addr(), b.local_addr());
+    assert_eq!(
+        net.restart("b", start).await.unwrap().local_addr(),
+        b.local_addr()
+    );
     let _b = net.restart("b", start).await.unwrap();
     wait_for_status(&a, "b", Status::Alive).await;
 }
@@ -129,8 +158,17 @@ async fn a_crashed_node_fails_and_returns_at_the_same_address() {
 async fn a_production_builder_needs_no_changes() {
     let net = Network::new(1);
     let start = async |name| {
-        let builder = Node::builder().test_network(&net).name(name).bind("0.0.0.0:7000").advertise("eth9");
-        builder.own_thread().seeds(["a:7000", "unknown.example"]).start().await.unwrap()
+        let builder = Node::builder()
+            .test_network(&net)
+            .name(name)
+            .bind("0.0.0.0:7000")
+            .advertise("eth9");
+        builder
+            .own_thread()
+            .seeds(["a:7000", "unknown.example"])
+            .start()
+            .await
+            .unwrap()
     };
     let b = start("b").await;
     let _a = start("a").await;
@@ -149,7 +187,9 @@ async fn a_misspelled_name_is_not_silently_ignored() {
 async fn data_directories_are_deleted_with_the_network() {
     let net = Network::new(1);
     let directory = net.data_dir("../a");
-    assert!(directory.is_dir() && directory == net.data_dir("../a") && directory != net.data_dir("b"));
+    assert!(
+        directory.is_dir() && directory == net.data_dir("../a") && directory != net.data_dir("b")
+    );
     drop(net);
     assert!(!directory.exists());
 }

@@ -6,16 +6,25 @@ use thane::{CommandError, ErrorKind, Node};
 
 /// One failure from each place that creates them: the core's layers, the shared store, and the library itself.
 async fn failures(typed_errors: bool) -> Vec<CommandError> {
-    let builder = Node::builder().name("a").bind("127.0.0.1:0").topics(true).kv(true).cell("east");
+    let builder = Node::builder()
+        .name("a")
+        .bind("127.0.0.1:0")
+        .topics(true)
+        .kv(true)
+        .cell("east");
     let node = builder.typed_errors(typed_errors).start().await.unwrap();
     let refused = |error| match error {
         WriteError::Refused(error) => error,
         other => panic!("{other:?}"),
     };
-    node.create_topic("ledger", [("order", "total")]).await.unwrap();
+    node.create_topic("ledger", [("order", "total")])
+        .await
+        .unwrap();
     vec![
         node.topic("nowhere").publish("x").await.unwrap_err(),
-        node.create_topic("ledger", [("order", "causal")]).await.unwrap_err(),
+        node.create_topic("ledger", [("order", "causal")])
+            .await
+            .unwrap_err(),
         refused(node.kv().put("", "x").await.unwrap_err()),
         refused(node.shared().put("", "x").await.unwrap_err()),
         node.topic("ledger").catch_up().await.unwrap_err(),
@@ -30,12 +39,21 @@ async fn failures_are_typed_only_on_request_and_keep_their_messages() {
     let typed = failures(true).await;
     let kinds: Vec<_> = typed.iter().map(CommandError::kind).collect();
     assert_eq!(kinds, [NotFound, Conflict, Invalid, Invalid, Unavailable]);
-    let as_before: Vec<_> = typed.iter().map(|error| CommandError::Layer(error.to_string())).collect();
+    let as_before: Vec<_> = typed
+        .iter()
+        .map(|error| CommandError::Layer(error.to_string()))
+        .collect();
     assert_eq!(plain, as_before);
 }
 
 #[test]
 fn a_write_whose_outcome_is_unknown_is_in_doubt() {
-    assert_eq!(thane::Error::from(ConsistentError::OutcomeUnknown).kind(), ErrorKind::InDoubt);
-    assert_eq!(thane::Error::from(thane::cells::CallError::Uncertain).kind(), ErrorKind::InDoubt);
+    assert_eq!(
+        thane::Error::from(ConsistentError::OutcomeUnknown).kind(),
+        ErrorKind::InDoubt
+    );
+    assert_eq!(
+        thane::Error::from(thane::cells::CallError::Uncertain).kind(),
+        ErrorKind::InDoubt
+    );
 }

@@ -24,7 +24,10 @@ type Course = (usize, &'static [(Part, usize)]);
 /// Parts with the same size share a cluster, in this order.
 const COURSES: [Course; 4] = [
     (10, &[(Part::Join, 7), (Part::Event, 3)]),
-    (20, &[(Part::Query, 3), (Part::Members, 3), (Part::Topics, 3)]),
+    (
+        20,
+        &[(Part::Query, 3), (Part::Members, 3), (Part::Topics, 3)],
+    ),
     (
         50,
         &[
@@ -79,7 +82,9 @@ pub(super) fn run(serf: &Path, thane: &Path, wishes: &Wishes) -> Result<Outcome>
     if wishes.parts.contains(&Part::Kills) {
         kills(serf, thane, wishes, &mut results)?;
     }
-    if wishes.parts.contains(&Part::Members) && wishes.agents.is_none_or(|only| only == crowd::CROWD) {
+    if wishes.parts.contains(&Part::Members)
+        && wishes.agents.is_none_or(|only| only == crowd::CROWD)
+    {
         crowds(serf, thane, wishes, &mut results)?;
     }
     print!("{}", table::table(&results.figures));
@@ -88,7 +93,11 @@ pub(super) fn run(serf: &Path, thane: &Path, wishes: &Wishes) -> Result<Outcome>
         .iter()
         .map(|(part, took)| format!("{} {:.0} s", part.name(), took.as_secs_f64()))
         .collect();
-    println!("==> took {:.0} s: {}", started.elapsed().as_secs_f64(), took.join(", "));
+    println!(
+        "==> took {:.0} s: {}",
+        started.elapsed().as_secs_f64(),
+        took.join(", ")
+    );
     write(&results, wishes)?;
     Ok(Outcome::Held)
 }
@@ -99,7 +108,11 @@ fn starts(serf: &Path, thane: &Path, wishes: &Wishes, results: &mut Results) -> 
     println!("==> starting each binary {rounds} times");
     for round in 0..=rounds {
         for (kind, program) in alone(serf, thane, wishes) {
-            let figures = if round == 0 { &mut Figures::default() } else { &mut results.figures };
+            let figures = if round == 0 {
+                &mut Figures::default()
+            } else {
+                &mut results.figures
+            };
             start::measure(kind, program, figures)?;
         }
     }
@@ -157,7 +170,10 @@ fn kills(serf: &Path, thane: &Path, wishes: &Wishes, results: &mut Results) -> R
 fn crowds(serf: &Path, thane: &Path, wishes: &Wishes, results: &mut Results) -> Result<()> {
     let began = Instant::now();
     let rounds = wishes.rounds.unwrap_or(CROWDS);
-    println!("==> measuring {rounds} agents of each binary with {} known members", crowd::CROWD);
+    println!(
+        "==> measuring {rounds} agents of each binary with {} known members",
+        crowd::CROWD
+    );
     crowd::answer_pings()?;
     for _round in 0..rounds {
         for (kind, program) in alone(serf, thane, wishes) {
@@ -169,8 +185,14 @@ fn crowds(serf: &Path, thane: &Path, wishes: &Wishes, results: &mut Results) -> 
 }
 
 /// The selected binaries, for the single-agent benchmarks.
-fn alone<'a>(serf: &'a Path, thane: &'a Path, wishes: &Wishes) -> impl Iterator<Item = (Kind, &'a Path)> {
-    [(Kind::Serf, serf), (Kind::Thane, thane)].into_iter().filter(|(kind, _)| wishes.kinds.contains(kind))
+fn alone<'a>(
+    serf: &'a Path,
+    thane: &'a Path,
+    wishes: &Wishes,
+) -> impl Iterator<Item = (Kind, &'a Path)> {
+    [(Kind::Serf, serf), (Kind::Thane, thane)]
+        .into_iter()
+        .filter(|(kind, _)| wishes.kinds.contains(kind))
 }
 
 /// Runs the selected parts for one cluster size.
@@ -183,12 +205,20 @@ fn course(
     results: &mut Results,
 ) -> Result<()> {
     let wanted = parts.iter().filter(|(part, _)| wishes.parts.contains(part));
-    let wanted: Vec<(Part, usize)> =
-        wanted.map(|(part, rounds)| (*part, wishes.rounds.unwrap_or(*rounds))).collect();
-    let rounds = wanted.iter().map(|(_, rounds)| *rounds).max().unwrap_or_default();
+    let wanted: Vec<(Part, usize)> = wanted
+        .map(|(part, rounds)| (*part, wishes.rounds.unwrap_or(*rounds)))
+        .collect();
+    let rounds = wanted
+        .iter()
+        .map(|(_, rounds)| *rounds)
+        .max()
+        .unwrap_or_default();
     for round in 0..rounds {
-        let now: Vec<Part> =
-            wanted.iter().filter(|(_, rounds)| round < *rounds).map(|(part, _)| *part).collect();
+        let now: Vec<Part> = wanted
+            .iter()
+            .filter(|(_, rounds)| round < *rounds)
+            .map(|(part, _)| *part)
+            .collect();
         for turn in 0..wishes.kinds.len() {
             // Rotate which kind goes first.
             let kind = wishes.kinds[(turn + round) % wishes.kinds.len()];
@@ -196,7 +226,10 @@ fn course(
                 "==> {agents} agents, {}, round {} of {rounds}: {}",
                 kind.name(),
                 round + 1,
-                now.iter().map(|part| part.name()).collect::<Vec<_>>().join(", ")
+                now.iter()
+                    .map(|part| part.name())
+                    .collect::<Vec<_>>()
+                    .join(", ")
             );
             let programs = kind.programs(serf, thane, agents);
             let mut began = Instant::now();
@@ -216,14 +249,20 @@ fn course(
 }
 
 fn write(results: &Results, wishes: &Wishes) -> Result<()> {
-    fs::create_dir_all(&wishes.out).with_context(|| format!("cannot create {}", wishes.out.display()))?;
-    let took = results.took.iter().map(|(part, took)| (part.name().to_owned(), json!(took.as_secs_f64())));
+    fs::create_dir_all(&wishes.out)
+        .with_context(|| format!("cannot create {}", wishes.out.display()))?;
+    let took = results
+        .took
+        .iter()
+        .map(|(part, took)| (part.name().to_owned(), json!(took.as_secs_f64())));
     let json: Value = json!({
         "figures": results.figures.json(),
         "seconds": took.collect::<serde_json::Map<_, _>>(),
     });
-    for (name, text) in [("results.json", format!("{json:#}\n")), ("page.html", page::page(&results.figures))]
-    {
+    for (name, text) in [
+        ("results.json", format!("{json:#}\n")),
+        ("page.html", page::page(&results.figures)),
+    ] {
         let path = wishes.out.join(name);
         fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
         println!("==> {}", path.display());

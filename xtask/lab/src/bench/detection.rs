@@ -87,14 +87,16 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
     arguments.finish()?;
     ensure!(kills > 0, "at least one kill is required");
     println!("==> finding Serf for the comparison");
-    let serf =
-        serf::find_or_install()?.context("`serf` is not installed, and is required for the comparison")?;
+    let serf = serf::find_or_install()?
+        .context("`serf` is not installed, and is required for the comparison")?;
     let thane = if program.is_empty() {
         swarm::build_release()?
     } else {
         process::find(&program).with_context(|| format!("cannot find the binary `{program}`"))?
     };
-    println!("==> three clusters of {agents} agents each; victims and pauses are chosen with --seed {seed}");
+    println!(
+        "==> three clusters of {agents} agents each; victims and pauses are chosen with --seed {seed}"
+    );
     let mut clusters = start(&serf, &thane, agents, &logs)?;
     let mut rng = SimRng::new(seed, "bench", 0);
     for round in 1..=kills {
@@ -104,7 +106,10 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
     }
     for round in 1..=pauses {
         let victim = rng.below(agents);
-        println!("==> pause {round} of {pauses}, until all members detect it: {}", name(victim));
+        println!(
+            "==> pause {round} of {pauses}, until all members detect it: {}",
+            name(victim)
+        );
         strike(&mut clusters, Blow::Pause, victim)?;
     }
     println!(
@@ -122,20 +127,33 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
 }
 
 fn start(serf: &Path, thane: &Path, agents: usize, logs: &Path) -> Result<Vec<Cluster>> {
-    let half: Vec<&Path> = (0..agents).map(|agent| if agent % 2 == 0 { thane } else { serf }).collect();
+    let half: Vec<&Path> = (0..agents)
+        .map(|agent| if agent % 2 == 0 { thane } else { serf })
+        .collect();
     let mut clusters = Vec::new();
-    for (number, (kind, programs)) in
-        [("Serf", vec![serf; agents]), ("Thane", vec![thane; agents]), ("mixed", half)]
-            .into_iter()
-            .enumerate()
+    for (number, (kind, programs)) in [
+        ("Serf", vec![serf; agents]),
+        ("Thane", vec![thane; agents]),
+        ("mixed", half),
+    ]
+    .into_iter()
+    .enumerate()
     {
         let logs = (logs != Path::new("")).then(|| logs.join(kind));
         let mut herd = Herd::start(&programs, Place::loopback(number as u8), logs.as_deref())?;
-        herd.wait_for_all(PATIENCE).with_context(|| format!("in the {kind} cluster"))?;
+        herd.wait_for_all(PATIENCE)
+            .with_context(|| format!("in the {kind} cluster"))?;
         println!("    {kind}: membership is complete");
         let killed = Times::default();
         let paused = Times::default();
-        clusters.push(Cluster { kind, herd, killed, paused, alarms: Vec::new(), others_told: 0 });
+        clusters.push(Cluster {
+            kind,
+            herd,
+            killed,
+            paused,
+            alarms: Vec::new(),
+            others_told: 0,
+        });
     }
     Ok(clusters)
 }
@@ -152,7 +170,9 @@ fn strike(clusters: &mut [Cluster], blow: Blow, victim: usize) -> Result<()> {
         }
     }
     for (cluster, since) in clusters.iter_mut().zip(since) {
-        let times = cluster.herd.wait_for_others(victim, &failed(victim), PATIENCE)?;
+        let times = cluster
+            .herd
+            .wait_for_others(victim, &failed(victim), PATIENCE)?;
         let kept = match blow {
             Blow::Kill => &mut cluster.killed,
             Blow::Pause => &mut cluster.paused,
@@ -166,9 +186,15 @@ fn strike(clusters: &mut [Cluster], blow: Blow, victim: usize) -> Result<()> {
             after(times.1)
         );
     }
-    for Cluster { herd, others_told, .. } in clusters.iter_mut() {
+    for Cluster {
+        herd, others_told, ..
+    } in clusters.iter_mut()
+    {
         let victim_failed = failed(victim);
-        let told = herd.take_news().into_iter().filter(|news| matches!(news.what, What::Failed(_)));
+        let told = herd
+            .take_news()
+            .into_iter()
+            .filter(|news| matches!(news.what, What::Failed(_)));
         *others_told += told.filter(|news| news.what != victim_failed).count();
         match blow {
             Blow::Kill => herd.revive(victim)?,
@@ -176,7 +202,9 @@ fn strike(clusters: &mut [Cluster], blow: Blow, victim: usize) -> Result<()> {
         }
     }
     for cluster in clusters.iter_mut() {
-        cluster.herd.wait_for_others(victim, &joined(victim), PATIENCE)?;
+        cluster
+            .herd
+            .wait_for_others(victim, &joined(victim), PATIENCE)?;
     }
     thread::sleep(REST);
     Ok(())

@@ -33,7 +33,10 @@ impl Kind {
     }
 
     pub(super) fn named(name: &str) -> Result<Self> {
-        match Self::ALL.into_iter().find(|kind| kind.name().eq_ignore_ascii_case(name)) {
+        match Self::ALL
+            .into_iter()
+            .find(|kind| kind.name().eq_ignore_ascii_case(name))
+        {
             Some(kind) => Ok(kind),
             None => bail!("unknown cluster `{name}`; the choices are `serf`, `thane` and `mixed`"),
         }
@@ -45,7 +48,12 @@ impl Kind {
     }
 
     /// The binary for each agent.
-    pub(super) fn programs<'a>(self, serf: &'a Path, thane: &'a Path, agents: usize) -> Vec<&'a Path> {
+    pub(super) fn programs<'a>(
+        self,
+        serf: &'a Path,
+        thane: &'a Path,
+        agents: usize,
+    ) -> Vec<&'a Path> {
         let program = |agent: usize| match self {
             Self::Serf => serf,
             Self::Thane | Self::Keyed | Self::Identified => thane,
@@ -87,12 +95,26 @@ pub(super) struct Figures(Vec<Figure>);
 
 impl Figures {
     pub(super) fn add(&mut self, what: What, agents: usize, kind: Kind, value: f64) {
-        let at = self.0.iter().position(|figure| figure.what == what && figure.agents == agents);
+        let at = self
+            .0
+            .iter()
+            .position(|figure| figure.what == what && figure.agents == agents);
         let at = at.unwrap_or_else(|| {
             // Keep figures sorted by part and size, and otherwise in insertion order.
             let place = |figure: &Figure| (figure.what.part, figure.agents) <= (what.part, agents);
-            let at = self.0.iter().rposition(place).map_or(0, |before| before + 1);
-            self.0.insert(at, Figure { what, agents, samples: BTreeMap::new() });
+            let at = self
+                .0
+                .iter()
+                .rposition(place)
+                .map_or(0, |before| before + 1);
+            self.0.insert(
+                at,
+                Figure {
+                    what,
+                    agents,
+                    samples: BTreeMap::new(),
+                },
+            );
             at
         });
         self.0[at].samples.entry(kind).or_default().push(value);
@@ -109,7 +131,9 @@ impl Figures {
 
 impl Figure {
     pub(super) fn summary(&self, kind: Kind) -> Option<Summary> {
-        self.samples.get(&kind).and_then(|samples| Summary::of(samples))
+        self.samples
+            .get(&kind)
+            .and_then(|samples| Summary::of(samples))
     }
 
     /// A cluster's median as a multiple of Serf's.
@@ -154,7 +178,11 @@ impl Summary {
         } else {
             sorted[middle]
         };
-        Some(Self { median, least, most })
+        Some(Self {
+            median,
+            least,
+            most,
+        })
     }
 }
 
@@ -162,27 +190,56 @@ impl Summary {
 mod tests {
     use super::*;
 
-    const JOIN: What = What { part: Part::Join, name: "all know all", unit: "s", more_is_better: false };
+    const JOIN: What = What {
+        part: Part::Join,
+        name: "all know all",
+        unit: "s",
+        more_is_better: false,
+    };
 
     #[test]
     fn a_figure_has_a_median_and_a_ratio_to_serf() {
         let mut figures = Figures::default();
-        for (kind, value) in [(Kind::Serf, 4.0), (Kind::Thane, 3.0), (Kind::Thane, 1.0), (Kind::Thane, 2.0)] {
+        for (kind, value) in [
+            (Kind::Serf, 4.0),
+            (Kind::Thane, 3.0),
+            (Kind::Thane, 1.0),
+            (Kind::Thane, 2.0),
+        ] {
             figures.add(JOIN, 10, kind, value);
         }
         let figure = figures.iter().next().unwrap();
-        assert_eq!(figure.summary(Kind::Thane), Some(Summary { median: 2.0, least: 1.0, most: 3.0 }));
-        assert_eq!((figure.ratio(Kind::Thane), figure.ratio(Kind::Mixed)), (Some(0.5), None));
+        assert_eq!(
+            figure.summary(Kind::Thane),
+            Some(Summary {
+                median: 2.0,
+                least: 1.0,
+                most: 3.0
+            })
+        );
+        assert_eq!(
+            (figure.ratio(Kind::Thane), figure.ratio(Kind::Mixed)),
+            (Some(0.5), None)
+        );
     }
 
     #[test]
     fn figures_are_sorted_by_part_and_size_whatever_came_first() {
         let mut figures = Figures::default();
-        let start = What { part: Part::Start, ..JOIN };
+        let start = What {
+            part: Part::Start,
+            ..JOIN
+        };
         for (what, agents) in [(JOIN, 50), (start, 1), (JOIN, 10), (JOIN, 50)] {
             figures.add(what, agents, Kind::Serf, 1.0);
         }
-        let order: Vec<_> = figures.iter().map(|figure| (figure.what.part, figure.agents)).collect();
-        assert_eq!(order, [(Part::Start, 1), (Part::Join, 10), (Part::Join, 50)]);
+        let order: Vec<_> = figures
+            .iter()
+            .map(|figure| (figure.what.part, figure.agents))
+            .collect();
+        assert_eq!(
+            order,
+            [(Part::Start, 1), (Part::Join, 10), (Part::Join, 50)]
+        );
     }
 }

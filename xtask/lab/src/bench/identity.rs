@@ -35,8 +35,12 @@ type Target = fn(Summary, Summary) -> bool;
 /// Timers and gossip are random, so "no slower" allows a median within the other cluster's range.
 const NO_SLOWER: Target = |keyed, identified| identified.median <= keyed.most;
 const TARGETS: [(What, &str, Target); 4] = [
-    (join::ALL_KNOW, "at most 1.5 times", |keyed, identified| identified.median <= 1.5 * keyed.median),
-    (idle::BYTES, "at most 20 more", |keyed, identified| identified.median <= keyed.median + 20.0),
+    (join::ALL_KNOW, "at most 1.5 times", |keyed, identified| {
+        identified.median <= 1.5 * keyed.median
+    }),
+    (idle::BYTES, "at most 20 more", |keyed, identified| {
+        identified.median <= keyed.median + 20.0
+    }),
     (event::LAST, "no slower", NO_SLOWER),
     (kills::ALL, "no slower", NO_SLOWER),
 ];
@@ -47,7 +51,10 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let rounds = arguments.value("--rounds", 3)?;
     let program = arguments.value("--program", String::new())?;
     arguments.finish()?;
-    ensure!(rounds > 0 && agents > 2 && joiners > 1, "this needs at least 1 round, 3 agents and 2 joiners");
+    ensure!(
+        rounds > 0 && agents > 2 && joiners > 1,
+        "this needs at least 1 round, 3 agents and 2 joiners"
+    );
     if let Some([program]) = namespaces::programs().as_deref() {
         return compare(program, agents, joiners, rounds);
     }
@@ -63,7 +70,12 @@ fn compare(program: &Path, agents: usize, joiners: usize, rounds: usize) -> Resu
     let operator = Operator::new(program, Path::new(DIRECTORY))?;
     let identity = operator.flags("agent-*", "member")?;
     let start = |kind: Kind, count, figures: &mut Figures| {
-        join::cluster_with(kind, &vec![program; count], Some(flags(kind, &identity)), figures)
+        join::cluster_with(
+            kind,
+            &vec![program; count],
+            Some(flags(kind, &identity)),
+            figures,
+        )
     };
     let mut figures = Figures::default();
     for kind in KINDS.into_iter().cycle().take(KINDS.len() * rounds) {
@@ -72,18 +84,26 @@ fn compare(program: &Path, agents: usize, joiners: usize, rounds: usize) -> Resu
         fs::remove_dir_all(data(kind))?;
     }
     println!("==> idle traffic, events and kills among {agents}");
-    let clusters: Result<Vec<_>> =
-        KINDS.into_iter().map(|kind| start(kind, agents, &mut Figures::default())).collect();
+    let clusters: Result<Vec<_>> = KINDS
+        .into_iter()
+        .map(|kind| start(kind, agents, &mut Figures::default()))
+        .collect();
     let mut clusters = clusters?;
     idle::measure(&clusters, &mut figures)?;
-    clusters.iter().try_for_each(|cluster| event::measure(cluster, &mut figures))?;
+    clusters
+        .iter()
+        .try_for_each(|cluster| event::measure(cluster, &mut figures))?;
     kills::measure(&mut clusters, rounds, &mut figures)?;
     let revocation = revoke(&mut clusters[1], &operator)?;
 
     let mut held = report(&figures)?;
     held &= revocation <= REVOCATION_MAX;
     let label = format!("revoke reaches all of {agents}, s");
-    println!("    {label:<50}{:>12}{:>12.2}  at most {REVOCATION_MAX:?}", "-", revocation.as_secs_f64());
+    println!(
+        "    {label:<50}{:>12}{:>12.2}  at most {REVOCATION_MAX:?}",
+        "-",
+        revocation.as_secs_f64()
+    );
     Ok(Outcome::held_if(held))
 }
 
@@ -93,9 +113,20 @@ fn data(kind: Kind) -> PathBuf {
 
 /// Both kinds have a data directory, so that they differ only in how they authenticate.
 fn flags(kind: Kind, identity: &[String]) -> Extra {
-    let own = if kind == Kind::Keyed { vec![format!("-encrypt={GOSSIP_KEY}")] } else { identity.to_vec() };
+    let own = if kind == Kind::Keyed {
+        vec![format!("-encrypt={GOSSIP_KEY}")]
+    } else {
+        identity.to_vec()
+    };
     Arc::new(move |agent| {
-        [&own[..], &[format!("-data-dir={}", data(kind).join(name(agent)).display())]].concat()
+        [
+            &own[..],
+            &[format!(
+                "-data-dir={}",
+                data(kind).join(name(agent)).display()
+            )],
+        ]
+        .concat()
     })
 }
 
@@ -103,25 +134,52 @@ fn flags(kind: Kind, identity: &[String]) -> Extra {
 fn revoke(cluster: &mut Cluster, operator: &Operator) -> Result<Duration> {
     let victim = cluster.herd.len() - 1;
     let since = Instant::now();
-    cluster.herd.ask(0, &["identity", "revoke", &operator.key_flag(), &name(victim)])?;
-    let (_, last) = cluster.herd.wait_for_others(victim, &herd::What::Left(name(victim)), PATIENCE)?;
+    cluster.herd.ask(
+        0,
+        &["identity", "revoke", &operator.key_flag(), &name(victim)],
+    )?;
+    let (_, last) =
+        cluster
+            .herd
+            .wait_for_others(victim, &herd::What::Left(name(victim)), PATIENCE)?;
     Ok(last.duration_since(since))
 }
 
 /// Prints the medians, and returns whether they meet their targets.
 fn report(figures: &Figures) -> Result<bool> {
-    println!("==> {:<50}{:>12}{:>12}  target", "medians", "gossip key", "identities");
+    println!(
+        "==> {:<50}{:>12}{:>12}  target",
+        "medians", "gossip key", "identities"
+    );
     let mut held = true;
     for figure in figures.iter() {
-        let [keyed, identified] = KINDS.map(|kind| figure.summary(kind).context("a cluster has no samples"));
+        let [keyed, identified] =
+            KINDS.map(|kind| figure.summary(kind).context("a cluster has no samples"));
         let keyed = keyed?;
         let identified = identified?;
         let what = figure.what;
-        let verdict = TARGETS.iter().find(|(targeted, ..)| *targeted == what).map(|(_, target, is_met)| {
-            held &= is_met(keyed, identified);
-            format!("{target}{}", if is_met(keyed, identified) { "" } else { ": MISSED" })
-        });
-        let label = format!("{} of {}: {}, {}", what.part.name(), figure.agents, what.name.trim(), what.unit);
+        let verdict =
+            TARGETS
+                .iter()
+                .find(|(targeted, ..)| *targeted == what)
+                .map(|(_, target, is_met)| {
+                    held &= is_met(keyed, identified);
+                    format!(
+                        "{target}{}",
+                        if is_met(keyed, identified) {
+                            ""
+                        } else {
+                            ": MISSED"
+                        }
+                    )
+                });
+        let label = format!(
+            "{} of {}: {}, {}",
+            what.part.name(),
+            figure.agents,
+            what.name.trim(),
+            what.unit
+        );
         println!(
             "    {label:<50}{:>12.2}{:>12.2}  {}",
             keyed.median,

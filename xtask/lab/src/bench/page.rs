@@ -36,7 +36,10 @@ pub(super) fn page(figures: &Figures) -> String {
     out.push_str("<p>Medians. Values to the right of the line are better than Serf's.</p>\n");
     out.push_str(&plot::overview(figures));
     for part in Part::ALL {
-        let of_part: Vec<&Figure> = figures.iter().filter(|figure| figure.what.part == part).collect();
+        let of_part: Vec<&Figure> = figures
+            .iter()
+            .filter(|figure| figure.what.part == part)
+            .collect();
         if of_part.is_empty() {
             continue;
         }
@@ -65,13 +68,18 @@ fn table(figures: &Figures) -> String {
                     let median = short(it.median);
                     let least = short(it.least);
                     let most = short(it.most);
-                    _ = write!(out, "<td>{median} <span class=\"soft\">({least}–{most})</span>");
+                    _ = write!(
+                        out,
+                        "<td>{median} <span class=\"soft\">({least}–{most})</span>"
+                    );
                 }
                 None => out.push_str("<td>–"),
             }
         }
         for kind in [Kind::Thane, Kind::Mixed] {
-            let ratio = figure.ratio(kind).map_or_else(|| "–".to_owned(), |ratio| format!("{ratio:.2}"));
+            let ratio = figure
+                .ratio(kind)
+                .map_or_else(|| "–".to_owned(), |ratio| format!("{ratio:.2}"));
             _ = write!(out, "<td>{ratio}");
         }
         out.push('\n');
@@ -88,13 +96,21 @@ mod tests {
     #[test]
     fn the_page_shows_every_sample_and_needs_no_network() {
         let mut figures = Figures::default();
-        let what = What { part: Part::Join, name: "all know all after", unit: "s", more_is_better: false };
+        let what = What {
+            part: Part::Join,
+            name: "all know all after",
+            unit: "s",
+            more_is_better: false,
+        };
         for (kind, value) in [(Kind::Serf, 4.0), (Kind::Thane, 2.0), (Kind::Thane, 1.0)] {
             figures.add(what, 10, kind, value);
         }
         let page = page(&figures);
         assert_eq!(page.matches("class=\"sample").count(), 3, "{page}");
         assert_eq!(page.matches("<svg").count(), page.matches("</svg>").count());
-        assert!(!page.contains("http") && !page.contains("NaN") && !page.contains("inf"), "{page}");
+        assert!(
+            !page.contains("http") && !page.contains("NaN") && !page.contains("inf"),
+            "{page}"
+        );
     }
 }

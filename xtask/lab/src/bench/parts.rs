@@ -65,10 +65,15 @@ impl Part {
     }
 
     pub(super) fn named(name: &str) -> Result<Self> {
-        Self::ALL.into_iter().find(|part| part.name() == name).with_context(|| {
-            let names = Self::ALL.map(Self::name).join("`, `");
-            format!("unknown benchmark `{name}`; the choices are `{names}`, `detection` and `peers`")
-        })
+        Self::ALL
+            .into_iter()
+            .find(|part| part.name() == name)
+            .with_context(|| {
+                let names = Self::ALL.map(Self::name).join("`, `");
+                format!(
+                    "unknown benchmark `{name}`; the choices are `{names}`, `detection` and `peers`"
+                )
+            })
     }
 
     /// A short description of this part, for the page.
@@ -88,11 +93,15 @@ impl Part {
                 "The highest rate at which one member can send user events without any member missing one."
             }
             Self::Query => "Time until every member has acknowledged a query.",
-            Self::Kills => "Time from killing a process until the other members report the failure over RPC.",
+            Self::Kills => {
+                "Time from killing a process until the other members report the failure over RPC."
+            }
             Self::Members => {
                 "Responses per second when one client repeatedly requests the member list over RPC."
             }
-            Self::Topics => "Time until every member delivers a topic message over RPC. Serf has no topics.",
+            Self::Topics => {
+                "Time until every member delivers a topic message over RPC. Serf has no topics."
+            }
             Self::Kv => {
                 "Time from writing a key until the watches on all members report it. Serf has no store."
             }

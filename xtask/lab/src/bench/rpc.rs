@@ -10,7 +10,9 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
-use thane_wire::rpc::{Incoming, Record, Request, Response, ResponseDecoder, VERSION, ValueDecoder};
+use thane_wire::rpc::{
+    Incoming, Record, Request, Response, ResponseDecoder, VERSION, ValueDecoder,
+};
 
 const PORT: u16 = 7373;
 /// Maximum time for an agent to respond.
@@ -45,7 +47,11 @@ impl Link {
         let stream = TcpStream::connect(SocketAddr::from((ip, PORT)))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(PATIENCE))?;
-        let mut link = Self { stream, decoder: ResponseDecoder::new(), seq: 0 };
+        let mut link = Self {
+            stream,
+            decoder: ResponseDecoder::new(),
+            seq: 0,
+        };
         link.ask(&Request::Handshake { version: VERSION })?;
         Ok(link)
     }
@@ -56,7 +62,11 @@ impl Link {
         loop {
             match self.next()? {
                 Some(Incoming::Response(response)) if response.seq == seq => {
-                    ensure!(response.error.is_empty(), "the agent returned an error: {}", response.error);
+                    ensure!(
+                        response.error.is_empty(),
+                        "the agent returned an error: {}",
+                        response.error
+                    );
                     return Ok(response);
                 }
                 Some(_other) => {}
@@ -71,7 +81,9 @@ impl Link {
         let mut bytes = Vec::new();
         request.encode(self.seq, &mut bytes);
         self.decoder.expect(self.seq, request.command());
-        self.stream.write_all(&bytes).context("cannot send a request")?;
+        self.stream
+            .write_all(&bytes)
+            .context("cannot send a request")?;
         Ok(self.seq)
     }
 
@@ -117,7 +129,10 @@ impl Link {
             // A header and a body.
             let mut values = 0;
             while values < 2 {
-                let count = self.stream.read(&mut buffer).context("the agent did not respond")?;
+                let count = self
+                    .stream
+                    .read(&mut buffer)
+                    .context("the agent did not respond")?;
                 ensure!(count > 0, "the agent closed the connection");
                 answers.push(&buffer[..count]);
                 while answers.next_value()?.is_some() {
@@ -142,7 +157,11 @@ impl Ears {
     /// Subscribes to the events that match `filter` on every agent of a herd.
     pub(super) fn of(herd: &Herd, filter: &str) -> Result<Self> {
         let (teller, told) = mpsc::channel();
-        let mut ears = Self { told, teller, streams: Vec::new() };
+        let mut ears = Self {
+            told,
+            teller,
+            streams: Vec::new(),
+        };
         for agent in 0..herd.len() {
             ears.listen(herd, agent, filter)?;
         }
@@ -152,13 +171,23 @@ impl Ears {
     /// Subscribes to one more agent.
     pub(super) fn listen(&mut self, herd: &Herd, agent: usize, filter: &str) -> Result<()> {
         let mut link = Link::to(herd.place().rpc(agent))?;
-        link.ask(&Request::Stream { filter: filter.to_owned(), immediate: false })?;
+        link.ask(&Request::Stream {
+            filter: filter.to_owned(),
+            immediate: false,
+        })?;
         link.stream.set_read_timeout(None)?;
         self.streams.push(link.stream.try_clone()?);
         let teller = self.teller.clone();
         thread::spawn(move || {
             while let Ok(Some(record)) = link.next_record() {
-                if teller.send(Arrival { agent, at: Instant::now(), record }).is_err() {
+                if teller
+                    .send(Arrival {
+                        agent,
+                        at: Instant::now(),
+                        record,
+                    })
+                    .is_err()
+                {
                     return;
                 }
             }
@@ -168,7 +197,9 @@ impl Ears {
 
     /// Returns the next record, or `None` if none arrives before the deadline.
     pub(super) fn next(&self, deadline: Instant) -> Option<Arrival> {
-        self.told.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()
+        self.told
+            .recv_timeout(deadline.saturating_duration_since(Instant::now()))
+            .ok()
     }
 }
 

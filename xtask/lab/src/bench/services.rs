@@ -48,7 +48,9 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let consul = clients::program("consul")?
         .context("`consul` is not installed, and is required for the comparison")?;
     let thane = order::program(&given)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     let mut samples = [Vec::new(), Vec::new()];
     for round in 1..=rounds {
         for (kind, program) in [(Kind::Consul, &consul), (Kind::Thane, &thane)] {
@@ -57,12 +59,21 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
             samples[kind as usize].push(runtime.block_on(measure(&mut cluster))?);
         }
     }
-    println!("    {:<58}{:>10}{:>10}{:>14}", "", "Consul", "Thane", "Thane/Consul");
+    println!(
+        "    {:<58}{:>10}{:>10}{:>14}",
+        "", "Consul", "Thane", "Thane/Consul"
+    );
     for (at, Figure { what, unit, .. }) in samples[0][0].iter().enumerate() {
-        let [consul, thane] =
-            samples.each_ref().map(|rounds| median(rounds.iter().map(|figures| figures[at].value)));
+        let [consul, thane] = samples
+            .each_ref()
+            .map(|rounds| median(rounds.iter().map(|figures| figures[at].value)));
         let what = format!("{what}, {unit}");
-        println!("    {what:<58}{:>10}{:>10}{:>14}", short(consul), short(thane), short(thane / consul));
+        println!(
+            "    {what:<58}{:>10}{:>10}{:>14}",
+            short(consul),
+            short(thane),
+            short(thane / consul)
+        );
     }
     Ok(Outcome::Held)
 }
@@ -77,16 +88,36 @@ async fn measure(cluster: &mut Cluster) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     let mut add = |what, unit, value| figures.push(Figure { what, unit, value });
     let (seen, woken) = registrations(cluster).await?;
-    add("registered, until another agent answers with it", "ms", seen);
-    add("registered, until a blocked query there returns", "ms", woken);
-    add("an agent is killed, until its service is gone elsewhere", "s", killed(cluster).await?);
-    let Costs { health, dns, memory } = costs(cluster).await?;
+    add(
+        "registered, until another agent answers with it",
+        "ms",
+        seen,
+    );
+    add(
+        "registered, until a blocked query there returns",
+        "ms",
+        woken,
+    );
+    add(
+        "an agent is killed, until its service is gone elsewhere",
+        "s",
+        killed(cluster).await?,
+    );
+    let Costs {
+        health,
+        dns,
+        memory,
+    } = costs(cluster).await?;
     add("processor time of a health answer", "µs", health);
     add("processor time of a DNS answer", "µs", dns);
     add("memory of an agent with 1,000 services", "MiB", memory);
     let Crowd { memory, last } = crowd(cluster).await?;
     add("memory that 5,000 blocked queries add", "MiB", memory);
-    add("a change, until the last of them has its answer", "ms", last);
+    add(
+        "a change, until the last of them has its answer",
+        "ms",
+        last,
+    );
     Ok(figures)
 }
 
@@ -115,7 +146,9 @@ async fn registrations(cluster: &Cluster) -> Result<(f64, f64)> {
         let wanted = path.clone();
         let waits = tokio::spawn(async move {
             loop {
-                let answer = waiting.get(&format!("{wanted}&index={index}&wait=30s")).await?;
+                let answer = waiting
+                    .get(&format!("{wanted}&index={index}&wait=30s"))
+                    .await?;
                 if !answer.is_empty() {
                     return anyhow::Ok(Instant::now());
                 }
@@ -127,7 +160,9 @@ async fn registrations(cluster: &Cluster) -> Result<(f64, f64)> {
         here.register(&name, &json!({ "Name": name })).await?;
         there.wait_until(&path, false).await?;
         seen.push(millis(begun.elapsed()));
-        woken.push(millis(timeout(PATIENCE, waits).await???.duration_since(begun)));
+        woken.push(millis(
+            timeout(PATIENCE, waits).await???.duration_since(begun),
+        ));
         here.deregister(&name).await?;
     }
     Ok((median(seen.into_iter()), median(woken.into_iter())))
@@ -139,7 +174,10 @@ async fn killed(cluster: &mut Cluster) -> Result<f64> {
     let mut times = Vec::new();
     for round in 0..KILLS {
         let name = format!("lost-{round}");
-        Http::connect(cluster.victim()).await?.register(&name, &json!({ "Name": name })).await?;
+        Http::connect(cluster.victim())
+            .await?
+            .register(&name, &json!({ "Name": name }))
+            .await?;
         there.wait_until(&health(&name), false).await?;
         // Vary the delay, so that kills fall at different points between probes.
         sleep(Duration::from_millis(2000 + 370 * round as u64 % 1000)).await;
@@ -167,7 +205,9 @@ async fn costs(cluster: &Cluster) -> Result<Costs> {
         here.register(&name, &definition).await?;
     }
     let mut there = Http::connect(cluster.answers()).await?;
-    there.wait_until(&health(&format!("s{}", SERVICES - 1)), false).await?;
+    there
+        .wait_until(&health(&format!("s{}", SERVICES - 1)), false)
+        .await?;
     sleep(Duration::from_secs(2)).await;
     let memory = cluster.memory_of_registering()?;
 
@@ -199,7 +239,11 @@ async fn costs(cluster: &Cluster) -> Result<Costs> {
     for service in 0..SERVICES {
         here.deregister(&format!("s{service}")).await?;
     }
-    Ok(Costs { health, dns, memory })
+    Ok(Costs {
+        health,
+        dns,
+        memory,
+    })
 }
 
 async fn total(mut work: JoinSet<Result<u32>>) -> Result<u32> {
@@ -224,7 +268,11 @@ async fn crowd(cluster: &Cluster) -> Result<Crowd> {
     let mut there = Http::connect(cluster.answers()).await?;
     there.wait_until(&health("busy"), false).await?;
     sleep(Duration::from_secs(1)).await;
-    let path = format!("{}&index={}&wait=120s", health("busy"), there.get(&health("busy")).await?.index);
+    let path = format!(
+        "{}&index={}&wait=120s",
+        health("busy"),
+        there.get(&health("busy")).await?.index
+    );
     let before = cluster.memory()?;
     let mut work = JoinSet::new();
     for client in 0..WAITING {
@@ -235,15 +283,26 @@ async fn crowd(cluster: &Cluster) -> Result<Crowd> {
     sleep(Duration::from_secs(3)).await;
     let memory = cluster.memory()? - before;
     let begun = Instant::now();
-    here.register("busy", &json!({ "Name": "busy", "Tags": ["new"] })).await?;
+    here.register("busy", &json!({ "Name": "busy", "Tags": ["new"] }))
+        .await?;
     let mut answered = BTreeSet::new();
     let mut last = begun;
     while let Some(answer) = timeout(PATIENCE, work.join_next()).await? {
         let (client, answer, at) = answer??;
-        ensure!(at > begun && answer.contains("new"), "a query returned without a change");
+        ensure!(
+            at > begun && answer.contains("new"),
+            "a query returned without a change"
+        );
         answered.insert(client);
         last = last.max(at);
     }
-    ensure!(answered.len() == WAITING, "{} of {WAITING} queries were answered", answered.len());
-    Ok(Crowd { memory, last: millis(last - begun) })
+    ensure!(
+        answered.len() == WAITING,
+        "{} of {WAITING} queries were answered",
+        answered.len()
+    );
+    Ok(Crowd {
+        memory,
+        last: millis(last - begun),
+    })
 }

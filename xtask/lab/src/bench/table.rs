@@ -26,7 +26,9 @@ pub(super) fn table(figures: &Figures) -> String {
             _ = write!(out, "{summary:>CLUSTER$}");
         }
         for kind in [Kind::Thane, Kind::Mixed] {
-            let ratio = figure.ratio(kind).map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
+            let ratio = figure
+                .ratio(kind)
+                .map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
             _ = write!(out, "{ratio:>RATIO$}");
         }
         out.push('\n');
@@ -44,7 +46,11 @@ pub(super) fn name(figure: &Figure) -> String {
 }
 
 fn summary(summary: Summary) -> String {
-    let Summary { median, least, most } = summary;
+    let Summary {
+        median,
+        least,
+        most,
+    } = summary;
     format!("{} ({} to {})", short(median), short(least), short(most))
 }
 

@@ -37,7 +37,9 @@ fn send(herd: &mut Herd, sender: usize, number: usize, measured: &mut Measured) 
     let times = times(&herd.take_news(), &what);
     // The sender delivers the event first.
     let since = times[&sender];
-    let spans = times.values().map(|at| at.saturating_duration_since(since).as_secs_f64());
+    let spans = times
+        .values()
+        .map(|at| at.saturating_duration_since(since).as_secs_f64());
     measured.spread(spans.collect());
     thread::sleep(REST);
     Ok(())
@@ -56,7 +58,12 @@ fn kill(herd: &mut Herd, rng: &mut SimRng, measured: &mut Measured) -> Result<()
         let what = failed(*victim);
         herd.wait(PATIENCE, |news| {
             let told = times(news, &what);
-            told.len() - victims.iter().filter(|gone| told.contains_key(gone)).count() == others
+            told.len()
+                - victims
+                    .iter()
+                    .filter(|gone| told.contains_key(gone))
+                    .count()
+                == others
         })
         .with_context(|| format!("not all agents reported {what:?}"))?;
     }
@@ -64,7 +71,9 @@ fn kill(herd: &mut Herd, rng: &mut SimRng, measured: &mut Measured) -> Result<()
     for victim in &victims {
         let times = times(&news, &failed(*victim));
         let spans = times.iter().filter(|(agent, _)| !victims.contains(agent));
-        let spans: Vec<f64> = spans.map(|(_, at)| at.duration_since(since).as_secs_f64()).collect();
+        let spans: Vec<f64> = spans
+            .map(|(_, at)| at.duration_since(since).as_secs_f64())
+            .collect();
         measured.death(&spans);
     }
     for victim in &victims {

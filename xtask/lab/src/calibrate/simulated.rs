@@ -39,14 +39,22 @@ impl Diary {
 
     /// Seconds until each host saw this event.
     fn spans(&self, what: &What, since: Time) -> Vec<f64> {
-        self.times(what).values().map(|at| at.since(since).as_secs_f64()).collect()
+        self.times(what)
+            .values()
+            .map(|at| at.since(since).as_secs_f64())
+            .collect()
     }
 }
 
 pub(super) fn measure(course: Course) -> Result<Measured> {
-    let quality = Quality { latency: Latency::Constant(LOOPBACK), ..Quality::good() };
+    let quality = Quality {
+        latency: Latency::Constant(LOOPBACK),
+        ..Quality::good()
+    };
     let mut world = World::observed(course.seed, quality, Diary::default());
-    let hosts: Vec<HostId> = (0..course.agents).map(|agent| world.add_lan_host(&name(agent))).collect();
+    let hosts: Vec<HostId> = (0..course.agents)
+        .map(|agent| world.add_lan_host(&name(agent)))
+        .collect();
     world.start_as_cluster(&hosts);
     let mut rng = SimRng::new(course.seed, "calibrate", 1);
     let mut measured = Measured::default();
@@ -54,7 +62,9 @@ pub(super) fn measure(course: Course) -> Result<Measured> {
     for number in 0..course.events {
         let event = format!("calibrate-{number}");
         let since = world.now();
-        world.command(hosts[rng.below(course.agents)], |node, now| node.user_event(now, &event, b"", false));
+        world.command(hosts[rng.below(course.agents)], |node, now| {
+            node.user_event(now, &event, b"", false)
+        });
         let what = What::Event(event);
         wait(&mut world, &what, course.agents)?;
         measured.spread(world.observer().spans(&what, since));
@@ -67,7 +77,12 @@ pub(super) fn measure(course: Course) -> Result<Measured> {
     Ok(measured)
 }
 
-fn kill(world: &mut World<Diary>, hosts: &[HostId], rng: &mut SimRng, measured: &mut Measured) -> Result<()> {
+fn kill(
+    world: &mut World<Diary>,
+    hosts: &[HostId],
+    rng: &mut SimRng,
+    measured: &mut Measured,
+) -> Result<()> {
     let (victims, rest) = next_victims(rng, hosts.len());
     world.run_for(rest);
     world.observer_mut().0.clear();
@@ -80,11 +95,15 @@ fn kill(world: &mut World<Diary>, hosts: &[HostId], rng: &mut SimRng, measured: 
         measured.death(&world.observer().spans(&failed(*victim), since));
     }
     world.observer_mut().0.clear();
-    let survivor = (0..hosts.len()).find(|host| !victims.contains(host)).unwrap_or_default();
+    let survivor = (0..hosts.len())
+        .find(|host| !victims.contains(host))
+        .unwrap_or_default();
     for victim in &victims {
         world.start(hosts[*victim]);
         let seed = world.addr(hosts[survivor]);
-        world.command(hosts[*victim], |node, now| node.join(now, &[seed], Replay::Ignore));
+        world.command(hosts[*victim], |node, now| {
+            node.join(now, &[seed], Replay::Ignore)
+        });
     }
     for victim in &victims {
         // All other members report the join, and so does the victim itself.
@@ -94,7 +113,13 @@ fn kill(world: &mut World<Diary>, hosts: &[HostId], rng: &mut SimRng, measured: 
 }
 
 fn wait(world: &mut World<Diary>, what: &What, hosts: usize) -> Result<()> {
-    let told = world.run_until(PATIENCE, |world| world.observer().times(what).len() == hosts);
-    ensure!(told, "{what:?} is known to {} of {hosts} simulated members", world.observer().times(what).len());
+    let told = world.run_until(PATIENCE, |world| {
+        world.observer().times(what).len() == hosts
+    });
+    ensure!(
+        told,
+        "{what:?} is known to {} of {hosts} simulated members",
+        world.observer().times(what).len()
+    );
     Ok(())
 }

@@ -38,7 +38,10 @@ impl Fault {
 }
 
 fn address_set(agents: &[usize]) -> String {
-    let addresses: Vec<_> = agents.iter().map(|agent| PLACE.ip(*agent).to_string()).collect();
+    let addresses: Vec<_> = agents
+        .iter()
+        .map(|agent| PLACE.ip(*agent).to_string())
+        .collect();
     format!("{{ {} }}", addresses.join(", "))
 }
 
@@ -50,10 +53,16 @@ pub(crate) fn build(agents: usize) -> Result<()> {
         let namespace = name(agent);
         let ip = PLACE.ip(agent);
         _ = writeln!(script, "ip netns add {namespace}");
-        _ = writeln!(script, "ip link add port{agent} type veth peer name eth0 netns {namespace}");
+        _ = writeln!(
+            script,
+            "ip link add port{agent} type veth peer name eth0 netns {namespace}"
+        );
         _ = writeln!(script, "ip link set port{agent} master bridge up");
         _ = writeln!(script, "ip -n {namespace} addr add {ip}/24 dev eth0");
-        _ = writeln!(script, "ip -n {namespace} link set lo up\nip -n {namespace} link set eth0 up");
+        _ = writeln!(
+            script,
+            "ip -n {namespace} link set lo up\nip -n {namespace} link set eth0 up"
+        );
     }
     succeeds_quietly(Command::new("sh").args(["-c", &script])).context("cannot build the network")
 }
@@ -80,14 +89,19 @@ pub(crate) fn set(agent: usize, fault: Option<&Fault>) -> Result<()> {
 ///
 /// Unlike a rule at the sender, this does not return an error to the sending process.
 pub(crate) fn drop_incoming(agent: usize, senders: &[usize]) -> Result<()> {
-    replace_rules(agent, "input", &format!("ip saddr {} counter drop", address_set(senders)))
+    replace_rules(
+        agent,
+        "input",
+        &format!("ip saddr {} counter drop", address_set(senders)),
+    )
 }
 
 /// The number of packets that [`drop_incoming`] has dropped.
 pub(crate) fn dropped(agent: usize) -> Result<u64> {
     let rules = output_of(in_namespace(agent).args(["nft", "list", "ruleset"]))?;
-    let count =
-        rules.split_once("counter packets ").and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
+    let count = rules
+        .split_once("counter packets ")
+        .and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
     count.with_context(|| format!("the rules of {} have no counter: {rules}", name(agent)))
 }
 
@@ -95,22 +109,40 @@ fn replace_rules(agent: usize, hook: &str, rules: &str) -> Result<()> {
     let script = format!(
         "flush ruleset\ntable inet chaos {{\nchain {hook} {{\ntype filter hook {hook} priority 0;\n{rules}\n}}\n}}\n"
     );
-    let mut child = in_namespace(agent).args(["nft", "-f", "-"]).stdin(Stdio::piped()).spawn()?;
-    child.stdin.take().context("nft's stdin is piped")?.write_all(script.as_bytes())?;
-    ensure!(child.wait()?.success(), "nft rejected the rules for {}: {rules}", name(agent));
+    let mut child = in_namespace(agent)
+        .args(["nft", "-f", "-"])
+        .stdin(Stdio::piped())
+        .spawn()?;
+    child
+        .stdin
+        .take()
+        .context("nft's stdin is piped")?
+        .write_all(script.as_bytes())?;
+    ensure!(
+        child.wait()?.success(),
+        "nft rejected the rules for {}: {rules}",
+        name(agent)
+    );
     Ok(())
 }
 
 /// Limits the rate at which an agent receives.
 pub(crate) fn limit_download(agent: usize, megabits_per_second: u32) -> Result<()> {
-    let words =
-        format!("qdisc add dev port{agent} root tbf rate {megabits_per_second}mbit burst 256k latency 100ms");
+    let words = format!(
+        "qdisc add dev port{agent} root tbf rate {megabits_per_second}mbit burst 256k latency 100ms"
+    );
     succeeds_quietly(Command::new("tc").args(words.split(' ')))
 }
 
 /// Undoes [`limit_download`].
 pub(crate) fn lift_download_limit(agent: usize) -> Result<()> {
-    succeeds_quietly(Command::new("tc").args(["qdisc", "del", "dev", &format!("port{agent}"), "root"]))
+    succeeds_quietly(Command::new("tc").args([
+        "qdisc",
+        "del",
+        "dev",
+        &format!("port{agent}"),
+        "root",
+    ]))
 }
 
 /// The number of bytes that an agent has sent, including packet headers.
@@ -118,7 +150,9 @@ pub(crate) fn bytes_sent(agent: usize) -> Result<u64> {
     // The first column counts the bytes that the bridge's port has received.
     let interfaces = fs::read_to_string("/proc/self/net/dev")?;
     let port = format!("port{agent}:");
-    let columns = interfaces.lines().find_map(|line| line.trim_start().strip_prefix(&port));
+    let columns = interfaces
+        .lines()
+        .find_map(|line| line.trim_start().strip_prefix(&port));
     columns
         .and_then(|columns| columns.split_whitespace().next()?.parse().ok())
         .context("the port has no counters")
@@ -135,8 +169,16 @@ pub(crate) fn can_delay() -> Result<bool> {
 
 /// Adds or removes a delay of 40 ± 20 ms on an agent's outgoing packets.
 pub(crate) fn delay(agent: usize, begins: bool) -> Result<()> {
-    let words = if begins { "add dev eth0 root netem delay 40ms 20ms" } else { "del dev eth0 root netem" };
-    succeeds_quietly(in_namespace(agent).args(["tc", "qdisc"]).args(words.split(' ')))
+    let words = if begins {
+        "add dev eth0 root netem delay 40ms 20ms"
+    } else {
+        "del dev eth0 root netem"
+    };
+    succeeds_quietly(
+        in_namespace(agent)
+            .args(["tc", "qdisc"])
+            .args(words.split(' ')),
+    )
 }
 
 fn in_namespace(agent: usize) -> Command {
@@ -151,7 +193,10 @@ mod tests {
 
     #[test]
     fn rules_name_the_addresses_of_agents() {
-        assert_eq!(Fault::CutTo(vec![0, 9]).rule(), "ip daddr { 10.77.0.1, 10.77.0.10 } drop");
+        assert_eq!(
+            Fault::CutTo(vec![0, 9]).rule(),
+            "ip daddr { 10.77.0.1, 10.77.0.10 } drop"
+        );
         assert_eq!(Fault::Loss(20).rule(), "numgen random mod 100 < 20 drop");
     }
 }

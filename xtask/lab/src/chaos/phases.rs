@@ -40,7 +40,9 @@ enum MayFail {
 
 impl MayFail {
     fn allows(&self, judge: usize, whom: &str, agents: usize) -> bool {
-        let Some(whom) = (0..agents).find(|agent| name(*agent) == whom) else { return false };
+        let Some(whom) = (0..agents).find(|agent| name(*agent) == whom) else {
+            return false;
+        };
         match self {
             Self::Nobody => false,
             Self::Gone(gone) => whom == *gone,
@@ -85,7 +87,9 @@ pub(super) fn run(serf: &Path, thane: &Path, wishes: &Wishes) -> Result<Outcome>
         "==> {agents} agents in separate network namespaces; even numbers run Thane, odd numbers run Serf"
     );
     network::build(agents)?;
-    let programs: Vec<&Path> = (0..agents).map(|agent| if agent % 2 == 0 { thane } else { serf }).collect();
+    let programs: Vec<&Path> = (0..agents)
+        .map(|agent| if agent % 2 == 0 { thane } else { serf })
+        .collect();
     let logs = (wishes.logs != PathBuf::new()).then_some(wishes.logs.as_path());
     let mut herd = Herd::start(&programs, network::PLACE, logs)?;
     herd.wait_for_all(PATIENCE)?;
@@ -115,13 +119,17 @@ impl Chaos {
         let agents = self.agents;
         let spell = wishes.spell;
         self.phase("no faults", MayFail::Nobody, Self::events_reach_all)?;
-        self.phase(&format!("20 % of all packets are lost, for {spell:?}"), MayFail::Anybody, |run| {
-            for agent in 0..agents {
-                network::set(agent, Some(&Fault::Loss(20)))?;
-            }
-            run.events_reach_all()?;
-            run.pass(spell)
-        })?;
+        self.phase(
+            &format!("20 % of all packets are lost, for {spell:?}"),
+            MayFail::Anybody,
+            |run| {
+                for agent in 0..agents {
+                    network::set(agent, Some(&Fault::Loss(20)))?;
+                }
+                run.events_reach_all()?;
+                run.pass(spell)
+            },
+        )?;
         if network::can_delay()? {
             let title = format!("packets are delayed by 40 ± 20 ms, for {spell:?}");
             self.phase(&title, MayFail::Nobody, |run| run.delay(spell))?;
@@ -143,7 +151,9 @@ impl Chaos {
             run.pass(spell)
         })?;
         let title = format!("a partition into two halves, for {:?}", wishes.partition);
-        self.phase(&title, MayFail::OtherHalf(agents / 2), |run| run.partition(wishes.partition))?;
+        self.phase(&title, MayFail::OtherHalf(agents / 2), |run| {
+            run.partition(wishes.partition)
+        })?;
         for victim in [agents - 2, agents - 1] {
             let title = format!("{} is killed and restarted", name(victim));
             self.phase(&title, MayFail::Gone(victim), |run| run.kill(victim))?;
@@ -155,7 +165,11 @@ impl Chaos {
         println!(
             "==> skipping clock steps, which would affect the whole machine; `thane sim` covers clock faults"
         );
-        self.phase("no faults, after recovery", MayFail::Nobody, Self::events_reach_all)
+        self.phase(
+            "no faults, after recovery",
+            MayFail::Nobody,
+            Self::events_reach_all,
+        )
     }
 
     /// Runs a fault, and then waits for convergence. Violations are printed and recorded.
@@ -178,7 +192,8 @@ impl Chaos {
         let agreed_after = self.all_agree()?;
         self.look();
         for agent in self.herd.ended() {
-            self.wrong.push(format!("{} exited unexpectedly", name(agent)));
+            self.wrong
+                .push(format!("{} exited unexpectedly", name(agent)));
         }
         for wrong in &self.wrong[wrong_before..] {
             println!("    WRONG: {wrong}");
@@ -190,7 +205,10 @@ impl Chaos {
             agreed_after,
             wrong: self.wrong.len() - wrong_before,
         };
-        println!("    all agents agreed {} after the fault ended", done.agreed());
+        println!(
+            "    all agents agreed {} after the fault ended",
+            done.agreed()
+        );
         self.done.push(done);
         Ok(())
     }
@@ -240,7 +258,9 @@ impl Chaos {
         let since = Instant::now();
         self.herd.kill(victim);
         self.witness.ends(victim);
-        let (first, last) = self.herd.wait_for_others(victim, &failed(victim), PATIENCE)?;
+        let (first, last) = self
+            .herd
+            .wait_for_others(victim, &failed(victim), PATIENCE)?;
         let after = |at: Instant| at.duration_since(since).as_secs_f64();
         println!(
             "    detected by the first member after {:.2} s, and by the last after {:.2} s",
@@ -250,7 +270,8 @@ impl Chaos {
         self.look();
         self.herd.revive(victim)?;
         self.witness.begins(&self.herd, victim)?;
-        self.herd.wait_for_others(victim, &joined(victim), PATIENCE)?;
+        self.herd
+            .wait_for_others(victim, &joined(victim), PATIENCE)?;
         Ok(())
     }
 
@@ -271,8 +292,9 @@ impl Chaos {
                 return Ok(());
             }
             thread::sleep(left.min(LOOK_EVERY));
-            let running: Vec<usize> =
-                (0..self.agents).filter(|agent| !self.stopped.contains(agent)).collect();
+            let running: Vec<usize> = (0..self.agents)
+                .filter(|agent| !self.stopped.contains(agent))
+                .collect();
             let alive = self.witness.ask_all(&self.herd, &running)?;
             self.look();
             let least = alive.iter().min().unwrap_or(&0);
@@ -329,7 +351,9 @@ impl Chaos {
                 let who = name(dissenter);
                 let lists = alive[dissenter];
                 let all = self.agents;
-                self.wrong.push(format!("after {PATIENCE:?} {who} lists {lists} of {all} members as alive"));
+                self.wrong.push(format!(
+                    "after {PATIENCE:?} {who} lists {lists} of {all} members as alive"
+                ));
                 return Ok(None);
             }
             thread::sleep(Duration::from_millis(200));
@@ -358,7 +382,10 @@ impl Chaos {
     }
 
     fn report(&self) -> Outcome {
-        println!("==> checked {} events and agent responses against these rules", self.witness.seen());
+        println!(
+            "==> checked {} events and agent responses against these rules",
+            self.witness.seen()
+        );
         for rule in self.witness.rules() {
             println!("    {rule}");
         }
@@ -366,7 +393,10 @@ impl Chaos {
             "    every event reaches every member; no live, reachable member is declared failed; all members \
              eventually agree"
         );
-        println!("==> {:>6} {:>11} {:>9} {:>6}  phase", "took", "told failed", "agreed", "wrong");
+        println!(
+            "==> {:>6} {:>11} {:>9} {:>6}  phase",
+            "took", "told failed", "agreed", "wrong"
+        );
         for done in &self.done {
             let took = done.took.as_secs_f64();
             let agreed = done.agreed();
@@ -376,14 +406,20 @@ impl Chaos {
             );
         }
         let held = self.wrong.is_empty();
-        println!("==> {} events were sent; {}", self.events, if held { "held" } else { "DID NOT HOLD" });
+        println!(
+            "==> {} events were sent; {}",
+            self.events,
+            if held { "held" } else { "DID NOT HOLD" }
+        );
         Outcome::held_if(held)
     }
 }
 
 impl Done {
     fn agreed(&self) -> String {
-        self.agreed_after.map_or("never".into(), |span| format!("{:.1} s", span.as_secs_f64()))
+        self.agreed_after.map_or("never".into(), |span| {
+            format!("{:.1} s", span.as_secs_f64())
+        })
     }
 }
 

@@ -22,8 +22,8 @@ use std::{
 };
 use thane_core::{Event, LifeState, Member, State, Stats, Status, Time, UserEvent, Versions};
 use thane_sim::check::{
-    Checker, ClocksRise, DeliveredAtMostOnce, EventsAreGenuine, Limits, NobodyIsGivenUp, Observation,
-    SelfNeverFails, WithinLimits,
+    Checker, ClocksRise, DeliveredAtMostOnce, EventsAreGenuine, Limits, NobodyIsGivenUp,
+    Observation, SelfNeverFails, WithinLimits,
 };
 use thane_sim::{Crash, Ending, HostId, ProcessId};
 
@@ -69,7 +69,16 @@ impl Witness {
         let client = client.to_owned();
         let listeners = BTreeMap::new();
         let started = Instant::now();
-        Self { client, started, rules, listeners, heard, teller, seen: 0, wrong: Vec::new() }
+        Self {
+            client,
+            started,
+            rules,
+            listeners,
+            heard,
+            teller,
+            seen: 0,
+            wrong: Vec::new(),
+        }
     }
 
     pub(super) fn rules(&self) -> impl Iterator<Item = &'static str> {
@@ -91,32 +100,55 @@ impl Witness {
     pub(super) fn begins(&mut self, herd: &Herd, agent: usize) -> Result<()> {
         let deadline = Instant::now() + PATIENCE;
         while self.ask(herd, agent, "info").is_err() {
-            ensure!(Instant::now() < deadline, "{} did not respond within {PATIENCE:?}", name(agent));
+            ensure!(
+                Instant::now() < deadline,
+                "{} did not respond within {PATIENCE:?}",
+                name(agent)
+            );
             thread::sleep(Duration::from_millis(50));
         }
         let life = self.listeners.get(&agent).map_or(1, |(life, _)| life + 1);
         let mut listen = herd.client(agent, &self.client, true);
         listen.args(["monitor", "-format=json", "-log-level=err"]);
-        listen.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+        listen
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
         let mut listener = Killed(listen.spawn().context("cannot start the event listener")?);
-        let stream = listener.0.stdout.take().context("the listener's stdout is piped")?;
+        let stream = listener
+            .0
+            .stdout
+            .take()
+            .context("the listener's stdout is piped")?;
         self.listeners.insert(agent, (life, listener));
         let teller = self.teller.clone();
         let process = self.process(agent);
         thread::spawn(move || read(stream, process, &teller));
-        self.show(process, &Observation::Started { name: name(agent), limits: LIMITS });
+        self.show(
+            process,
+            &Observation::Started {
+                name: name(agent),
+                limits: LIMITS,
+            },
+        );
         Ok(())
     }
 
     /// Records that an agent was killed.
     pub(super) fn ends(&mut self, agent: usize) {
         self.listen();
-        self.show(self.process(agent), &Observation::Stopped(Ending::Crashed(Crash::Process)));
+        self.show(
+            self.process(agent),
+            &Observation::Stopped(Ending::Crashed(Crash::Process)),
+        );
     }
 
     /// Records that an agent is about to send an event with this name.
     pub(super) fn sends(&mut self, agent: usize, event: &str) {
-        let seen = Observation::Sending { name: event.to_owned(), payload: Bytes::new() };
+        let seen = Observation::Sending {
+            name: event.to_owned(),
+            payload: Bytes::new(),
+        };
         self.show(self.process(agent), &seen);
     }
 
@@ -137,9 +169,16 @@ impl Witness {
         for agent in agents {
             let view = view_in(&self.ask(herd, *agent, "members")?)?;
             let stats = stats_in(&self.ask(herd, *agent, "info")?);
-            alive.push(view.iter().filter(|member| member.status == Status::Alive).count());
+            alive.push(
+                view.iter()
+                    .filter(|member| member.status == Status::Alive)
+                    .count(),
+            );
             let process = self.process(*agent);
-            let own = view.iter().find(|member| *member.name == *name(*agent)).cloned();
+            let own = view
+                .iter()
+                .find(|member| *member.name == *name(*agent))
+                .cloned();
             let local = own.with_context(|| format!("{} does not list itself", name(*agent)))?;
             let life = LifeState::Alive;
             self.show(process, &Observation::State { local, life, stats });
@@ -149,13 +188,20 @@ impl Witness {
     }
 
     fn ask(&self, herd: &Herd, agent: usize, command: &str) -> Result<Value> {
-        let answer = output_of(herd.client(agent, &self.client, false).args([command, "-format=json"]))?;
-        serde_json::from_str(&answer).with_context(|| format!("the output of `{command}` is not JSON"))
+        let answer = output_of(
+            herd.client(agent, &self.client, false)
+                .args([command, "-format=json"]),
+        )?;
+        serde_json::from_str(&answer)
+            .with_context(|| format!("the output of `{command}` is not JSON"))
     }
 
     fn process(&self, agent: usize) -> ProcessId {
         let life = self.listeners.get(&agent).map_or(1, |(life, _)| *life);
-        ProcessId { host: HostId::numbered(agent), life }
+        ProcessId {
+            host: HostId::numbered(agent),
+            life,
+        }
     }
 
     fn show(&mut self, process: ProcessId, seen: &Observation) {
@@ -164,7 +210,8 @@ impl Witness {
         for rule in &mut self.rules {
             if let Err(wrong) = rule.see(at, process, seen) {
                 let name = name(process.host.index());
-                self.wrong.push(format!("{name}: {wrong} (the rule: {})", rule.rule()));
+                self.wrong
+                    .push(format!("{name}: {wrong} (the rule: {})", rule.rule()));
             }
         }
     }
@@ -174,7 +221,9 @@ impl Witness {
 fn read(stream: ChildStdout, process: ProcessId, teller: &Sender<(ProcessId, Event)>) {
     for line in BufReader::new(stream).lines() {
         let Ok(line) = line else { return };
-        let Some(event) = user_event_in(&line) else { continue };
+        let Some(event) = user_event_in(&line) else {
+            continue;
+        };
         if teller.send((process, Event::User(event))).is_err() {
             return;
         }
@@ -190,15 +239,25 @@ fn user_event_in(line: &str) -> Option<UserEvent> {
     Some(UserEvent {
         ltime: record["ltime"].as_u64()?,
         name: record["name"].as_str()?.into(),
-        payload: Bytes::copy_from_slice(record["payload"]["text"].as_str().unwrap_or_default().as_bytes()),
+        payload: Bytes::copy_from_slice(
+            record["payload"]["text"]
+                .as_str()
+                .unwrap_or_default()
+                .as_bytes(),
+        ),
         coalesce: record["coalesce"] == true,
     })
 }
 
 /// Parses the members in a response. Fields that agents do not report are left empty or zero.
 fn view_in(answer: &Value) -> Result<Vec<Member>> {
-    let listed = answer["members"].as_array().context("the response has no member list")?;
-    listed.iter().map(|member| member_in(member).context("the response contains an invalid member")).collect()
+    let listed = answer["members"]
+        .as_array()
+        .context("the response has no member list")?;
+    listed
+        .iter()
+        .map(|member| member_in(member).context("the response contains an invalid member"))
+        .collect()
 }
 
 fn member_in(member: &Value) -> Option<Member> {
@@ -225,7 +284,12 @@ fn member_in(member: &Value) -> Option<Member> {
 
 /// Parses the statistics in a response.
 fn stats_in(answer: &Value) -> Stats {
-    let number = |key: &str| answer["serf"][key].as_str().and_then(|text| text.parse().ok()).unwrap_or(0);
+    let number = |key: &str| {
+        answer["serf"][key]
+            .as_str()
+            .and_then(|text| text.parse().ok())
+            .unwrap_or(0)
+    };
     let count = |key: &str| usize::try_from(number(key)).unwrap_or(usize::MAX);
     Stats {
         members: count("members"),
@@ -250,13 +314,21 @@ mod tests {
     fn agent_output_is_parsed_into_observations() {
         let line = r#"{"record":"event","event":"user","ltime":7,"name":"deploy","payload":{"text":"","base64":""},"coalesce":true}"#;
         let event = user_event_in(line).unwrap();
-        assert_eq!((event.ltime, &*event.name, event.payload.len()), (7, "deploy", 0));
+        assert_eq!(
+            (event.ltime, &*event.name, event.payload.len()),
+            (7, "deploy", 0)
+        );
         assert_eq!(user_event_in(r#"{"record":"log","line":"x"}"#), None);
         let list = r#"{"members":[{"name":"a","addr":"10.0.0.1:7946","status":"alive"},{"name":"b","addr":"10.0.0.2:7946","status":"failed"}]}"#;
         let view = view_in(&serde_json::from_str(list).unwrap()).unwrap();
-        assert_eq!(view.iter().map(|it| it.status).collect::<Vec<_>>(), [Status::Alive, Status::Failed]);
+        assert_eq!(
+            view.iter().map(|it| it.status).collect::<Vec<_>>(),
+            [Status::Alive, Status::Failed]
+        );
         assert!(view_in(&Value::Null).is_err());
-        let stats = stats_in(&serde_json::from_str(r#"{"serf":{"event_time":"9","members":"2"}}"#).unwrap());
+        let stats = stats_in(
+            &serde_json::from_str(r#"{"serf":{"event_time":"9","members":"2"}}"#).unwrap(),
+        );
         assert_eq!((stats.event_time, stats.members), (9, 2));
     }
 }

@@ -34,8 +34,9 @@ const BACKLOG: u64 = 1_000_000;
 /// Maximum time for a herd to form a cluster.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-const PARTS: [&str; 9] =
-    ["rate", "reads", "locks", "queue", "delete", "replicas", "failover", "spread", "backlog"];
+const PARTS: [&str; 9] = [
+    "rate", "reads", "locks", "queue", "delete", "replicas", "failover", "spread", "backlog",
+];
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let clients: usize = arguments.value("--clients", 500)?;
@@ -55,7 +56,9 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     arguments.finish()?;
     let runtime = runtime()?;
     if let Some([program]) = namespaces::programs().as_deref() {
-        return runtime.block_on(replicas::run(program)).map(|()| Outcome::Held);
+        return runtime
+            .block_on(replicas::run(program))
+            .map(|()| Outcome::Held);
     }
     let program: PathBuf = program(&given)?;
     let wants = |part: &str| parts.is_empty() || parts.iter().any(|name: &String| name == part);
@@ -95,21 +98,35 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
 
 fn start(program: &Path, agents: usize, number: u8, folders: &Folders) -> Result<Herd> {
     let place: Place = Place::loopback(number);
-    let mut herd: Herd =
-        Herd::start_with(&vec![program; agents], place, None, Some(folders.flags(place, VOTERS)))?;
+    let mut herd: Herd = Herd::start_with(
+        &vec![program; agents],
+        place,
+        None,
+        Some(folders.flags(place, VOTERS)),
+    )?;
     herd.wait_for_all(PATIENCE)?;
     Ok(herd)
 }
 
 fn ips(herd: &Herd) -> Vec<Ipv4Addr> {
-    (0..herd.len()).map(|agent: usize| herd.place().ip(agent)).collect()
+    (0..herd.len())
+        .map(|agent: usize| herd.place().ip(agent))
+        .collect()
 }
 
 fn millis(time: Duration) -> f64 {
     time.as_secs_f64() * 1000.0
 }
 
-fn print_rate(what: &str, Rate { each_second, median, p99, client_cores }: Rate) {
+fn print_rate(
+    what: &str,
+    Rate {
+        each_second,
+        median,
+        p99,
+        client_cores,
+    }: Rate,
+) {
     println!(
         "    {what:<26} {each_second:>8.0} per second, median {:.1} ms, p99 {:.1} ms; the clients use {client_cores:.2} cores",
         millis(median),
@@ -125,10 +142,16 @@ async fn expiry(program: &Path) -> Result<()> {
     let herd = start(program, VOTERS, 5, &folders)?;
     Link::wait_for(herd.place().ip(0)).await?.leader().await?;
     let waiter = RpcClient::new(Pipe::to(herd.place().ip(0)).await?, Work::Handover, LEASE).await?;
-    RpcClient::new(Pipe::to(herd.place().ip(1)).await?, Work::Handover, SHORT).await?.wait_for_lock().await?;
+    RpcClient::new(Pipe::to(herd.place().ip(1)).await?, Work::Handover, SHORT)
+        .await?
+        .wait_for_lock()
+        .await?;
     let since = Instant::now();
     waiter.wait_for_lock().await?;
-    println!("    a waiter acquires the lock after {:.2?}", since.elapsed());
+    println!(
+        "    a waiter acquires the lock after {:.2?}",
+        since.elapsed()
+    );
     Ok(())
 }
 
@@ -143,7 +166,8 @@ async fn failover(program: &Path, rounds: usize) -> Result<()> {
     for _ in 0..rounds {
         let leader: usize = link.leader().await?;
         // Vary the moment within the heartbeat interval.
-        let until: Instant = Instant::now() + Duration::from_millis(300 + pauses.len() as u64 * 37 % 400);
+        let until: Instant =
+            Instant::now() + Duration::from_millis(300 + pauses.len() as u64 * 37 % 400);
         while Instant::now() < until {
             link.publish(vec![b"before".to_vec()]).await?;
         }
@@ -166,7 +190,9 @@ async fn failover(program: &Path, rounds: usize) -> Result<()> {
 
 /// Measures the time from a message's acknowledgment until the last member delivers it, compared with a user event.
 async fn spread(program: &Path, rounds: usize) -> Result<()> {
-    println!("==> Delivery of a message to {MEMBERS} members, {rounds} times, compared with a user event");
+    println!(
+        "==> Delivery of a message to {MEMBERS} members, {rounds} times, compared with a user event"
+    );
     let folders: Folders = Folders::make("spread")?;
     let herd: Herd = start(program, MEMBERS, 3, &folders)?;
     let mut link: Link = Link::wait_for(herd.place().ip(0)).await?;
@@ -189,22 +215,34 @@ async fn spread(program: &Path, rounds: usize) -> Result<()> {
             subscribed.add_permits(1);
             loop {
                 let part = link.read(&from, Duration::from_secs(20), false).await?;
-                part.messages.iter().for_each(|_| _ = told_of_message.send((true, ip, Instant::now())));
+                part.messages
+                    .iter()
+                    .for_each(|_| _ = told_of_message.send((true, ip, Instant::now())));
                 from = part.cursor;
             }
         });
         let told_of_event = told.clone();
         work.spawn(async move {
             let mut link: Link = Link::to(ip).await?;
-            link.ask(&Request::Stream { filter: "user:spread".to_owned(), immediate: true }).await?;
+            link.ask(&Request::Stream {
+                filter: "user:spread".to_owned(),
+                immediate: true,
+            })
+            .await?;
             loop {
-                if let Incoming::Record { record: Record::User(_), .. } = link.next().await? {
+                if let Incoming::Record {
+                    record: Record::User(_),
+                    ..
+                } = link.next().await?
+                {
                     _ = told_of_event.send((false, ip, Instant::now()));
                 }
             }
         });
     }
-    tokio::time::timeout(PATIENCE, subscribed.acquire_many(MEMBERS as u32)).await??.forget();
+    tokio::time::timeout(PATIENCE, subscribed.acquire_many(MEMBERS as u32))
+        .await??
+        .forget();
     tokio::time::sleep(Duration::from_secs(1)).await;
     let mut times: [Vec<Duration>; 2] = Default::default();
     for round in 0..2 * rounds {
@@ -214,7 +252,11 @@ async fn spread(program: &Path, rounds: usize) -> Result<()> {
             Instant::now()
         } else {
             let since: Instant = Instant::now();
-            let event: Request = Request::Event { name: "spread".to_owned(), payload: None, coalesce: false };
+            let event: Request = Request::Event {
+                name: "spread".to_owned(),
+                payload: None,
+                coalesce: false,
+            };
             link.ask(&event).await?;
             since
         };
@@ -229,13 +271,20 @@ async fn spread(program: &Path, rounds: usize) -> Result<()> {
                 Ok(Some(_)) => {}
                 _ => bail!(
                     "{} was not delivered to {missing:?}",
-                    if is_message { "the message" } else { "the event" }
+                    if is_message {
+                        "the message"
+                    } else {
+                        "the event"
+                    }
                 ),
             }
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    for (what, mut times) in ["the event", "the message, once acknowledged,"].into_iter().zip(times) {
+    for (what, mut times) in ["the event", "the message, once acknowledged,"]
+        .into_iter()
+        .zip(times)
+    {
         times.sort_unstable();
         println!(
             "    {what:<12} reaches the last member after {:.1} ms (median)",
@@ -253,7 +302,11 @@ async fn backlog(program: &Path) -> Result<()> {
     let herd: Herd = start(program, VOTERS, 4, &folders)?;
     let mut link: Link = Link::wait_for(herd.place().ip(0)).await?;
     let keep: String = (BACKLOG * 2).to_string();
-    create(&mut link, &[("keep", &keep), ("keep-bytes", &(1_u64 << 30).to_string())]).await?;
+    create(
+        &mut link,
+        &[("keep", &keep), ("keep-bytes", &(1_u64 << 30).to_string())],
+    )
+    .await?;
     let since: Instant = Instant::now();
     let mut count: u64 = 0;
     while count < BACKLOG {
@@ -274,7 +327,10 @@ async fn backlog(program: &Path) -> Result<()> {
             name(agent),
             read as f64 / since.elapsed().as_secs_f64()
         );
-        ensure!(read as u64 == BACKLOG, "read {read} messages from topic {TOPIC}, but expected {BACKLOG}");
+        ensure!(
+            read as u64 == BACKLOG,
+            "read {read} messages from topic {TOPIC}, but expected {BACKLOG}"
+        );
     }
     Ok(())
 }

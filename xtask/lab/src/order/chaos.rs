@@ -57,18 +57,31 @@ struct Options {
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let is_short = arguments.flag("--short");
     let kinds = arguments.value("--faults", String::new())?;
-    let mut plan = if is_short { faults::SHORT_PLAN.to_vec() } else { faults::full_plan() };
+    let mut plan = if is_short {
+        faults::SHORT_PLAN.to_vec()
+    } else {
+        faults::full_plan()
+    };
     if !kinds.is_empty() {
         let kinds: Vec<_> = kinds.split(',').map(Kind::named).collect::<Result<_>>()?;
-        plan = faults::full_plan().into_iter().filter(|(kind, _)| kinds.contains(kind)).collect();
+        plan = faults::full_plan()
+            .into_iter()
+            .filter(|(kind, _)| kinds.contains(kind))
+            .collect();
     }
-    let random = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().subsec_nanos().into();
+    let random = SystemTime::UNIX_EPOCH
+        .elapsed()
+        .unwrap_or_default()
+        .subsec_nanos()
+        .into();
     let options = Options {
         seed: arguments.value("--seed", random)?,
         plan,
         duration_min: Duration::from_secs(arguments.value("--seconds", 0)?),
         hold_max: Duration::from_secs(if is_short { 2 } else { 8 }),
-        patience: Duration::from_secs(arguments.value("--patience", if is_short { 40 } else { 20 })?),
+        patience: Duration::from_secs(
+            arguments.value("--patience", if is_short { 40 } else { 20 })?,
+        ),
         pause: Duration::from_millis(if is_short { 400 } else { 100 }),
         has_identities: arguments.flag("--identity"),
         logs: arguments.value("--logs", target_folder().join("chaos-order"))?,
@@ -85,7 +98,12 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
 }
 
 async fn test(program: &Path, options: &Options) -> Result<Outcome> {
-    let Options { seed, patience, logs, .. } = options;
+    let Options {
+        seed,
+        patience,
+        logs,
+        ..
+    } = options;
     println!(
         "==> {VOTERS} voters and {} non-voters; seed {seed}; logs in {}",
         AGENTS - VOTERS,
@@ -116,15 +134,26 @@ async fn test(program: &Path, options: &Options) -> Result<Outcome> {
     println!("==> checks");
     let mut held = all_caught & report_checks(&history, *patience);
     let (acknowledged, violations) = ledger.finish(*patience).await;
-    held &= report(&format!("all members have the same order ({acknowledged} messages)"), &violations);
+    held &= report(
+        &format!("all members have the same order ({acknowledged} messages)"),
+        &violations,
+    );
     held &= report(
         "the agents survive each fault",
         &Vec::from_iter(completed.err().map(|error| format!("{error:#}"))),
     );
-    let counts: Vec<_> = fired.iter().map(|(kind, count)| format!("{} {count}", kind.name())).collect();
+    let counts: Vec<_> = fired
+        .iter()
+        .map(|(kind, count)| format!("{} {count}", kind.name()))
+        .collect();
     let idle = fired.iter().filter(|(_, count)| **count == 0);
-    let idle: Vec<_> = idle.map(|(kind, _)| format!("`{}` never took effect", kind.name())).collect();
-    held &= report(&format!("each fault took effect ({})", counts.join(", ")), &idle);
+    let idle: Vec<_> = idle
+        .map(|(kind, _)| format!("`{}` never took effect", kind.name()))
+        .collect();
+    held &= report(
+        &format!("each fault took effect ({})", counts.join(", ")),
+        &idle,
+    );
     Ok(Outcome::held_if(held))
 }
 
@@ -143,8 +172,9 @@ async fn inject_all(
             let (kind, role) = remaining.swap_remove(rng.below(remaining.len()));
             let mut fault = Fault::draw(kind, role, cluster, &mut rng);
             let hold = rng.span(options.hold_max / 4, options.hold_max);
-            let took_effect =
-                inject(cluster, workload, &mut fault, hold).await.with_context(|| fault.to_string())?;
+            let took_effect = inject(cluster, workload, &mut fault, hold)
+                .await
+                .with_context(|| fault.to_string())?;
             *fired.entry(kind).or_default() += usize::from(took_effect);
         }
         if started.elapsed() >= options.duration_min {
@@ -164,10 +194,16 @@ async fn inject(
     // A job that is running when its agent fails must be stopped before the lock passes on. An agent with a hung
     // disk keeps its lock, so its job would never end.
     let keeps_lock = served.contains(&fault.target) || fault.kind == Kind::HangDisk;
-    let pin = if keeps_lock { None } else { Some(workload.pin_job(fault.target).await?) };
+    let pin = if keeps_lock {
+        None
+    } else {
+        Some(workload.pin_job(fault.target).await?)
+    };
     let began = workload.now();
     fault.inject(cluster).await?;
-    let during = workload.observe(format!("during {fault}"), &served, hold).await;
+    let during = workload
+        .observe(format!("during {fault}"), &served, hold)
+        .await;
     // The watchers that miss this write have to catch up without being woken by another one.
     let missed = workload.announce(&served).await;
     let took_effect = fault.has_taken_effect(cluster).await?;
@@ -175,10 +211,14 @@ async fn inject(
     drop(pin);
 
     let everyone: Vec<_> = (0..AGENTS).collect();
-    let after = workload.observe(format!("after {fault}"), &everyone, Duration::ZERO).await;
+    let after = workload
+        .observe(format!("after {fault}"), &everyone, Duration::ZERO)
+        .await;
     cluster.settle().await?;
     workload.wait_for_watchers(missed).await;
-    workload.wait_for_watchers(workload.announce(&everyone).await).await;
+    workload
+        .wait_for_watchers(workload.announce(&everyone).await)
+        .await;
     println!(
         "    {:>5.1} s  {:<42} requests stall for {:>4.1} s, and {:>4.1} s after the repair; the leader is \
          {}",
@@ -206,7 +246,14 @@ fn report_checks(history: &History, patience: Duration) -> bool {
 
 /// Prints the result of one check, and returns whether it passed.
 fn report(claim: &str, violations: &[String]) -> bool {
-    println!("    {:<7} {claim}", if violations.is_empty() { "ok" } else { "FAILED" });
+    println!(
+        "    {:<7} {claim}",
+        if violations.is_empty() {
+            "ok"
+        } else {
+            "FAILED"
+        }
+    );
     for violation in violations.iter().take(PRINTED_MAX) {
         println!("              {violation}");
     }

@@ -28,22 +28,33 @@ pub(super) fn program() -> Result<PathBuf> {
 
 /// Starts servers at these addresses. They are killed when the result is dropped.
 pub(super) fn start(program: &Path, folder: &Path, ips: &[Ipv4Addr]) -> Result<Vec<Killed>> {
-    let peers: Vec<String> =
-        ips.iter().enumerate().map(|(at, ip)| format!("etcd-{at}=http://{ip}:{PEER_PORT}")).collect();
+    let peers: Vec<String> = ips
+        .iter()
+        .enumerate()
+        .map(|(at, ip)| format!("etcd-{at}=http://{ip}:{PEER_PORT}"))
+        .collect();
     let mut servers: Vec<Killed> = Vec::new();
     for (at, ip) in ips.iter().enumerate() {
         let mut command = tied_to_us(program);
         let client: String = format!("http://{ip}:{CLIENT_PORT}");
         let peer: String = format!("http://{ip}:{PEER_PORT}");
-        command.arg(format!("--name=etcd-{at}")).arg("--data-dir").arg(folder.join(format!("etcd-{at}")));
+        command
+            .arg(format!("--name=etcd-{at}"))
+            .arg("--data-dir")
+            .arg(folder.join(format!("etcd-{at}")));
         command
             .arg(format!("--listen-client-urls={client}"))
             .arg(format!("--advertise-client-urls={client}"));
         command
             .arg(format!("--listen-peer-urls={peer}"))
             .arg(format!("--initial-advertise-peer-urls={peer}"));
-        command.arg(format!("--initial-cluster={}", peers.join(","))).arg("--log-level=error");
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command
+            .arg(format!("--initial-cluster={}", peers.join(",")))
+            .arg("--log-level=error");
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
         servers.push(Killed(command.spawn().context("cannot start etcd")?));
     }
     Ok(servers)
@@ -54,7 +65,10 @@ pub(super) async fn leader(ips: &[Ipv4Addr]) -> Result<Ipv4Addr> {
     retry(|| async {
         let mut leader = None;
         for &ip in ips {
-            ensure!(metric(ip, "etcd_server_has_leader").await? == 1, "etcd at {ip} has no leader");
+            ensure!(
+                metric(ip, "etcd_server_has_leader").await? == 1,
+                "etcd at {ip} has no leader"
+            );
             if metric(ip, "etcd_server_is_leader").await? == 1 {
                 leader = Some(ip);
             }
@@ -70,8 +84,15 @@ pub(super) async fn log_entries(ip: Ipv4Addr) -> Result<u64> {
 }
 
 async fn metric(ip: Ipv4Addr, name: &str) -> Result<u64> {
-    let response = Http::connect((ip, CLIENT_PORT).into()).await?.get("/metrics").await?;
-    match response.text()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')) {
+    let response = Http::connect((ip, CLIENT_PORT).into())
+        .await?
+        .get("/metrics")
+        .await?;
+    match response
+        .text()?
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
+    {
         Some(value) => Ok(value.parse::<f64>()? as u64),
         None => bail!("etcd has no metric {name}"),
     }
@@ -90,11 +111,16 @@ impl Etcd {
         stream.set_nodelay(true)?;
         // With the default window, the responses to hundreds of clients on one connection would look like a flood.
         let mut builder = h2::client::Builder::new();
-        let (requests, connection) =
-            builder.initial_connection_window_size(16 << 20).handshake(stream).await?;
+        let (requests, connection) = builder
+            .initial_connection_window_size(16 << 20)
+            .handshake(stream)
+            .await?;
         // The task exits when the connection closes.
         tokio::spawn(async move { drop(connection.await) });
-        Ok(Self { requests, uri: format!("http://{to}:{CLIENT_PORT}") })
+        Ok(Self {
+            requests,
+            uri: format!("http://{to}:{CLIENT_PORT}"),
+        })
     }
 
     pub(super) async fn put(&mut self, key: &str, value: &str) -> Result<()> {
@@ -129,24 +155,35 @@ impl Etcd {
         // The revision at which the key was created is 0.
         let compare = [&[0x10, 1][..], &field(3, key), &[0x28, 0]].concat();
         let put = field(2, &field(1, key));
-        let answer = self.call("etcdserverpb.KV/Txn", &[field(1, &compare), field(2, &put)].concat()).await?;
+        let answer = self
+            .call(
+                "etcdserverpb.KV/Txn",
+                &[field(1, &compare), field(2, &put)].concat(),
+            )
+            .await?;
         // `succeeded` follows the header.
         let header = answer.get(1).map_or(0, |length| 2 + usize::from(*length));
         Ok(answer.get(header..header + 2) == Some(&[0x10, 1]))
     }
 
     pub(super) async fn delete(&mut self, key: &[u8]) -> Result<()> {
-        self.call("etcdserverpb.KV/DeleteRange", &field(1, key)).await.map(drop)
+        self.call("etcdserverpb.KV/DeleteRange", &field(1, key))
+            .await
+            .map(drop)
     }
 
     pub(super) async fn grant_lease(&mut self, lease: u64, seconds: u64) -> Result<()> {
         let request = [integer_field(1, seconds), integer_field(2, lease)].concat();
-        self.call("etcdserverpb.Lease/LeaseGrant", &request).await.map(drop)
+        self.call("etcdserverpb.Lease/LeaseGrant", &request)
+            .await
+            .map(drop)
     }
 
     /// Ends a lease, which releases its locks.
     pub(super) async fn revoke_lease(&mut self, lease: u64) -> Result<()> {
-        self.call("etcdserverpb.Lease/LeaseRevoke", &integer_field(1, lease)).await.map(drop)
+        self.call("etcdserverpb.Lease/LeaseRevoke", &integer_field(1, lease))
+            .await
+            .map(drop)
     }
 
     /// Waits for a lock of etcd's lock service, which is fair.
@@ -157,7 +194,9 @@ impl Etcd {
 
     pub(super) async fn unlock(&mut self, name: &str, lease: u64) -> Result<()> {
         let key = format!("{name}/{lease:x}");
-        self.call("v3lockpb.Lock/Unlock", &field(1, key.as_bytes())).await.map(drop)
+        self.call("v3lockpb.Lock/Unlock", &field(1, key.as_bytes()))
+            .await
+            .map(drop)
     }
 
     /// Calls a method, given as `SERVICE/METHOD`.
@@ -183,7 +222,10 @@ impl Etcd {
         }
         let trailers: http::HeaderMap = answer.trailers().await?.unwrap_or_default();
         let status = trailers.get("grpc-status").map(http::HeaderValue::as_bytes);
-        ensure!(status.is_none_or(|code: &[u8]| code == b"0"), "etcd returned an error: {trailers:?}");
+        ensure!(
+            status.is_none_or(|code: &[u8]| code == b"0"),
+            "etcd returned an error: {trailers:?}"
+        );
         Ok(received.split_off(5.min(received.len())))
     }
 }

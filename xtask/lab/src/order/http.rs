@@ -51,18 +51,37 @@ impl Http {
         let (requests, connection) = http1::handshake(TokioIo::new(stream)).await?;
         // The next request reports a broken connection.
         tokio::spawn(async move { drop(connection.await) });
-        Ok(Self { requests, host: address.to_string() })
+        Ok(Self {
+            requests,
+            host: address.to_string(),
+        })
     }
 
-    pub(crate) async fn send(&mut self, method: Method, path: &str, body: String) -> Result<Response> {
+    pub(crate) async fn send(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: String,
+    ) -> Result<Response> {
         let request = Request::builder().method(method).uri(path);
-        let request = request.header("host", &self.host).header("x-consul-token", TOKEN);
+        let request = request
+            .header("host", &self.host)
+            .header("x-consul-token", TOKEN);
         self.requests.ready().await?;
-        let response = self.requests.send_request(request.body(Full::from(body))?).await?;
+        let response = self
+            .requests
+            .send_request(request.body(Full::from(body))?)
+            .await?;
         let status = response.status();
         let index = response.headers().get("x-consul-index");
-        let index = index.and_then(|index| index.to_str().ok()?.parse().ok()).unwrap_or_default();
-        Ok(Response { status, index, body: response.into_body().collect().await?.to_bytes() })
+        let index = index
+            .and_then(|index| index.to_str().ok()?.parse().ok())
+            .unwrap_or_default();
+        Ok(Response {
+            status,
+            index,
+            body: response.into_body().collect().await?.to_bytes(),
+        })
     }
 
     pub(crate) async fn get(&mut self, path: &str) -> Result<Response> {
@@ -70,9 +89,15 @@ impl Http {
     }
 
     /// Writes keys in one transaction.
-    pub(crate) async fn put_all(&mut self, pairs: impl IntoIterator<Item = (String, &[u8])>) -> Result<()> {
+    pub(crate) async fn put_all(
+        &mut self,
+        pairs: impl IntoIterator<Item = (String, &[u8])>,
+    ) -> Result<()> {
         let set = |(key, value)| json!({"KV": {"Verb": "set", "Key": key, "Value": STANDARD.encode(value)}});
         let operations: Value = pairs.into_iter().map(set).collect();
-        self.send(Method::PUT, "/v1/txn", operations.to_string()).await?.text().map(drop)
+        self.send(Method::PUT, "/v1/txn", operations.to_string())
+            .await?
+            .text()
+            .map(drop)
     }
 }

@@ -49,9 +49,13 @@ pub(super) async fn load(clients: Vec<impl Client>, time: Duration) -> Result<Ra
     while let Some(took) = work.join_next().await {
         all.extend(took??);
     }
-    let client_cores = own_cpu_time()?.saturating_sub(before).div_duration_f64(WARM_UP + time);
+    let client_cores = own_cpu_time()?
+        .saturating_sub(before)
+        .div_duration_f64(WARM_UP + time);
     all.sort_unstable();
-    let Some(median) = all.get(all.len() / 2) else { bail!("no request completed") };
+    let Some(median) = all.get(all.len() / 2) else {
+        bail!("no request completed")
+    };
     Ok(Rate {
         each_second: all.len() as f64 / time.as_secs_f64(),
         median: *median,

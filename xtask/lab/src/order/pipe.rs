@@ -36,24 +36,42 @@ impl Pipe {
     }
 
     pub(super) async fn ask(&self, request: &Request) -> Result<Response> {
-        self.send(request.command(), |seq, bytes| request.encode(seq, bytes)).await
+        self.send(request.command(), |seq, bytes| request.encode(seq, bytes))
+            .await
     }
 
     /// Sends a command that only Thane agents support.
     pub(super) async fn call<C: RpcCommand>(&self, request: &C) -> Result<C::Answer> {
-        match self.send(Command::Thane(C::NAME), |seq, bytes| request.encode(seq, bytes)).await?.body {
+        match self
+            .send(Command::Thane(C::NAME), |seq, bytes| {
+                request.encode(seq, bytes)
+            })
+            .await?
+            .body
+        {
             Some(ResponseBody::Thane(body)) => Ok(C::decode_answer(&body)?),
             _ => Ok(C::decode_answer(&[])?),
         }
     }
 
-    async fn send(&self, command: Command, encode: impl FnOnce(u64, &mut Vec<u8>)) -> Result<Response> {
+    async fn send(
+        &self,
+        command: Command,
+        encode: impl FnOnce(u64, &mut Vec<u8>),
+    ) -> Result<Response> {
         let seq = SEQ.fetch_add(1, Ordering::Relaxed);
         let mut bytes = Vec::new();
         encode(seq, &mut bytes);
         let (respond, response) = oneshot::channel();
-        _ = self.0.send(Call { seq, command, bytes, respond });
-        let response = response.await.context("the connection to the agent broke")?;
+        _ = self.0.send(Call {
+            seq,
+            command,
+            bytes,
+            respond,
+        });
+        let response = response
+            .await
+            .context("the connection to the agent broke")?;
         ensure!(response.error.is_empty(), "{}", response.error);
         Ok(response)
     }

@@ -64,7 +64,12 @@ impl Site {
         fs::write(directory.join("agent.json"), config.to_string())?;
         let operator = Operator::new(program, &directory)?;
         let visitor_flags = operator.flags("job-*", "locks")?;
-        Ok(Self { program: program.to_owned(), directory, operator, visitor_flags })
+        Ok(Self {
+            program: program.to_owned(),
+            directory,
+            operator,
+            visitor_flags,
+        })
     }
 
     /// Starts the voters and the worker, and waits until each of them can write a consistent key.
@@ -73,30 +78,47 @@ impl Site {
             let role = if name == WORKER { "locks" } else { "voter" };
             self.start(name, address(number), self.operator.flags(name, role)?)
         };
-        let agents = (0..).zip(VOTERS.into_iter().chain([WORKER])).map(start).collect::<Result<Vec<_>>>()?;
+        let agents = (0..)
+            .zip(VOTERS.into_iter().chain([WORKER]))
+            .map(start)
+            .collect::<Result<Vec<_>>>()?;
         for agent in &agents {
-            wait_for(PATIENCE, || agent.api(Method::PUT, "consistent/ready", "yes"))?;
+            wait_for(PATIENCE, || {
+                agent.api(Method::PUT, "consistent/ready", "yes")
+            })?;
         }
         Ok(agents)
     }
 
     /// Starts a short-lived member. A visitor with the same number has the same name, address and data directory.
     pub(super) fn start_visitor(&self, number: u32) -> Result<Agent> {
-        self.start(&format!("job-{number}"), address(256 + number), self.visitor_flags.clone())
+        self.start(
+            &format!("job-{number}"),
+            address(256 + number),
+            self.visitor_flags.clone(),
+        )
     }
 
     pub(super) fn restart(&self, agent: &mut Agent) -> Result<()> {
         *agent = self.start(&agent.name, agent.ip, agent.flags.clone())?;
-        wait_for(PATIENCE, || agent.api(Method::GET, "kv?prefix=none", "").map(drop))
+        wait_for(PATIENCE, || {
+            agent.api(Method::GET, "kv?prefix=none", "").map(drop)
+        })
     }
 
     fn start(&self, name: &str, ip: Ipv4Addr, flags: Vec<String>) -> Result<Agent> {
         let directory = self.directory.join(name);
         fs::create_dir_all(&directory)?;
-        let log = fs::File::options().create(true).append(true).open(directory.join("log"))?;
+        let log = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(directory.join("log"))?;
         let mut command = Command::new(&self.program);
         command.arg("agent").args(&flags).args([
-            format!("-config-file={}", self.directory.join("agent.json").display()),
+            format!(
+                "-config-file={}",
+                self.directory.join("agent.json").display()
+            ),
             format!("-node={name}"),
             format!("-bind={ip}"),
             format!("-rpc-addr={ip}:7373"),
@@ -104,8 +126,18 @@ impl Site {
             format!("-data-dir={}", directory.join("data").display()),
             format!("-snapshot={}", directory.join("snapshot").display()),
         ]);
-        let process = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
-        Ok(Agent { name: name.to_owned(), directory, ip, flags, process: Killed(process) })
+        let process = command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()?;
+        Ok(Agent {
+            name: name.to_owned(),
+            directory,
+            ip,
+            flags,
+            process: Killed(process),
+        })
     }
 
     /// Runs a `thane` command against an agent, and returns its output.
@@ -116,8 +148,13 @@ impl Site {
             .arg((2 * PATIENCE).as_secs().to_string())
             .arg(&self.program)
             .args(arguments);
-        command.env("SERF_RPC_ADDR", format!("{}:7373", agent.ip)).env("SERF_RPC_AUTH", token);
-        Ok(output_of(&mut command).with_context(|| format!("at {}", agent.name))?.trim().to_owned())
+        command
+            .env("SERF_RPC_ADDR", format!("{}:7373", agent.ip))
+            .env("SERF_RPC_AUTH", token);
+        Ok(output_of(&mut command)
+            .with_context(|| format!("at {}", agent.name))?
+            .trim()
+            .to_owned())
     }
 }
 
@@ -140,24 +177,44 @@ impl Agent {
     /// Sends a request on a new connection, and returns the body of a successful response.
     pub(super) fn http(&self, method: Method, path: &str, body: &str) -> Result<String> {
         let description = format!("{method} {path} at {}", self.name);
-        let request = async { Http::to(self.ip).await?.send(method, path, body.to_owned()).await };
-        let response = runtime()?.block_on(async { tokio::time::timeout(PATIENCE, request).await? });
+        let request = async {
+            Http::to(self.ip)
+                .await?
+                .send(method, path, body.to_owned())
+                .await
+        };
+        let response =
+            runtime()?.block_on(async { tokio::time::timeout(PATIENCE, request).await? });
         let response = response.with_context(|| description.clone())?;
         let text = String::from_utf8_lossy(&response.body).trim().to_owned();
-        ensure!(response.status.is_success(), "{description}: {} {text}", response.status);
+        ensure!(
+            response.status.is_success(),
+            "{description}: {} {text}",
+            response.status
+        );
         Ok(text)
     }
 
     /// Calls a route under `/v1/thane/`.
     pub(super) fn api(&self, method: Method, route: &str, body: &str) -> Result<Value> {
         let text = self.http(method, &format!("/v1/thane/{route}"), body)?;
-        Ok(if text.is_empty() { Value::Null } else { serde_json::from_str(&text)? })
+        Ok(if text.is_empty() {
+            Value::Null
+        } else {
+            serde_json::from_str(&text)?
+        })
     }
 
     /// Fails unless the agent lists this many members, in any status.
     pub(super) fn has_members(&self, count: usize) -> Result<()> {
-        let listed = self.api(Method::GET, "members", "")?["members"].as_array().map_or(0, Vec::len);
-        ensure!(listed == count, "{} lists {listed} members instead of {count}", self.name);
+        let listed = self.api(Method::GET, "members", "")?["members"]
+            .as_array()
+            .map_or(0, Vec::len);
+        ensure!(
+            listed == count,
+            "{} lists {listed} members instead of {count}",
+            self.name
+        );
         Ok(())
     }
 
@@ -175,7 +232,8 @@ pub(super) fn wait_for<T>(patience: Duration, mut attempt: impl FnMut() -> Resul
         match attempt() {
             Err(_) if started.elapsed() < patience => {
                 thread::sleep(
-                    (started.elapsed() / 4).clamp(Duration::from_millis(10), Duration::from_secs(2)),
+                    (started.elapsed() / 4)
+                        .clamp(Duration::from_millis(10), Duration::from_secs(2)),
                 );
             }
             result => return result,

@@ -51,7 +51,8 @@ impl Ledger {
         for receipt in receipts {
             self.visits_begun += u64::from(!matches!(receipt, Receipt::Returned(_)));
             if let Receipt::Done(name) | Receipt::Returned(name) = receipt {
-                self.deleted.extend(SPACES.map(|space| (space, format!("{DELETED}{name}"))));
+                self.deleted
+                    .extend(SPACES.map(|space| (space, format!("{DELETED}{name}"))));
                 due.push(name);
             }
         }
@@ -59,10 +60,15 @@ impl Ledger {
         // The checks share one deadline, so that a loss does not delay the run once for each agent.
         let deadline = Instant::now() + PATIENCE;
         let eventually = |what, check: &mut dyn FnMut() -> Result<()>| {
-            tally.check(what, || wait_for(deadline.saturating_duration_since(Instant::now()), check));
+            tally.check(what, || {
+                wait_for(deadline.saturating_duration_since(Instant::now()), check)
+            });
         };
         for agent in agents {
-            for (what, topic) in [("messages arrive", PLAIN), ("ordered messages arrive", ORDERED)] {
+            for (what, topic) in [
+                ("messages arrive", PLAIN),
+                ("ordered messages arrive", ORDERED),
+            ] {
                 eventually(what, &mut || self.has_messages(agent, topic, &due));
             }
             eventually("counter is exact", &mut || self.has_count(agent));
@@ -72,10 +78,15 @@ impl Ledger {
                 });
             }
         }
-        for (space, name) in due.iter().flat_map(|name| SPACES.map(|space| (space, name))) {
+        for (space, name) in due
+            .iter()
+            .flat_map(|name| SPACES.map(|space| (space, name)))
+        {
             let key = format!("{KEPT}{name}");
             if tally
-                .request("delete", || agents[0].api(Method::DELETE, &format!("{space}/{key}"), ""))
+                .request("delete", || {
+                    agents[0].api(Method::DELETE, &format!("{space}/{key}"), "")
+                })
                 .is_some()
             {
                 self.deleted.insert((space, key));
@@ -87,24 +98,50 @@ impl Ledger {
         let seen = self.seen.entry((agent.name.clone(), topic)).or_default();
         seen.extend(messages(agent, topic)?);
         let missing: Vec<_> = due.iter().filter(|name| !seen.contains(*name)).collect();
-        ensure!(missing.is_empty(), "{} is missing the messages of {missing:?}", agent.name);
+        ensure!(
+            missing.is_empty(),
+            "{} is missing the messages of {missing:?}",
+            agent.name
+        );
         Ok(())
     }
 
     fn has_count(&self, agent: &Agent) -> Result<()> {
-        let count = agent.api(Method::GET, COUNTER, "")?["counter"].as_u64().context("not a counter")?;
+        let count = agent.api(Method::GET, COUNTER, "")?["counter"]
+            .as_u64()
+            .context("not a counter")?;
         let expected = self.visits_due..=self.visits_begun;
-        ensure!(expected.contains(&count), "{} has {count}, which is not in {expected:?}", agent.name);
+        ensure!(
+            expected.contains(&count),
+            "{} has {count}, which is not in {expected:?}",
+            agent.name
+        );
         Ok(())
     }
 
     fn has_keys(&self, agent: &Agent, space: &'static str, due: &[String]) -> Result<()> {
-        let keys = strings(&agent.api(Method::GET, &format!("{space}?prefix=soak/"), "")?, "/key");
-        let missing: Vec<_> = due.iter().filter(|name| !keys.contains(&format!("{KEPT}{name}"))).collect();
-        ensure!(missing.is_empty(), "{} is missing the keys of {missing:?} in {space}", agent.name);
-        let back: Vec<_> =
-            keys.into_iter().filter(|key| self.deleted.contains(&(space, key.clone()))).collect();
-        ensure!(back.is_empty(), "{} has the deleted keys {back:?} in {space}", agent.name);
+        let keys = strings(
+            &agent.api(Method::GET, &format!("{space}?prefix=soak/"), "")?,
+            "/key",
+        );
+        let missing: Vec<_> = due
+            .iter()
+            .filter(|name| !keys.contains(&format!("{KEPT}{name}")))
+            .collect();
+        ensure!(
+            missing.is_empty(),
+            "{} is missing the keys of {missing:?} in {space}",
+            agent.name
+        );
+        let back: Vec<_> = keys
+            .into_iter()
+            .filter(|key| self.deleted.contains(&(space, key.clone())))
+            .collect();
+        ensure!(
+            back.is_empty(),
+            "{} has the deleted keys {back:?} in {space}",
+            agent.name
+        );
         Ok(())
     }
 }
@@ -114,20 +151,28 @@ pub(super) fn messages(agent: &Agent, topic: &str) -> Result<BTreeSet<String>> {
     let mut payloads = BTreeSet::new();
     let mut cursor = "oldest".to_owned();
     loop {
-        let page =
-            agent.api(Method::GET, &format!("topics/{topic}/messages?from={cursor}&count=1000"), "")?;
+        let page = agent.api(
+            Method::GET,
+            &format!("topics/{topic}/messages?from={cursor}&count=1000"),
+            "",
+        )?;
         if page["messages"].as_array().is_none_or(Vec::is_empty) {
             return Ok(payloads);
         }
         payloads.extend(strings(&page["messages"], "/payload/text"));
-        page["cursor"].as_str().context("a page has no cursor")?.clone_into(&mut cursor);
+        page["cursor"]
+            .as_str()
+            .context("a page has no cursor")?
+            .clone_into(&mut cursor);
     }
 }
 
 /// Returns the string at this JSON pointer in each item of a list.
 fn strings(list: &Value, pointer: &str) -> BTreeSet<String> {
     let items = list.as_array().into_iter().flatten();
-    items.filter_map(|item| Some(item.pointer(pointer)?.as_str()?.to_owned())).collect()
+    items
+        .filter_map(|item| Some(item.pointer(pointer)?.as_str()?.to_owned()))
+        .collect()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -148,11 +193,19 @@ struct Count {
 pub(super) struct Tally(Mutex<BTreeMap<(Kind, &'static str), Count>>);
 
 impl Tally {
-    pub(super) fn check<T>(&self, what: &'static str, attempt: impl FnOnce() -> Result<T>) -> Option<T> {
+    pub(super) fn check<T>(
+        &self,
+        what: &'static str,
+        attempt: impl FnOnce() -> Result<T>,
+    ) -> Option<T> {
         self.count(Kind::Check, what, attempt())
     }
 
-    pub(super) fn request<T>(&self, what: &'static str, attempt: impl FnOnce() -> Result<T>) -> Option<T> {
+    pub(super) fn request<T>(
+        &self,
+        what: &'static str,
+        attempt: impl FnOnce() -> Result<T>,
+    ) -> Option<T> {
         self.count(Kind::Request, what, attempt())
     }
 
@@ -167,7 +220,10 @@ impl Tally {
         if let Err(error) = &result {
             count.failures += 1;
             if count.failures <= PRINTED_MAX {
-                println!("    FAILED ({what}): {}", format!("{error:#}").trim().replace('\n', " "));
+                println!(
+                    "    FAILED ({what}): {}",
+                    format!("{error:#}").trim().replace('\n', " ")
+                );
             }
         }
         result.ok()
@@ -182,7 +238,9 @@ impl Tally {
 
     pub(super) fn progress(&self) -> String {
         let counts = self.counts();
-        let visits = counts.get(&(Kind::Request, "visit")).map_or(0, |count| count.attempts);
+        let visits = counts
+            .get(&(Kind::Request, "visit"))
+            .map_or(0, |count| count.attempts);
         let failures: u32 = counts.values().map(|count| count.failures).sum();
         format!("{visits} visits, {failures} failures")
     }
@@ -190,10 +248,21 @@ impl Tally {
     pub(super) fn report(&self) -> String {
         let mut text = format!("\n{:52} {:>9} {:>9}\n", "", "attempts", "failures");
         for ((kind, what), Count { attempts, failures }) in &*self.counts() {
-            let label = format!("{}: {what}", if *kind == Kind::Check { "check" } else { "request" });
+            let label = format!(
+                "{}: {what}",
+                if *kind == Kind::Check {
+                    "check"
+                } else {
+                    "request"
+                }
+            );
             _ = writeln!(text, "{label:52} {attempts:9} {failures:9}");
         }
-        text + if self.has_passed() { "\nPASSED\n" } else { "\nFAILED\n" }
+        text + if self.has_passed() {
+            "\nPASSED\n"
+        } else {
+            "\nFAILED\n"
+        }
     }
 }
 
@@ -206,7 +275,13 @@ mod tests {
     fn a_run_tolerates_a_few_failed_requests_but_no_failed_check() {
         let tally = Tally::default();
         for attempt in 0..100 {
-            tally.request("visit", || if attempt == 0 { Err(anyhow!("timeout")) } else { Ok(()) });
+            tally.request("visit", || {
+                if attempt == 0 {
+                    Err(anyhow!("timeout"))
+                } else {
+                    Ok(())
+                }
+            });
             tally.check("backup succeeds", || Ok(()));
         }
         assert!(tally.has_passed());

@@ -69,7 +69,15 @@ pub(super) struct Workload<'a> {
 impl<'a> Workload<'a> {
     pub(super) fn new(site: &'a Site, tally: &'a Tally, pace: Duration) -> Self {
         let (visitors, topics, last_fence) = Default::default();
-        Self { site, tally, pace, visitors, topics, last_fence, away: Vec::new() }
+        Self {
+            site,
+            tally,
+            pace,
+            visitors,
+            topics,
+            last_fence,
+            away: Vec::new(),
+        }
     }
 
     /// Brings back the visitors that are away, and runs everything else for this long.
@@ -79,8 +87,12 @@ impl<'a> Workload<'a> {
         let tally = self.tally;
         let until = Instant::now() + duration;
         let receipts = Mutex::new(Vec::new());
-        let record =
-            |number, receipt| receipts.lock().unwrap_or_else(PoisonError::into_inner).push((number, receipt));
+        let record = |number, receipt| {
+            receipts
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .push((number, receipt))
+        };
         let at = |turn: usize| &agents[turn % agents.len()];
         thread::scope(|scope| {
             for lane in 0..LANES {
@@ -107,9 +119,14 @@ impl<'a> Workload<'a> {
                 }
             }
         });
-        let receipts = receipts.into_inner().unwrap_or_else(PoisonError::into_inner);
-        self.away =
-            receipts.iter().filter(|(_, it)| *it == Receipt::Away).map(|(number, _)| *number).collect();
+        let receipts = receipts
+            .into_inner()
+            .unwrap_or_else(PoisonError::into_inner);
+        self.away = receipts
+            .iter()
+            .filter(|(_, it)| *it == Receipt::Away)
+            .map(|(number, _)| *number)
+            .collect();
         receipts.into_iter().map(|(_, receipt)| receipt).collect()
     }
 
@@ -122,7 +139,15 @@ impl<'a> Workload<'a> {
         let token = self.site.run(
             witness,
             TOKEN,
-            &["acl", "token", "create", &key, "-policy=discovery", "-ttl=2m", &name],
+            &[
+                "acl",
+                "token",
+                "create",
+                &key,
+                "-policy=discovery",
+                "-ttl=2m",
+                &name,
+            ],
         )?;
         wait_for(PATIENCE, || self.site.run(&visitor, &token, &["members"]))?;
         let service = json!({"Name": "job", "ID": name, "Port": 80}).to_string();
@@ -157,14 +182,16 @@ impl<'a> Workload<'a> {
     fn back_up(&self, agent: &Agent) {
         let file = self.site.directory.join("backup");
         self.tally.check("backup succeeds", || {
-            self.site.run(agent, TOKEN, &["backup", "save", &file.to_string_lossy()])
+            self.site
+                .run(agent, TOKEN, &["backup", "save", &file.to_string_lossy()])
         });
     }
 
     fn take_lock(&self, agent: &Agent) {
         let command = ["lock", "-wait=30s", "job", "printenv", "THANE_FENCE"];
-        let fence =
-            self.tally.request("lock", || Ok(self.site.run(agent, TOKEN, &command)?.parse::<u64>()?));
+        let fence = self.tally.request("lock", || {
+            Ok(self.site.run(agent, TOKEN, &command)?.parse::<u64>()?)
+        });
         let Some(fence) = fence else { return };
         self.tally.check("fencing token increases", || {
             let last = self.last_fence.swap(fence, Ordering::Relaxed);
@@ -177,18 +204,29 @@ impl<'a> Workload<'a> {
     fn replace_topic(&self, agent: &Agent) -> Result<()> {
         let number = self.topics.fetch_add(1, Ordering::Relaxed);
         let topic = format!("topics/batch-{number}");
-        let order = if number.is_multiple_of(3) { "sender" } else { "total" };
+        let order = if number.is_multiple_of(3) {
+            "sender"
+        } else {
+            "total"
+        };
         agent.api(Method::PUT, &format!("{topic}?order={order}"), "")?;
         let published = agent.api(Method::POST, &format!("{topic}/messages"), "work");
         thread::sleep(TOPIC_INTERVAL / 2 * (number % 2));
-        agent.api(Method::DELETE, &topic, "").and(published).map(drop)
+        agent
+            .api(Method::DELETE, &topic, "")
+            .and(published)
+            .map(drop)
     }
 }
 
 /// Waits until a new member has the store, the topics and the consistent keys.
 pub(super) fn wait_until_loaded(visitor: &Agent) -> Result<()> {
-    let routes =
-        ["kv?prefix=none", &format!("topics/{PLAIN}"), &format!("topics/{ORDERED}"), "consistent/ready"];
+    let routes = [
+        "kv?prefix=none",
+        &format!("topics/{PLAIN}"),
+        &format!("topics/{ORDERED}"),
+        "consistent/ready",
+    ];
     routes
         .into_iter()
         .try_for_each(|route| wait_for(PATIENCE, || visitor.api(Method::GET, route, "").map(drop)))
@@ -196,13 +234,16 @@ pub(super) fn wait_until_loaded(visitor: &Agent) -> Result<()> {
 
 /// Gives a visitor time to pass on its writes. If it does not, the ledger reports them as lost.
 fn wait_until_replicated(visitor: &Agent, witness: &Agent) {
-    let count =
-        |agent: &Agent| Ok::<_, anyhow::Error>(agent.api(Method::GET, COUNTER, "")?["counter"].as_u64());
+    let count = |agent: &Agent| {
+        Ok::<_, anyhow::Error>(agent.api(Method::GET, COUNTER, "")?["counter"].as_u64())
+    };
     let name = &visitor.name;
     let counted = count(visitor).unwrap_or_default();
     _ = wait_for(PATIENCE / 3, || {
         witness.api(Method::GET, &format!("kv/{KEPT}{name}"), "")?;
-        ensure!(count(witness)? >= counted && super::ledger::messages(witness, PLAIN)?.contains(name));
+        ensure!(
+            count(witness)? >= counted && super::ledger::messages(witness, PLAIN)?.contains(name)
+        );
         Ok(())
     });
 }

@@ -25,8 +25,9 @@ prints it as a manual page. For the agent's configuration files, see [Configurat
 const COMMON_MIN: usize = 8;
 
 fn reference() -> String {
-    let mut page =
-        format!("# Command line\n\n<!-- Generated. To update, run: {REGENERATE} -->\n\n{INTRODUCTION}");
+    let mut page = format!(
+        "# Command line\n\n<!-- Generated. To update, run: {REGENERATE} -->\n\n{INTRODUCTION}"
+    );
     push_index(&mut page, COMMANDS);
     let common = common_flags();
     push(
@@ -45,11 +46,17 @@ fn reference() -> String {
 
 /// Returns the flags that many commands share, the most frequent first.
 fn common_flags() -> Vec<FlagInfo> {
-    let commands = COMMANDS.iter().chain(COMMANDS.iter().flat_map(Command::subcommands));
-    let mut all: Vec<_> =
-        commands.flat_map(|command| (command.flags)().infos().collect::<Vec<_>>()).collect();
+    let commands = COMMANDS
+        .iter()
+        .chain(COMMANDS.iter().flat_map(Command::subcommands));
+    let mut all: Vec<_> = commands
+        .flat_map(|command| (command.flags)().infos().collect::<Vec<_>>())
+        .collect();
     all.sort_by_key(|flag| (flag.name, flag.help_and_default.clone()));
-    let mut common: Vec<_> = all.chunk_by(|a, b| a == b).filter(|same| same.len() >= COMMON_MIN).collect();
+    let mut common: Vec<_> = all
+        .chunk_by(|a, b| a == b)
+        .filter(|same| same.len() >= COMMON_MIN)
+        .collect();
     common.sort_by_key(|same| Reverse(same.len()));
     common.into_iter().map(|same| same[0].clone()).collect()
 }
@@ -57,7 +64,14 @@ fn common_flags() -> Vec<FlagInfo> {
 fn push_flags(page: &mut String, flags: &[FlagInfo]) {
     push(page, "\n| Flag | Description |\n| --- | --- |");
     for flag in flags {
-        push(page, &format!("| `{}` | {} |", flag.title, escaped(&flag.help_and_default).replace('\n', " ")));
+        push(
+            page,
+            &format!(
+                "| `{}` | {} |",
+                flag.title,
+                escaped(&flag.help_and_default).replace('\n', " ")
+            ),
+        );
     }
 }
 
@@ -68,7 +82,11 @@ fn push_index(page: &mut String, commands: &[Command]) {
         let name = (command.flags)().command();
         push(
             page,
-            &format!("| [`{name}`](#thane-{}) | {} |", name.replace(' ', "-"), escaped(command.synopsis())),
+            &format!(
+                "| [`{name}`](#thane-{}) | {} |",
+                name.replace(' ', "-"),
+                escaped(command.synopsis())
+            ),
         );
     }
 }
@@ -78,13 +96,22 @@ fn push_command(page: &mut String, level: &str, command: &Command, common: &[Fla
     let flags = (command.flags)();
     push(
         page,
-        &format!("\n{level} thane {}\n\n```text\nthane {}\n```\n", flags.command(), flags.usage_line()),
+        &format!(
+            "\n{level} thane {}\n\n```text\nthane {}\n```\n",
+            flags.command(),
+            flags.usage_line()
+        ),
     );
     page.push_str(&description(flags.about()));
-    let shared = common.iter().filter(|flag| flags.infos().any(|own| own == **flag));
+    let shared = common
+        .iter()
+        .filter(|flag| flags.infos().any(|own| own == **flag));
     let shared: Vec<_> = shared.map(|flag| format!("`-{}`", flag.name)).collect();
     if !shared.is_empty() {
-        push(page, &format!("\n[Common flags](#common-flags): {}", shared.join(", ")));
+        push(
+            page,
+            &format!("\n[Common flags](#common-flags): {}", shared.join(", ")),
+        );
     }
     for mut section in flags.sections() {
         section.flags.retain(|flag| !common.contains(flag));
@@ -95,10 +122,22 @@ fn push_command(page: &mut String, level: &str, command: &Command, common: &[Fla
             push(page, &format!("\n{level}# {heading}"));
         }
         // The configuration reference describes the agent's flags, under the same headings.
-        let anchor = section.heading.unwrap_or_default().to_lowercase().replace(' ', "-");
-        if command.name() == "agent" && !["common-flags", "configuration-files"].contains(&&*anchor) {
-            let titles: Vec<_> = section.flags.iter().map(|flag| format!("`{}`", flag.title)).collect();
-            let list = format!("See [Configuration](configuration.md#{anchor}): {}", titles.join(", "));
+        let anchor = section
+            .heading
+            .unwrap_or_default()
+            .to_lowercase()
+            .replace(' ', "-");
+        if command.name() == "agent" && !["common-flags", "configuration-files"].contains(&&*anchor)
+        {
+            let titles: Vec<_> = section
+                .flags
+                .iter()
+                .map(|flag| format!("`{}`", flag.title))
+                .collect();
+            let list = format!(
+                "See [Configuration](configuration.md#{anchor}): {}",
+                titles.join(", ")
+            );
             push(page, &format!("\n{}", wrap(&list, 120, 0)));
         } else {
             push_flags(page, &section.flags);
@@ -108,7 +147,10 @@ fn push_command(page: &mut String, level: &str, command: &Command, common: &[Fla
         push_index(page, command.subcommands());
     }
     if !flags.examples().is_empty() {
-        push(page, &format!("\nExamples:\n\n```sh\n{}\n```", flags.examples().join("\n")));
+        push(
+            page,
+            &format!("\nExamples:\n\n```sh\n{}\n```", flags.examples().join("\n")),
+        );
     }
 }
 
@@ -116,15 +158,20 @@ fn push_command(page: &mut String, level: &str, command: &Command, common: &[Fla
 fn description(about: &str) -> String {
     let is_code = |line: &str| line.starts_with(' ');
     let lines: Vec<&str> = about.lines().collect();
-    let blocks = lines.chunk_by(|a, b| is_code(a) == is_code(b)).map(|block| {
-        let text = block.join("\n");
-        if is_code(&text) {
-            format!("```text\n{text}\n```\n")
-        } else {
-            Width::MAX.prose("", &escaped(text.trim()))
-        }
-    });
-    blocks.filter(|block| !block.is_empty()).collect::<Vec<_>>().join("\n")
+    let blocks = lines
+        .chunk_by(|a, b| is_code(a) == is_code(b))
+        .map(|block| {
+            let text = block.join("\n");
+            if is_code(&text) {
+                format!("```text\n{text}\n```\n")
+            } else {
+                Width::MAX.prose("", &escaped(text.trim()))
+            }
+        });
+    blocks
+        .filter(|block| !block.is_empty())
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 /// Escapes text for Markdown. Underscores need no escape, since help has them only inside words.
@@ -148,12 +195,18 @@ fn the_cli_reference_is_current() {
         fs::write(&path, &page).unwrap();
     }
     let is_current = fs::read_to_string(&path).is_ok_and(|committed| committed == page);
-    assert!(is_current, "docs/reference/cli.md is out of date; regenerate it: {REGENERATE}");
+    assert!(
+        is_current,
+        "docs/reference/cli.md is out of date; regenerate it: {REGENERATE}"
+    );
 }
 
 #[test]
 fn help_text_is_not_read_as_markdown() {
-    assert_eq!(escaped("*.json, a|b, <c> or - for rpc_auth"), r"\*.json, a\|b, \<c> or \- for rpc_auth");
+    assert_eq!(
+        escaped("*.json, a|b, <c> or - for rpc_auth"),
+        r"\*.json, a\|b, \<c> or \- for rpc_auth"
+    );
 }
 
 #[test]

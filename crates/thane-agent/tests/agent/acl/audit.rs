@@ -15,13 +15,27 @@ fn lines(path: &Path) -> Vec<String> {
     });
     let line = |line: &str| {
         let entry: Value = serde_json::from_str(line).unwrap();
-        assert!(entry["time"].as_str().unwrap().parse::<jiff::Timestamp>().is_ok(), "{entry}");
-        assert!(entry["client"].as_str().unwrap().starts_with("127."), "{entry}");
-        let fields =
-            ["token", "interface", "action", "resource", "allowed"].map(|name| entry[name].to_string());
+        assert!(
+            entry["time"]
+                .as_str()
+                .unwrap()
+                .parse::<jiff::Timestamp>()
+                .is_ok(),
+            "{entry}"
+        );
+        assert!(
+            entry["client"].as_str().unwrap().starts_with("127."),
+            "{entry}"
+        );
+        let fields = ["token", "interface", "action", "resource", "allowed"]
+            .map(|name| entry[name].to_string());
         fields.join(" ").replace('"', "")
     };
-    fs::read_to_string(path).unwrap().lines().map(line).collect()
+    fs::read_to_string(path)
+        .unwrap()
+        .lines()
+        .map(line)
+        .collect()
 }
 
 #[test]
@@ -30,10 +44,15 @@ fn refusals_changes_and_anonymous_requests_are_audited_without_values_or_secrets
     let path = operator.directory.join("audit.log");
     let settings = json!({ "audit_log": path, "acl_anonymous_policy": "discovery" });
     let agent = operator.start("a", 227, &settings);
-    let token =
-        agent.token("app", r#"key_prefix "app/" { policy = "write" } service "web" { policy = "write" }"#);
+    let token = agent.token(
+        "app",
+        r#"key_prefix "app/" { policy = "write" } service "web" { policy = "write" }"#,
+    );
     agent.as_root("services register -name=web -check-ttl=1h");
-    assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
 
     // As logrotate does.
     fs::rename(&path, path.with_extension("1")).unwrap();
@@ -45,7 +64,10 @@ fn refusals_changes_and_anonymous_requests_are_audited_without_values_or_secrets
     assert!(agent.resolves("web.service.consul"));
     agent.run(&token, "kv get db/x").unwrap_err();
     agent.check("", "GET health/service/web -> 200");
-    agent.check("last-years-token", "GET kv/app/a?token=last-years-token -> 403");
+    agent.check(
+        "last-years-token",
+        "GET kv/app/a?token=last-years-token -> 403",
+    );
     agent.as_root("kv put last swordfish");
     assert_eq!(
         lines(&path),
@@ -57,7 +79,10 @@ fn refusals_changes_and_anonymous_requests_are_audited_without_values_or_secrets
             "root rpc key write last true",
         ]
     );
-    agent.check(ROOT, r#"GET /metrics -> 200 thane_access_refusals_total{reason="denied"} 1"#);
+    agent.check(
+        ROOT,
+        r#"GET /metrics -> 200 thane_access_refusals_total{reason="denied"} 1"#,
+    );
 }
 
 #[test]

@@ -9,12 +9,16 @@ use super::{Guarded, Operator, ROOT, Response};
 
 fn check(agent: &Guarded<'_>, token: &str, allowed: &[&str], refused: &[&str]) {
     for line in allowed {
-        agent.run(token, line).unwrap_or_else(|error| panic!("{line}: {error}"));
+        agent
+            .run(token, line)
+            .unwrap_or_else(|error| panic!("{line}: {error}"));
     }
     for line in refused {
         let result = agent.run(token, line);
         assert!(
-            result.as_ref().is_err_and(|error| error.contains("Permission denied")),
+            result
+                .as_ref()
+                .is_err_and(|error| error.contains("Permission denied")),
             "{line}: {result:?}"
         );
     }
@@ -69,7 +73,11 @@ fn each_command_needs_only_its_own_rule() {
             &["services register -name=web", "services deregister web"],
             &["services register -name=db"],
         ),
-        (r#"node "a" { policy = "write" }"#, &["tags -set role=web", "members"], &["info", "force-leave b"]),
+        (
+            r#"node "a" { policy = "write" }"#,
+            &["tags -set role=web", "members"],
+            &["info", "force-leave b"],
+        ),
         (
             r#"agent "a" { policy = "read" }"#,
             &["info", "kv status"],
@@ -80,16 +88,35 @@ fn each_command_needs_only_its_own_rule() {
             &["order status", "explain a", "ui -print"],
             &["force-leave b", "order remove a", "acl list"],
         ),
-        (r#"acl = "read""#, &["acl list"], &["acl token revoke -operator-key=operator.key token-0"]),
+        (
+            r#"acl = "read""#,
+            &["acl list"],
+            &["acl token revoke -operator-key=operator.key token-0"],
+        ),
     ];
     for (number, (rules, allowed, refused)) in table.into_iter().enumerate() {
-        check(&agent, &agent.token(&format!("token-{number}"), rules), allowed, refused);
+        check(
+            &agent,
+            &agent.token(&format!("token-{number}"), rules),
+            allowed,
+            refused,
+        );
     }
 
     let kinds = ["key", "session", "topic", "service", "node", "query"];
-    let rules = kinds.map(|kind| format!("{kind}_prefix \"\" {{ policy = \"read\" }}\n")).concat();
-    let backup = agent.token("backup", &format!("{rules} acl = \"read\"\n operator = \"read\""));
-    check(&agent, &backup, &["backup save all.tgz"], &["backup restore all.tgz"]);
+    let rules = kinds
+        .map(|kind| format!("{kind}_prefix \"\" {{ policy = \"read\" }}\n"))
+        .concat();
+    let backup = agent.token(
+        "backup",
+        &format!("{rules} acl = \"read\"\n operator = \"read\""),
+    );
+    check(
+        &agent,
+        &backup,
+        &["backup save all.tgz"],
+        &["backup restore all.tgz"],
+    );
     agent.check(&backup, "GET snapshot -> 200\n PUT snapshot -> 403");
 }
 
@@ -97,8 +124,10 @@ fn each_command_needs_only_its_own_rule() {
 fn pages_of_keys_and_streams_skip_what_a_token_may_not_read() {
     let operator = Operator::new("filters");
     let agent = operator.start("a", 218, &json!({}));
-    let token =
-        agent.token("app", r#"key_prefix "z/" { policy = "read" } event "deploy" { policy = "read" }"#);
+    let token = agent.token(
+        "app",
+        r#"key_prefix "z/" { policy = "read" } event "deploy" { policy = "read" }"#,
+    );
     // More hidden keys than fit into a page come before the visible one.
     for batch in 0..5 {
         let edits: Vec<_> = (0..250)
@@ -108,15 +137,33 @@ fn pages_of_keys_and_streams_skip_what_a_token_may_not_read() {
     }
     agent.as_root("kv put z/visible 1");
     let listed = agent.run(&token, "kv list").unwrap();
-    assert!(listed.contains("z/visible") && !listed.contains("a/"), "{listed}");
+    assert!(
+        listed.contains("z/visible") && !listed.contains("a/"),
+        "{listed}"
+    );
 
     let mut stream = agent.rpc(&token);
-    stream.ask(3, &Request::Stream { filter: "*".to_owned(), immediate: true }, 1);
-    for line in ["tags -set role=web", "event reboot", "query -timeout=100ms deploy", "event deploy"] {
+    stream.ask(
+        3,
+        &Request::Stream {
+            filter: "*".to_owned(),
+            immediate: true,
+        },
+        1,
+    );
+    for line in [
+        "tags -set role=web",
+        "event reboot",
+        "query -timeout=100ms deploy",
+        "event deploy",
+    ] {
         agent.as_root(line);
     }
     let record = &stream.take(2)[1];
-    assert_eq!((&record["Event"], &record["Name"]), (&json!("user"), &json!("deploy")));
+    assert_eq!(
+        (&record["Event"], &record["Name"]),
+        (&json!("user"), &json!("deploy"))
+    );
 }
 
 #[test]
@@ -133,17 +180,27 @@ fn a_dashboard_sees_the_cluster_but_no_keys() {
         stream.read_to_string(&mut events).unwrap();
         events + &agent.http(token, "GET thane/ui/keys").body
     };
-    super::wait_until("the key in the history", || page(ROOT).contains("passwords/db"));
+    super::wait_until("the key in the history", || {
+        page(ROOT).contains("passwords/db")
+    });
     assert!(
         page(&token).contains(r#""name":"a""#) && !page(&token).contains("passwords"),
         "{}",
         page(&token)
     );
-    agent.check(&token, "GET thane/ui/key/passwords/db -> 403\n GET thane/keyring -> 403");
+    agent.check(
+        &token,
+        "GET thane/ui/key/passwords/db -> 403\n GET thane/keyring -> 403",
+    );
     agent.check("", "GET /ui/ -> 200\n GET thane/ui/events -> 403");
 
     let diagnose = |token: &str| agent.rpc(token).ask(3, &Request::Diagnose {}, 2)[1].to_string();
     assert!(diagnose(ROOT).contains(gossip_key) && !diagnose(&token).contains(&gossip_key[..5]));
-    assert!(agent.run(&token, "doctor").unwrap_or_else(|findings| findings).contains("a sees 1 members"));
+    assert!(
+        agent
+            .run(&token, "doctor")
+            .unwrap_or_else(|findings| findings)
+            .contains("a sees 1 members")
+    );
     assert_eq!(agent.run(&token, "members").unwrap().trim(), "");
 }

@@ -38,7 +38,10 @@ fn check_keys(agent: &Guarded<'_>, scoped: &str) {
         DELETE kv/app/z/?recurse -> 200 =true
         "#,
     );
-    agent.check("", "GET kv/?keys -> 200 =[]\n GET kv/?recurse -> 404\n GET kv/app/a -> 403");
+    agent.check(
+        "",
+        "GET kv/?keys -> 200 =[]\n GET kv/?recurse -> 404\n GET kv/app/a -> 403",
+    );
 }
 
 /// Sends one request with different tokens in turn. From the second round on, the responses can come from a cache.
@@ -46,8 +49,14 @@ fn check_no_response_is_shared(agent: &Guarded<'_>, scoped: &str, request: &str,
     for _ in 0..3 {
         let [all, some, none] = [ROOT, scoped, ""].map(|token| agent.http(token, request));
         assert!(all.body.contains(hidden) && !all.is_filtered(), "{all:?}");
-        assert!(some.status == 200 && !some.body.contains(hidden) && some.is_filtered(), "{some:?}");
-        assert!(none.body.len() <= "null".len() && !none.is_filtered(), "{none:?}");
+        assert!(
+            some.status == 200 && !some.body.contains(hidden) && some.is_filtered(),
+            "{some:?}"
+        );
+        assert!(
+            none.body.len() <= "null".len() && !none.is_filtered(),
+            "{none:?}"
+        );
     }
 }
 
@@ -103,7 +112,12 @@ fn a_scoped_token_sees_and_changes_only_its_own_keys_and_services() {
     }
     check_no_response_is_shared(&agent, &scoped, "GET event/list", "reboot");
     // The store caches the responses to blocking queries.
-    check_no_response_is_shared(&agent, &scoped, "GET kv/?recurse&index=1&wait=1ms", "other/b");
+    check_no_response_is_shared(
+        &agent,
+        &scoped,
+        "GET kv/?recurse&index=1&wait=1ms",
+        "other/b",
+    );
 
     let events = agent.token("events", r#"event_prefix "" { policy = "write" }"#);
     agent.check(
@@ -111,8 +125,10 @@ fn a_scoped_token_sees_and_changes_only_its_own_keys_and_services() {
         "PUT event/fire/consul-event-for-some -> 403\n POST thane/events/consul-event-for-some -> 403",
     );
 
-    let external =
-        agent.token("external", r#"node "ext" { policy = "write" } service "web" { policy = "write" }"#);
+    let external = agent.token(
+        "external",
+        r#"node "ext" { policy = "write" } service "web" { policy = "write" }"#,
+    );
     agent.check(
         ROOT,
         r#"PUT catalog/register {"Node": "ext", "Address": "10.0.0.1", "Service": {"Service": "db"}} -> 200"#,
@@ -151,12 +167,18 @@ fn transactions_and_sessions_need_every_key_that_they_touch() {
         "#,
     );
 
-    let created: Value = serde_json::from_str(&agent.http(ROOT, "PUT session/create").body).unwrap();
+    let created: Value =
+        serde_json::from_str(&agent.http(ROOT, "PUT session/create").body).unwrap();
     let id = created["ID"].as_str().unwrap();
-    agent.check(ROOT, &format!("PUT kv/other/lock?acquire={id} -> 200 =true"));
+    agent.check(
+        ROOT,
+        &format!("PUT kv/other/lock?acquire={id} -> 200 =true"),
+    );
     // Differs from Consul, where an acquisition needs no session rule.
-    let borrower = agent
-        .token("borrower", r#"key_prefix "" { policy = "write" } session_prefix "" { policy = "read" }"#);
+    let borrower = agent.token(
+        "borrower",
+        r#"key_prefix "" { policy = "write" } session_prefix "" { policy = "read" }"#,
+    );
     agent.check(
         &borrower,
         &format!(
@@ -179,7 +201,10 @@ fn transactions_and_sessions_need_every_key_that_they_touch() {
             "#
         ),
     );
-    agent.check(ROOT, &format!("PUT kv/other/lock?release={id} -> 200 =true"));
+    agent.check(
+        ROOT,
+        &format!("PUT kv/other/lock?release={id} -> 200 =true"),
+    );
     agent.check(
         &scoped,
         &format!("PUT kv/app/lock?acquire={id} -> 200 =true\n PUT session/destroy/{id} -> 200"),

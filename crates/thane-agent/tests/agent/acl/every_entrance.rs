@@ -96,20 +96,44 @@ impl<'a> Fixture<'a> {
             host,
             &json!({ "cell": "eu", "order_voters": [SECRET], "http_kv": "order" }),
         );
-        wait_until("a leader", || agent.http(ROOT, "PUT kv/canary x").status == 200);
-        for line in ["kv put canary x", "kv -shared put canary x", "topics create canary", "event canary"] {
+        wait_until("a leader", || {
+            agent.http(ROOT, "PUT kv/canary x").status == 200
+        });
+        for line in [
+            "kv put canary x",
+            "kv -shared put canary x",
+            "topics create canary",
+            "event canary",
+        ] {
             agent.as_root(line);
         }
         agent.as_root("services register -name=canary -check-ttl=1h");
-        agent.check(ROOT, r#"POST query {"Name":"canary","Service":{"Service":"web"}} -> 200"#);
-        let session: Value =
-            serde_json::from_str(&agent.http(ROOT, "POST thane/sessions?name=canary&lease=1h").body).unwrap();
+        agent.check(
+            ROOT,
+            r#"POST query {"Name":"canary","Service":{"Service":"web"}} -> 200"#,
+        );
+        let session: Value = serde_json::from_str(
+            &agent
+                .http(ROOT, "POST thane/sessions?name=canary&lease=1h")
+                .body,
+        )
+        .unwrap();
         let session = session["id"].as_str().unwrap().to_owned();
-        agent.check(ROOT, &format!("PUT thane/locks/canary?session={session} -> 200"));
+        agent.check(
+            ROOT,
+            &format!("PUT thane/locks/canary?session={session} -> 200"),
+        );
         let empty = agent.token("empty", r#"key "unrelated" { policy = "read" }"#);
         let admin = agent.token_with("everything", "-policy=admin");
-        wait_until("readiness", || agent.http("", "GET thane/ready").status == 200);
-        Self { agent, empty, admin, session }
+        wait_until("readiness", || {
+            agent.http("", "GET thane/ready").status == 200
+        });
+        Self {
+            agent,
+            empty,
+            admin,
+            session,
+        }
     }
 
     /// A request that gets past validation. Missing fields have their defaults.
@@ -120,7 +144,9 @@ impl<'a> Fixture<'a> {
             "consistent-import" => json!({ "Keys": [{ "Key": SECRET }] }),
             "replace-keys" => json!({ "Space": "store", "Keys": [{ "Key": SECRET }] }),
             "change-session" => json!({ "Change": "renew", "ID": self.session }),
-            "register-services" => json!({ "File": "a.json", "Text": r#"{"service": {"name": "a"}}"# }),
+            "register-services" => {
+                json!({ "File": "a.json", "Text": r#"{"service": {"name": "a"}}"# })
+            }
             "kv-find" => json!({ "Space": "consistent" }),
             "monitor" => json!({ "LogLevel": "err" }),
             "ask-cells" => {
@@ -159,15 +185,20 @@ impl<'a> Fixture<'a> {
                 r#" [{"key": "a", "action": "delete"}]"#.to_owned()
             }
             (_, "/v1/thane/replace-keys") => {
-                r#" {"space": "store", "keys": [{"key": "a", "delete": true, "cas": "0"}]}"#.to_owned()
+                r#" {"space": "store", "keys": [{"key": "a", "delete": true, "cas": "0"}]}"#
+                    .to_owned()
             }
             (_, "/v1/thane/operator/records") => r#" {"records": []}"#.to_owned(),
-            _ if is_about("/v1/query") => r#" {"Name": "a", "Service": {"Service": "a"}}"#.to_owned(),
+            _ if is_about("/v1/query") => {
+                r#" {"Name": "a", "Service": {"Service": "a"}}"#.to_owned()
+            }
             (_, "/v1/thane/cells") => "?cell=gone".to_owned(),
             (_, "/v1/thane/join") => r#" {"addresses": ["127.0.0.1:1"]}"#.to_owned(),
             (_, "/v1/thane/tags") => r#" {"set": {}}"#.to_owned(),
             (_, "/v3/discovery:endpoints") => " {}".to_owned(),
-            _ if is_about("/v1/catalog/") => r#" {"Node": "outside", "Address": "10.0.0.1"}"#.to_owned(),
+            _ if is_about("/v1/catalog/") => {
+                r#" {"Node": "outside", "Address": "10.0.0.1"}"#.to_owned()
+            }
             (_, "/v1/agent/service/register") => r#" {"Name": "a"}"#.to_owned(),
             (_, "/v1/agent/check/register") => r#" {"Name": "a", "TTL": "1h"}"#.to_owned(),
             _ if is_about("/check/update/") => r#" {"Status": "passing"}"#.to_owned(),
@@ -204,8 +235,9 @@ fn write_msgpack(writer: &mut Writer<'_>, value: &Value) {
 fn every_command_is_declared_and_reveals_nothing_to_an_empty_token() {
     let operator = Operator::new("commands");
     let fixture = Fixture::start(&operator, 213);
-    let mut commands: Vec<_> =
-        Command::known().filter(|command| !OPEN_COMMANDS.contains(&command.name())).collect();
+    let mut commands: Vec<_> = Command::known()
+        .filter(|command| !OPEN_COMMANDS.contains(&command.name()))
+        .collect();
     commands.sort_by_key(|command| *command == Command::Leave);
     let mut problems = Vec::new();
     for command in &commands {
@@ -218,19 +250,29 @@ fn every_command_is_declared_and_reveals_nothing_to_an_empty_token() {
             } else {
                 "Permission denied"
             };
-            problems.extend((!error.contains(refusal)).then(|| format!("{command} is not refused: {error}")));
+            problems.extend(
+                (!error.contains(refusal)).then(|| format!("{command} is not refused: {error}")),
+            );
         } else if error != r#""""# {
             problems.push(format!("{command} fails: {error}"));
         } else if *command != Command::Stream {
             let body = client.take(1)[0].to_string();
-            problems.extend(body.contains(SECRET).then(|| format!("{command} reveals {body}")));
+            problems.extend(
+                body.contains(SECRET)
+                    .then(|| format!("{command} reveals {body}")),
+            );
         }
     }
     for command in &commands {
-        let error =
-            fixture.agent.rpc(&fixture.admin).ask(3, &fixture.command(command), 1)[0]["Error"].to_string();
+        let error = fixture
+            .agent
+            .rpc(&fixture.admin)
+            .ask(3, &fixture.command(command), 1)[0]["Error"]
+            .to_string();
         problems.extend(
-            error.contains("Permission denied").then(|| format!("{command} is not declared: {error}")),
+            error
+                .contains("Permission denied")
+                .then(|| format!("{command} is not declared: {error}")),
         );
     }
     assert!(problems.is_empty(), "{problems:#?}");
@@ -241,12 +283,17 @@ fn every_route_is_declared_and_reveals_nothing_to_an_empty_token() {
     let operator = Operator::new("routes");
     let fixture = Fixture::start(&operator, 214);
     let agent = &fixture.agent;
-    let document: Value = serde_json::from_str(&agent.http(ROOT, "GET /openapi.json").body).unwrap();
+    let document: Value =
+        serde_json::from_str(&agent.http(ROOT, "GET /openapi.json").body).unwrap();
     let paths = document["paths"].as_object().unwrap();
     let mut routes: Vec<_> = paths
         .iter()
         .flat_map(|(path, methods)| {
-            methods.as_object().unwrap().keys().map(move |method| (method.to_uppercase(), path))
+            methods
+                .as_object()
+                .unwrap()
+                .keys()
+                .map(move |method| (method.to_uppercase(), path))
         })
         .collect();
     routes.sort_by_key(|(_, path)| path.ends_with("/leave"));
@@ -257,14 +304,19 @@ fn every_route_is_declared_and_reveals_nothing_to_an_empty_token() {
         let request = fixture.request(method, path);
         let stem = path.split('{').next().unwrap();
         let is_open = OPEN_ROUTES.contains(&&*format!("{method} {path}"));
-        let is_filtered = method == "GET" && FILTERED_ROUTES.contains(&stem) && !path.ends_with("/explain")
-            || stem == "/v3/discovery:endpoints";
+        let is_filtered =
+            method == "GET" && FILTERED_ROUTES.contains(&stem) && !path.ends_with("/explain")
+                || stem == "/v3/discovery:endpoints";
         for token in [&fixture.empty, "", "unknown"] {
             let response = agent.http(token, &request);
             let is_refused = matches!(response.status, 403 | 409)
-                && ["Permission denied", "ACL not found", "Authentication required"]
-                    .iter()
-                    .any(|text| response.body.contains(text));
+                && [
+                    "Permission denied",
+                    "ACL not found",
+                    "Authentication required",
+                ]
+                .iter()
+                .any(|text| response.body.contains(text));
             let is_right = match token {
                 _ if is_open => response.status == 200,
                 "unknown" => is_refused,
@@ -279,15 +331,25 @@ fn every_route_is_declared_and_reveals_nothing_to_an_empty_token() {
                 }
                 _ => is_refused && (!is_filtered || token.is_empty()),
             };
-            problems.extend(
-                (!is_right)
-                    .then(|| format!("{request} with {token:?}: {} {}", response.status, response.body)),
-            );
+            problems.extend((!is_right).then(|| {
+                format!(
+                    "{request} with {token:?}: {} {}",
+                    response.status, response.body
+                )
+            }));
         }
     }
     // Routes outside the API may only serve the web UI's files, or say that a feature is missing.
-    for path in document["x-undescribed-paths"].as_array().unwrap().iter().filter_map(Value::as_str) {
-        for method in ["GET", "PUT", "POST", "DELETE"].into_iter().filter(|_| !path.starts_with("/ui")) {
+    for path in document["x-undescribed-paths"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter_map(Value::as_str)
+    {
+        for method in ["GET", "PUT", "POST", "DELETE"]
+            .into_iter()
+            .filter(|_| !path.starts_with("/ui"))
+        {
             let response = agent.http(&fixture.empty, &fixture.request(method, path));
             let is_right = matches!(response.status, 403 | 501) || response.body == "[]";
             problems.extend((!is_right).then(|| format!("{method} {path}: {response:?}")));
@@ -298,7 +360,10 @@ fn every_route_is_declared_and_reveals_nothing_to_an_empty_token() {
     for (method, path) in &routes {
         let response = agent.http(&fixture.admin, &fixture.request(method, path));
         problems.extend(
-            response.body.contains("Permission denied").then(|| format!("{method} {path} is not declared")),
+            response
+                .body
+                .contains("Permission denied")
+                .then(|| format!("{method} {path} is not declared")),
         );
     }
     assert!(problems.is_empty(), "{problems:#?}");

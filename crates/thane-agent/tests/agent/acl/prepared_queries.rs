@@ -9,14 +9,19 @@ fn query_rules_guard_definitions_and_service_rules_filter_results() {
     let operator = Operator::new("prepared");
     let agent = operator.start("a", 229, &json!({}));
     agent.as_root("services register -name=web");
-    let author = agent
-        .token("author", r#"query_prefix "app-" { policy = "write" } query "geo-" { policy = "write" }"#);
+    let author = agent.token(
+        "author",
+        r#"query_prefix "app-" { policy = "write" } query "geo-" { policy = "write" }"#,
+    );
     let reader = agent.token_with("reader", "-policy=discovery");
     let create = |token: &str, name: &str, stored_token: &str| {
         let body = json!({ "Name": name, "Token": stored_token, "Service": { "Service": "web" } });
         let response = agent.http(token, &format!("POST query {body}"));
         assert_eq!(response.status, 200, "{response:?}");
-        serde_json::from_str::<Value>(&response.body).unwrap()["ID"].as_str().unwrap().to_owned()
+        serde_json::from_str::<Value>(&response.body).unwrap()["ID"]
+            .as_str()
+            .unwrap()
+            .to_owned()
     };
     let own = create(&author, "app-web", "");
     let other = create(ROOT, "ops-web", &reader);
@@ -41,7 +46,10 @@ fn query_rules_guard_definitions_and_service_rules_filter_results() {
         ),
     );
     let list = agent.http(&author, "GET query");
-    assert!(list.is_filtered() && list.body.contains(&own) && !list.body.contains(&other), "{list:?}");
+    assert!(
+        list.is_filtered() && list.body.contains(&own) && !list.body.contains(&other),
+        "{list:?}"
+    );
     agent.check(&reader, r#"GET query/app-web/execute -> 200 "Node":"a""#);
     assert!(agent.resolves("app-web.query.consul"));
 
@@ -59,20 +67,30 @@ fn query_rules_guard_definitions_and_service_rules_filter_results() {
 #[test]
 fn failover_from_an_open_cell_finds_only_what_dns_may_read() {
     let operator = Operator::new("failover");
-    let prod = operator.start("prod-1", 230, &json!({ "cell": "prod", "acl_dns_policy": "public" }));
+    let prod = operator.start(
+        "prod-1",
+        230,
+        &json!({ "cell": "prod", "acl_dns_policy": "public" }),
+    );
     let seeds = [prod.agent.address("Bind addr")];
     let dev = operator.start(
         "dev-1",
         209,
         &json!({ "cell": "dev", "retry_join": seeds, "acl": false, "rpc_auth": null }),
     );
-    prod.set_policy("public", r#"service "web" { policy = "read" } node_prefix "" { policy = "read" }"#);
+    prod.set_policy(
+        "public",
+        r#"service "web" { policy = "read" } node_prefix "" { policy = "read" }"#,
+    );
     for name in ["web", "vault"] {
         prod.as_root(&format!("services register -name={name}"));
-        let body =
-            json!({ "Name": name, "Service": { "Service": name, "Failover": { "Datacenters": ["prod"] } } });
+        let body = json!({ "Name": name, "Service": { "Service": name, "Failover": { "Datacenters": ["prod"] } } });
         dev.check("", &format!("POST query {body} -> 200"));
     }
-    wait_until("the failover", || dev.http("", "GET query/web/execute").body.contains("prod-1"));
+    wait_until("the failover", || {
+        dev.http("", "GET query/web/execute")
+            .body
+            .contains("prod-1")
+    });
     dev.check("", r#"GET query/vault/execute -> 200 "Nodes":[]"#);
 }

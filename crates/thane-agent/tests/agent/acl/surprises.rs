@@ -9,32 +9,62 @@ fn a_policy_that_restricts_a_token_is_deleted_only_deliberately() {
     let operator = Operator::new("deletion");
     let agent = operator.start("a", 188, &json!({}));
     agent.set_policy("broad", r#"key_prefix "" { policy = "write" }"#);
-    agent.set_policy("limits", r#"key_prefix "vault/" { policy = "read" } service "db" { policy = "deny" }"#);
-    agent.set_policy("extra", r#"event "deploy" { policy = "write" } key "vault/a" { policy = "read" }"#);
+    agent.set_policy(
+        "limits",
+        r#"key_prefix "vault/" { policy = "read" } service "db" { policy = "deny" }"#,
+    );
+    agent.set_policy(
+        "extra",
+        r#"event "deploy" { policy = "write" } key "vault/a" { policy = "read" }"#,
+    );
     let token = agent.token_with("app", "-policy=broad,limits,extra");
     agent.as_root("acl policy delete -operator-key=operator.key extra");
 
-    let key = format!("-operator-key={}", operator.directory.join("operator.key").display());
-    let words = ["acl", "policy", "delete", &key, &format!("-rpc-auth={ROOT}"), "limits"];
+    let key = format!(
+        "-operator-key={}",
+        operator.directory.join("operator.key").display()
+    );
+    let words = [
+        "acl",
+        "policy",
+        "delete",
+        &key,
+        &format!("-rpc-auth={ROOT}"),
+        "limits",
+    ];
     let reason = r#"'app' would no longer be limited by key_prefix "vault/" { policy = "read" }."#;
     crate::voters::refused_on_terminal(&agent.agent, &words, reason);
     agent.check(&token, "PUT kv/vault/a 1 -> 403");
     agent.as_root("acl policy delete -operator-key=operator.key limits");
-    agent.run(&format!("\t{token}\n"), "kv put vault/a 1").unwrap();
+    agent
+        .run(&format!("\t{token}\n"), "kv put vault/a 1")
+        .unwrap();
 }
 
 #[test]
 fn a_query_names_only_the_members_that_the_token_may_read() {
     let operator = Operator::new("acks");
-    let agent = operator.start("canary", 189, &json!({ "event_handlers": ["query:uptime=echo long"] }));
+    let agent = operator.start(
+        "canary",
+        189,
+        &json!({ "event_handlers": ["query:uptime=echo long"] }),
+    );
     let rules = r#"member_query "uptime" { policy = "write" }"#;
     let blind = agent.token("blind", rules);
-    let reader = agent.token("reader", &format!(r#"{rules} node "canary" {{ policy = "read" }}"#));
+    let reader = agent.token(
+        "reader",
+        &format!(r#"{rules} node "canary" {{ policy = "read" }}"#),
+    );
     for (token, is_named) in [(&blind, false), (&reader, true)] {
         let over_rpc = agent.run(token, "query -timeout=20s uptime").unwrap();
-        let over_http = agent.http(token, "POST thane/queries/uptime?timeout=20s").body;
+        let over_http = agent
+            .http(token, "POST thane/queries/uptime?timeout=20s")
+            .body;
         for output in [over_rpc, over_http] {
-            assert!(output.contains("long") && output.contains("canary") == is_named, "{output}");
+            assert!(
+                output.contains("long") && output.contains("canary") == is_named,
+                "{output}"
+            );
         }
     }
 }

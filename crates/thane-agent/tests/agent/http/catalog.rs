@@ -12,27 +12,46 @@ const READS: [(&str, &str, &str); 5] = [
     ("GET", "/v1/catalog/service/web", ""),
     ("GET", "/v1/health/service/web?stale", ""),
     ("GET", "/v1/sd/prometheus", ""),
-    ("POST", "/v3/discovery:endpoints", r#"{"resource_names": ["web"]}"#),
+    (
+        "POST",
+        "/v3/discovery:endpoints",
+        r#"{"resource_names": ["web"]}"#,
+    ),
 ];
 
 impl Served {
     fn with_web(last: u8) -> Self {
-        let served = Self::start(last, &["-node=seed", &format!("-bind={}", gossip_address(last))]);
+        let served = Self::start(
+            last,
+            &["-node=seed", &format!("-bind={}", gossip_address(last))],
+        );
         let web = r#"{"Name": "web", "Address": "10.9.8.7", "Port": 80}"#;
-        assert_eq!(served.ask_with("PUT", "/v1/agent/service/register", "", web).status, 200);
+        assert_eq!(
+            served
+                .ask_with("PUT", "/v1/agent/service/register", "", web)
+                .status,
+            200
+        );
         served
     }
 
     fn template(&self, args: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
-        command.args(["template", &format!("-rpc-addr={}", self.agent.address("RPC addr"))]).args(args);
+        command
+            .args([
+                "template",
+                &format!("-rpc-addr={}", self.agent.address("RPC addr")),
+            ])
+            .args(args);
         command.stdout(Stdio::piped()).stderr(Stdio::null());
         command
     }
 
     fn has_catalog_state(&self, state: &str) -> bool {
         let sample = format!("thane_view_freshness{{view=\"catalog\",state=\"{state}\"}} 1");
-        self.ask_with("GET", "/metrics", "", "").body.contains(&sample)
+        self.ask_with("GET", "/metrics", "", "")
+            .body
+            .contains(&sample)
     }
 }
 
@@ -45,29 +64,47 @@ fn template_file(folders: &Folders, name: &str, source: &str) -> (String, String
     let directory = folders.of(name);
     fs::create_dir_all(&directory).unwrap();
     fs::write(format!("{directory}/in"), source).unwrap();
-    (format!("{directory}/in:{directory}/out"), format!("{directory}/out"))
+    (
+        format!("{directory}/in:{directory}/out"),
+        format!("{directory}/out"),
+    )
 }
 
 #[test]
 fn every_entrance_waits_for_a_slow_seed() {
     let seed = Served::with_web(160);
     seed.agent.signal("STOP");
-    let newcomer = Served::start(161, &["-node=new", &format!("-retry-join={}", gossip_address(160))]);
+    let newcomer = Served::start(
+        161,
+        &["-node=new", &format!("-retry-join={}", gossip_address(160))],
+    );
     let requests = READS.map(|(method, path, body)| (path, newcomer.send(method, path, "", body)));
     let folders = Folders::new("catalog-slow-seed");
-    let (services, services_out) = template_file(&folders, "services", "{{ service('web')[0].endpoint }}");
+    let (services, services_out) =
+        template_file(&folders, "services", "{{ service('web')[0].endpoint }}");
     let (members, members_out) = template_file(&folders, "members", "{{ members() | length }}");
-    let templates = [services, members].map(|job| newcomer.template(&["-once", &job]).spawn().unwrap());
+    let templates =
+        [services, members].map(|job| newcomer.template(&["-once", &job]).spawn().unwrap());
     // The agent's own services do not depend on the catalog.
     newcomer.ask_with("PUT", "/v1/agent/service/register", "", r#"{"Name": "db"}"#);
-    assert!(newcomer.ask_with("GET", "/v1/agent/services", "", "").json().get("db").is_some());
+    assert!(
+        newcomer
+            .ask_with("GET", "/v1/agent/services", "", "")
+            .json()
+            .get("db")
+            .is_some()
+    );
     assert!(newcomer.has_catalog_state("loading"));
 
     seed.agent.signal("CONT");
     for (path, mut request) in requests {
         let mut response = String::new();
         request.read_to_string(&mut response).unwrap();
-        let wanted = if path == "/v1/catalog/services" { "\"web\"" } else { "10.9.8.7" };
+        let wanted = if path == "/v1/catalog/services" {
+            "\"web\""
+        } else {
+            "10.9.8.7"
+        };
         assert!(response.contains(wanted), "{path}: {response}");
     }
     for mut template in templates {
@@ -82,7 +119,13 @@ fn every_entrance_waits_for_a_slow_seed() {
 
 #[test]
 fn an_agent_that_reaches_no_seed_serves_its_catalog_as_stale() {
-    let alone = Served::start(162, &["-node=alone", &format!("-retry-join={}", gossip_address(163))]);
+    let alone = Served::start(
+        162,
+        &[
+            "-node=alone",
+            &format!("-retry-join={}", gossip_address(163)),
+        ],
+    );
     for (method, path, body) in READS {
         assert_eq!(alone.ask_with(method, path, "", body).status, 200, "{path}");
     }
@@ -100,12 +143,27 @@ fn a_command_that_hangs_holds_up_only_its_own_file() {
     let (second, second_out) = template_file(&folders, "second", "second");
     // The first command exits only once the second file has been written.
     let waiting = format!("{first}:until [ -e {second_out} ]; do sleep 0.05; done");
-    assert!(served.template(&["-once", &waiting, &second]).status().unwrap().success());
+    assert!(
+        served
+            .template(&["-once", &waiting, &second])
+            .status()
+            .unwrap()
+            .success()
+    );
 
     // The output ends only when `sleep`, a child of the shell, has been killed too.
     let (third, _) = template_file(&folders, "third", "third");
-    let killed =
-        served.template(&["-once", "-timeout=50ms", &format!("{third}:sleep 600; true")]).output().unwrap();
+    let killed = served
+        .template(&[
+            "-once",
+            "-timeout=50ms",
+            &format!("{third}:sleep 600; true"),
+        ])
+        .output()
+        .unwrap();
     assert!(!killed.status.success());
-    assert!(String::from_utf8_lossy(&killed.stdout).contains("was killed after 50ms"), "{killed:?}");
+    assert!(
+        String::from_utf8_lossy(&killed.stdout).contains("was killed after 50ms"),
+        "{killed:?}"
+    );
 }

@@ -9,12 +9,19 @@ use crate::voters::Folders;
 
 impl Answer {
     pub(super) fn header(&self, name: &str) -> &str {
-        self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).unwrap_or_default()
+        self.head
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+            .unwrap_or_default()
     }
 
     /// Returns the response's status, error kind and error code.
     pub(super) fn error(&self) -> (u16, &str, &str) {
-        (self.status, self.header("x-thane-error"), self.header("x-thane-error-code"))
+        (
+            self.status,
+            self.header("x-thane-error"),
+            self.header("x-thane-error-code"),
+        )
     }
 }
 
@@ -22,8 +29,13 @@ impl Answer {
 fn the_name_of_a_key_does_not_change_the_status() {
     let alpha = Served::start(30, &["-node=alpha", "-cell=east"]);
     for store in ["kv", "shared"] {
-        for name in ["plain", "there is no topic", "has no cell", "the node has shut down", "Failed to join"]
-        {
+        for name in [
+            "plain",
+            "there is no topic",
+            "has no cell",
+            "the node has shut down",
+            "Failed to join",
+        ] {
             let path = format!("{store}/{}", name.replace(' ', "%20"));
             alpha.change("PUT", &path, "text");
             assert_eq!(
@@ -36,7 +48,11 @@ fn the_name_of_a_key_does_not_change_the_status() {
                 (409, "conflict", ""),
                 "{path} is not a counter"
             );
-            assert_eq!(alpha.ask("PUT", &format!("{path}%01"), "").error(), (400, "invalid", ""), "{path}");
+            assert_eq!(
+                alpha.ask("PUT", &format!("{path}%01"), "").error(),
+                (400, "invalid", ""),
+                "{path}"
+            );
         }
     }
 }
@@ -46,26 +62,83 @@ fn errors_name_their_kind_and_their_code() {
     let alpha = Served::start(31, &["-node=alpha"]);
     assert_eq!(alpha.ask("PUT", "topics/t", "").status, 200);
     for (method, path, body, expected) in [
-        ("GET", "explain/nobody", "", (404, "not-found", "unknown-member")),
-        ("GET", "ui/explain/nobody", "", (404, "not-found", "unknown-member")),
-        ("DELETE", "topics/nowhere", "", (404, "not-found", "unknown-topic")),
+        (
+            "GET",
+            "explain/nobody",
+            "",
+            (404, "not-found", "unknown-member"),
+        ),
+        (
+            "GET",
+            "ui/explain/nobody",
+            "",
+            (404, "not-found", "unknown-member"),
+        ),
+        (
+            "DELETE",
+            "topics/nowhere",
+            "",
+            (404, "not-found", "unknown-topic"),
+        ),
         ("PUT", "topics/t?order=causal", "", (409, "conflict", "")),
-        ("GET", "topics/t/messages?from=there", "", (400, "invalid", "invalid-cursor")),
-        ("GET", "members?name=a**", "", (400, "invalid", "invalid-pattern")),
-        ("POST", "events/deploy", &"x".repeat(2000), (400, "invalid", "event-too-large")),
-        ("POST", "keyring", "???", (400, "invalid", "invalid-gossip-key")),
-        ("POST", "join", r#"{"addresses": ["127.0.0.1:1"]}"#, (502, "unreachable", "join-failed")),
-        ("POST", "keyring", "cg8StVXbQJ0gPvMd9o7yrg==", (501, "disabled", "")),
+        (
+            "GET",
+            "topics/t/messages?from=there",
+            "",
+            (400, "invalid", "invalid-cursor"),
+        ),
+        (
+            "GET",
+            "members?name=a**",
+            "",
+            (400, "invalid", "invalid-pattern"),
+        ),
+        (
+            "POST",
+            "events/deploy",
+            &"x".repeat(2000),
+            (400, "invalid", "event-too-large"),
+        ),
+        (
+            "POST",
+            "keyring",
+            "???",
+            (400, "invalid", "invalid-gossip-key"),
+        ),
+        (
+            "POST",
+            "join",
+            r#"{"addresses": ["127.0.0.1:1"]}"#,
+            (502, "unreachable", "join-failed"),
+        ),
+        (
+            "POST",
+            "keyring",
+            "cg8StVXbQJ0gPvMd9o7yrg==",
+            (501, "disabled", ""),
+        ),
         ("PUT", "consistent/%ff", "", (400, "invalid", "")),
         ("GET", "cells", "", (501, "disabled", "")),
         ("GET", "shared/a", "", (501, "disabled", "")),
         ("GET", "coordinates/nobody", "", (404, "not-found", "")),
     ] {
-        assert_eq!(alpha.ask(method, path, body).error(), expected, "{method} {path}");
+        assert_eq!(
+            alpha.ask(method, path, body).error(),
+            expected,
+            "{method} {path}"
+        );
     }
     let encrypted = Served::start(35, &["-node=beta", "-encrypt=cg8StVXbQJ0gPvMd9o7yrg=="]);
-    assert_eq!(encrypted.ask("POST", "keyring", "YQ==").error(), (400, "invalid", "invalid-gossip-key"));
-    assert_eq!(alpha.get("coordinates/alpha")["vec"].as_array().map(Vec::len), Some(8));
+    assert_eq!(
+        encrypted.ask("POST", "keyring", "YQ==").error(),
+        (400, "invalid", "invalid-gossip-key")
+    );
+    assert_eq!(
+        alpha.get("coordinates/alpha")["vec"]
+            .as_array()
+            .map(Vec::len),
+        Some(8)
+    );
 }
 
 #[test]
@@ -77,13 +150,26 @@ fn a_lost_quorum_is_unavailable_or_in_doubt_and_never_a_mistake_of_the_client() 
         Served::start(last, &[&[&node, &data, "-order-voters=a,b"], join].concat())
     };
     let a = voter(32, "a", &[]);
-    let mut b = voter(33, "b", &[&format!("-join={}", a.agent.address("Bind addr"))]);
+    let mut b = voter(
+        33,
+        "b",
+        &[&format!("-join={}", a.agent.address("Bind addr"))],
+    );
     assert_eq!(a.ask("PUT", "topics/ledger?order=total", "").status, 200);
     a.until_ok("POST", "topics/ledger/messages");
     a.until_ok("PUT", "consistent/limit");
-    assert_eq!(a.ask("DELETE", "order/voters/nobody", "").error(), (404, "not-found", ""));
-    assert_eq!(a.ask("PUT", "order/voters/nobody", "").error(), (404, "not-found", "unknown-member"));
-    assert_eq!(a.ask("PUT", "order/voters/b", "").error(), (409, "conflict", ""));
+    assert_eq!(
+        a.ask("DELETE", "order/voters/nobody", "").error(),
+        (404, "not-found", "")
+    );
+    assert_eq!(
+        a.ask("PUT", "order/voters/nobody", "").error(),
+        (404, "not-found", "unknown-member")
+    );
+    assert_eq!(
+        a.ask("PUT", "order/voters/b", "").error(),
+        (409, "conflict", "")
+    );
 
     let messages = json!([{"text": "valid"}, {"text": "x".repeat((1 << 20) + 1)}]).to_string();
     let rejected = a.ask_with(
@@ -94,21 +180,28 @@ fn a_lost_quorum_is_unavailable_or_in_doubt_and_never_a_mistake_of_the_client() 
     );
     assert_eq!(rejected.error(), (400, "invalid", ""));
     assert!(
-        !a.ask("GET", "topics/ledger/messages", "").body.contains("valid"),
+        !a.ask("GET", "topics/ledger/messages", "")
+            .body
+            .contains("valid"),
         "an invalid request has no effect"
     );
 
     b.agent.kill();
     a.agent.wait_for("EventMemberFailed: b");
     std::thread::scope(|threads| {
-        for (method, path) in
-            [("POST", "topics/ledger/messages"), ("PUT", "consistent/limit"), ("POST", "sessions")]
-        {
+        for (method, path) in [
+            ("POST", "topics/ledger/messages"),
+            ("PUT", "consistent/limit"),
+            ("POST", "sessions"),
+        ] {
             let a = &a;
             threads.spawn(move || {
                 let answer = a.ask(method, path, "");
                 assert!(
-                    matches!(answer.error(), (503, "unavailable", _) | (504, "in-doubt", _)),
+                    matches!(
+                        answer.error(),
+                        (503, "unavailable", _) | (504, "in-doubt", _)
+                    ),
                     "{answer:?}"
                 );
             });
@@ -116,25 +209,42 @@ fn a_lost_quorum_is_unavailable_or_in_doubt_and_never_a_mistake_of_the_client() 
         for path in ["consistent/limit", "consistent", "sessions", "locks"] {
             let a = &a;
             threads.spawn(move || {
-                assert_eq!(a.ask("GET", path, "").error(), (503, "unavailable", ""), "{path}");
-                assert_eq!(a.ask("GET", &format!("{path}?stale"), "").status, 200, "{path}");
+                assert_eq!(
+                    a.ask("GET", path, "").error(),
+                    (503, "unavailable", ""),
+                    "{path}"
+                );
+                assert_eq!(
+                    a.ask("GET", &format!("{path}?stale"), "").status,
+                    200,
+                    "{path}"
+                );
             });
         }
     });
     let mut read = Command::new(env!("CARGO_BIN_EXE_thane"));
-    let read =
-        read.args(["kv", "-consistent", "get", "limit"]).env("SERF_RPC_ADDR", a.agent.address("RPC addr"));
+    let read = read
+        .args(["kv", "-consistent", "get", "limit"])
+        .env("SERF_RPC_ADDR", a.agent.address("RPC addr"));
     let output = read.output().unwrap();
     assert_eq!(output.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("run 'thane doctor'"), "{output:?}");
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("run 'thane doctor'"),
+        "{output:?}"
+    );
 }
 
 #[test]
 fn the_rpc_sends_kinds_only_to_clients_that_ask_for_them() {
     let agent = Agent::start(&["-node=alpha"]);
-    let explain = Request::Explain { node: "nobody".to_owned() };
+    let explain = Request::Explain {
+        node: "nobody".to_owned(),
+    };
     let message = r#"no member is named "nobody""#;
-    assert_eq!(agent.client().ask(2, &explain, 1), [json!({"Error": message, "Seq": 2})]);
+    assert_eq!(
+        agent.client().ask(2, &explain, 1),
+        [json!({"Error": message, "Seq": 2})]
+    );
 
     let mut client = agent.connect();
     let mut handshake = Vec::new();
@@ -143,9 +253,18 @@ fn the_rpc_sends_kinds_only_to_clients_that_ask_for_them() {
     assert_eq!(client.take(1), [json!({"Error": "", "Seq": 1})]);
     let typed = json!({"Error": message, "ErrorCode": "unknown-member", "ErrorKind": "not-found", "Seq": 2});
     assert_eq!(client.ask(2, &explain, 1), [typed]);
-    let failed =
-        client.ask(3, &Request::Join { existing: Some(vec!["127.0.0.1:1".to_owned()]), replay: false }, 2);
-    assert_eq!((&failed[0]["ErrorKind"], &failed[1]), (&json!("unreachable"), &json!({"Num": 0})));
+    let failed = client.ask(
+        3,
+        &Request::Join {
+            existing: Some(vec!["127.0.0.1:1".to_owned()]),
+            replay: false,
+        },
+        2,
+    );
+    assert_eq!(
+        (&failed[0]["ErrorKind"], &failed[1]),
+        (&json!("unreachable"), &json!({"Num": 0}))
+    );
 }
 
 /// Earlier releases of the commands search these messages, so rewording one must keep its fragment.
@@ -172,6 +291,10 @@ fn messages_keep_the_fragments_that_earlier_clients_search_for() {
     ] {
         let answer = a.ask(method, path, body);
         let code = thane_wire::legacy_errors::agent_error(answer.body.trim_end()).code();
-        assert_eq!(code.map(thane::ErrorCode::name), Some(answer.error().2), "{method} {path}: {answer:?}");
+        assert_eq!(
+            code.map(thane::ErrorCode::name),
+            Some(answer.error().2),
+            "{method} {path}: {answer:?}"
+        );
     }
 }

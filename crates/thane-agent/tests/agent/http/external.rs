@@ -5,19 +5,22 @@ use crate::voters::{Folders, said, wait_until_said};
 
 impl Served {
     fn catalog(&self, method: &str, path: &str, body: &str) -> Value {
-        self.ask_with(method, &format!("/v1/catalog/{path}"), "", body).json()
+        self.ask_with(method, &format!("/v1/catalog/{path}"), "", body)
+            .json()
     }
 
     fn register_external(&self, service: &str) {
-        let body =
-            json!({"Node": "hosted", "Address": "192.0.2.7", "Service": {"Service": service, "Port": 5432}});
+        let body = json!({"Node": "hosted", "Address": "192.0.2.7", "Service": {"Service": service, "Port": 5432}});
         self.catalog("PUT", "register", &body.to_string());
     }
 
     fn external_services(&self) -> String {
         let listed = self.catalog("GET", "node-services/hosted", "");
         let services = listed["Services"].as_array().into_iter().flatten();
-        services.filter_map(|service| service["ID"].as_str()).collect::<Vec<_>>().join(" ")
+        services
+            .filter_map(|service| service["ID"].as_str())
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 }
 
@@ -30,26 +33,49 @@ fn a_backup_has_external_services_and_prepared_queries_and_the_store_does_not() 
     a.register_external("db");
     assert_eq!(said(&a.agent, &["kv", "export"]), (true, String::new()));
     assert_eq!(a.ask_with("DELETE", "/v1/kv/?recurse", "", "").status, 200);
-    a.ask_with("POST", "/v1/query", "", r#"{"Name": "primary", "Service": {"Service": "db"}}"#).json();
+    a.ask_with(
+        "POST",
+        "/v1/query",
+        "",
+        r#"{"Name": "primary", "Service": {"Service": "db"}}"#,
+    )
+    .json();
     let (saved, summary) = said(&a.agent, &["backup", "save", &file]);
     assert!(saved && summary.contains("2 external records"), "{summary}");
 
     let b = Served::start(233, &["-node=b"]);
     b.register_external("later");
     let (restored, report) = said(&b.agent, &["backup", "restore", "-only=catalog", &file]);
-    assert!(restored && report.contains("Restored 2 external records"), "{report}");
+    assert!(
+        restored && report.contains("Restored 2 external records"),
+        "{report}"
+    );
     wait_until_said(&b.agent, &["services"], "db");
     assert_eq!(b.external_services(), "db");
-    assert_eq!(b.ask_with("GET", "/v1/query/primary/execute", "", "").status, 404);
-    let (restored, report) = said(&b.agent, &["backup", "restore", "-only=queries", &file]);
-    assert!(restored && report.contains("Restored 1 prepared query"), "{report}");
     assert_eq!(
-        b.ask_with("GET", "/v1/query/primary/execute", "", "").json()["Nodes"][0]["Node"]["Node"],
+        b.ask_with("GET", "/v1/query/primary/execute", "", "")
+            .status,
+        404
+    );
+    let (restored, report) = said(&b.agent, &["backup", "restore", "-only=queries", &file]);
+    assert!(
+        restored && report.contains("Restored 1 prepared query"),
+        "{report}"
+    );
+    assert_eq!(
+        b.ask_with("GET", "/v1/query/primary/execute", "", "")
+            .json()["Nodes"][0]["Node"]["Node"],
         "hosted"
     );
 
-    let (restored, refusal) = said(&crate::topics::agent("c", None, &[]), &["backup", "restore", &file]);
-    assert!(!restored && refusal.contains("runs without services"), "{refusal}");
+    let (restored, refusal) = said(
+        &crate::topics::agent("c", None, &[]),
+        &["backup", "restore", &file],
+    );
+    assert!(
+        !restored && refusal.contains("runs without services"),
+        "{refusal}"
+    );
 }
 
 #[test]
@@ -57,8 +83,21 @@ fn the_http_api_is_a_service_for_consul_clients_only() {
     let a = Served::start(234, &["-node=a"]);
     wait_until_said(&a.agent, &["services", "show", "consul"], &a.address);
     assert_eq!(a.catalog("GET", "services", ""), json!({"consul": []}));
-    assert_eq!(a.catalog("GET", "node-services/a", "")["Services"], json!([]));
-    assert_eq!(a.ask_with("GET", "/v1/agent/services", "", "").json(), json!({}));
-    assert_eq!(a.ask_with("GET", "/v1/sd/prometheus", "", "").json(), json!([]));
-    assert!(!said(&a.agent, &["services", "-format=json"]).1.contains("consul"));
+    assert_eq!(
+        a.catalog("GET", "node-services/a", "")["Services"],
+        json!([])
+    );
+    assert_eq!(
+        a.ask_with("GET", "/v1/agent/services", "", "").json(),
+        json!({})
+    );
+    assert_eq!(
+        a.ask_with("GET", "/v1/sd/prometheus", "", "").json(),
+        json!([])
+    );
+    assert!(
+        !said(&a.agent, &["services", "-format=json"])
+            .1
+            .contains("consul")
+    );
 }

@@ -13,15 +13,43 @@ fn the_agent_raises_its_file_limit_and_keeps_a_reserve() {
     let address = own_address(97);
     let mut command = Command::new("sh");
     let script = "ulimit -Sn 64; ulimit -Hn 200; exec \"$0\" \"$@\"";
-    command.args(["-c", script, env!("CARGO_BIN_EXE_thane"), "agent", &format!("-http-addr={address}")]);
-    command.args(["-node=alpha", "-profile=local", "-bind=127.0.0.1:0", "-rpc-addr=127.0.0.1:0"]);
-    let served = Served { agent: Agent::run(command), address };
-    served.agent.wait_for("the open file limit of 200 allows only 100 HTTP connections");
+    command.args([
+        "-c",
+        script,
+        env!("CARGO_BIN_EXE_thane"),
+        "agent",
+        &format!("-http-addr={address}"),
+    ]);
+    command.args([
+        "-node=alpha",
+        "-profile=local",
+        "-bind=127.0.0.1:0",
+        "-rpc-addr=127.0.0.1:0",
+    ]);
+    let served = Served {
+        agent: Agent::run(command),
+        address,
+    };
+    served
+        .agent
+        .wait_for("the open file limit of 200 allows only 100 HTTP connections");
     served.agent.wait_for("Log data will now stream in");
 
-    let clients: Vec<_> = (0..250).map(|_| TcpStream::connect(&served.address).unwrap()).collect();
-    served.agent.wait_for("that address has reached its connection limit");
-    assert_eq!(served.agent.client().ask(9, &Request::Members, 2).len(), 2, "the RPC still works");
+    let clients: Vec<_> = (0..250)
+        .map(|_| TcpStream::connect(&served.address).unwrap())
+        .collect();
+    served
+        .agent
+        .wait_for("that address has reached its connection limit");
+    assert_eq!(
+        served.agent.client().ask(9, &Request::Members, 2).len(),
+        2,
+        "the RPC still works"
+    );
     drop(clients);
-    assert!(!served.agent.said().contains("Too many open files"), "{}", served.agent.said());
+    assert!(
+        !served.agent.said().contains("Too many open files"),
+        "{}",
+        served.agent.said()
+    );
 }

@@ -12,7 +12,10 @@ impl Served {
     fn consul_voter(last: u8, folders: &Folders) -> Self {
         let bind = format!("-bind={}:7946", crate::loopback::own_host(last));
         let data = format!("-data-dir={}", folders.of("a"));
-        let voter = Self::start(last, &["-node=a", &bind, "-order-voters=a", "-http-kv=order", &data]);
+        let voter = Self::start(
+            last,
+            &["-node=a", &bind, "-order-voters=a", "-http-kv=order", &data],
+        );
         voter.until_ok("GET", "consistent");
         voter
     }
@@ -30,8 +33,14 @@ fn a_member_reports_a_lost_leader_and_finds_the_restarted_voter_by_itself() {
     let b = Served::consul_member(151, 150);
     let leader = json!(format!("{}:7946", crate::loopback::own_host(150)));
     for value in 0..20 {
-        assert_eq!(a.consul("PUT", "kv/primary", &value.to_string()).body, "true");
-        assert_eq!(b.consul("GET", "kv/primary?raw", "").body, value.to_string());
+        assert_eq!(
+            a.consul("PUT", "kv/primary", &value.to_string()).body,
+            "true"
+        );
+        assert_eq!(
+            b.consul("GET", "kv/primary?raw", "").body,
+            value.to_string()
+        );
     }
     assert_eq!(b.consul("GET", "status/leader", "").json(), leader);
     assert_eq!(b.consul("GET", "status/peers", "").json(), json!([leader]));
@@ -39,14 +48,31 @@ fn a_member_reports_a_lost_leader_and_finds_the_restarted_voter_by_itself() {
     assert_eq!(current.header("x-consul-knownleader"), "true");
 
     a.agent.kill();
-    let blocking = format!("kv/primary?index={}&wait=5m", current.header("x-consul-index"));
-    for path in [&blocking, "kv/primary", "kv/primary?max_stale=1s", "session/list"] {
+    let blocking = format!(
+        "kv/primary?index={}&wait=5m",
+        current.header("x-consul-index")
+    );
+    for path in [
+        &blocking,
+        "kv/primary",
+        "kv/primary?max_stale=1s",
+        "session/list",
+    ] {
         let failed = b.consul("GET", path, "");
-        assert!(failed.status == 500 && failed.body.starts_with("No cluster leader"), "{path}: {failed:?}");
+        assert!(
+            failed.status == 500 && failed.body.starts_with("No cluster leader"),
+            "{path}: {failed:?}"
+        );
     }
     let stale = b.consul("GET", "kv/primary?raw&stale", "");
-    assert_eq!((stale.body.as_str(), stale.header("x-consul-knownleader")), ("19", "false"));
-    assert!(stale.header("x-consul-lastcontact").parse::<u64>().unwrap() >= 5000, "{stale:?}");
+    assert_eq!(
+        (stale.body.as_str(), stale.header("x-consul-knownleader")),
+        ("19", "false")
+    );
+    assert!(
+        stale.header("x-consul-lastcontact").parse::<u64>().unwrap() >= 5000,
+        "{stale:?}"
+    );
     assert_eq!(b.consul("GET", "status/leader", "").json(), "");
 
     // The voter has no seeds, so the member has to rejoin it. The watcher keeps running throughout.
@@ -63,11 +89,20 @@ fn an_identical_value_keeps_its_index_and_a_discarded_index_returns_immediately(
     let folders = Folders::new("http-identical");
     let a = Served::consul_voter(152, &folders);
     a.consul("PUT", "kv/app/color", "blue");
-    let index = || a.consul("GET", "kv/app/?recurse", "").header("x-consul-index").to_owned();
+    let index = || {
+        a.consul("GET", "kv/app/?recurse", "")
+            .header("x-consul-index")
+            .to_owned()
+    };
     let before = index();
-    let transaction = json!([{"KV": {"Verb": "set", "Key": "app/color", "Value": "Ymx1ZQ=="}}]).to_string();
+    let transaction =
+        json!([{"KV": {"Verb": "set", "Key": "app/color", "Value": "Ymx1ZQ=="}}]).to_string();
     assert_eq!(a.consul("PUT", "kv/app/color", "blue").body, "true");
-    assert_eq!(a.consul("PUT", &format!("kv/app/color?cas={before}"), "blue").body, "true");
+    assert_eq!(
+        a.consul("PUT", &format!("kv/app/color?cas={before}"), "blue")
+            .body,
+        "true"
+    );
     assert_eq!(
         a.consul("PUT", "txn", &transaction).json()["Results"][0]["KV"]["ModifyIndex"].to_string(),
         before
@@ -76,5 +111,9 @@ fn an_identical_value_keeps_its_index_and_a_discarded_index_returns_immediately(
     a.consul("PUT", "kv/app/color?flags=1", "blue");
     assert_ne!(index(), before);
     // The first epoch's revisions start at the current time, so these voters have never issued this revision.
-    assert_eq!(a.consul("GET", "kv/missing?index=1000&wait=5m", "").header("x-consul-index"), "1");
+    assert_eq!(
+        a.consul("GET", "kv/missing?index=1000&wait=5m", "")
+            .header("x-consul-index"),
+        "1"
+    );
 }

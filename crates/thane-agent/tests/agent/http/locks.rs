@@ -6,8 +6,14 @@ use crate::voters::{Folders, output_of};
 impl Served {
     /// An agent that is the only voter, once it has become the leader.
     pub(super) fn voter(last: u8, folders: &Folders) -> Self {
-        let voter =
-            Self::start(last, &["-node=a", "-order-voters=a", &format!("-data-dir={}", folders.of("a"))]);
+        let voter = Self::start(
+            last,
+            &[
+                "-node=a",
+                "-order-voters=a",
+                &format!("-data-dir={}", folders.of("a")),
+            ],
+        );
         voter.until_ok("GET", "consistent");
         voter
     }
@@ -26,7 +32,11 @@ impl Served {
     }
 
     pub(super) fn open_session(&self, parameters: &str) -> String {
-        self.ask("POST", &format!("sessions?{parameters}"), "").json()["id"].as_str().unwrap().to_owned()
+        self.ask("POST", &format!("sessions?{parameters}"), "")
+            .json()["id"]
+            .as_str()
+            .unwrap()
+            .to_owned()
     }
 }
 
@@ -37,11 +47,23 @@ fn consistent_keys_are_written_conditionally_and_in_transactions() {
     assert_eq!(a.get("consistent"), json!([]));
     let written = a.ask("PUT", "consistent/db/limit?cas=0", "100").json();
     let version = written["version"].as_str().unwrap();
-    assert_eq!(a.get("consistent/db/limit"), json!({"key": "db/limit", "value": "100", "version": version}));
+    assert_eq!(
+        a.get("consistent/db/limit"),
+        json!({"key": "db/limit", "value": "100", "version": version})
+    );
     assert_eq!(a.ask("GET", "consistent/db/limit?raw", "").body, "100");
-    assert_eq!(output_of(&a.agent, &["kv", "-consistent", "get", "db/limit"]).stdout, b"100\n");
-    assert_eq!(a.ask("PUT", "consistent/db/limit?cas=0", "200").error(), (409, "conflict", ""));
-    assert_eq!(a.ask("PUT", "consistent/db/limit?cas=", "200").error(), (400, "invalid", ""));
+    assert_eq!(
+        output_of(&a.agent, &["kv", "-consistent", "get", "db/limit"]).stdout,
+        b"100\n"
+    );
+    assert_eq!(
+        a.ask("PUT", "consistent/db/limit?cas=0", "200").error(),
+        (409, "conflict", "")
+    );
+    assert_eq!(
+        a.ask("PUT", "consistent/db/limit?cas=", "200").error(),
+        (400, "invalid", "")
+    );
 
     let transaction = |cas: &str| {
         let edits = json!([
@@ -51,17 +73,35 @@ fn consistent_keys_are_written_conditionally_and_in_transactions() {
         a.ask("POST", "consistent", &edits.to_string())
     };
     assert_eq!(transaction("1").error(), (409, "conflict", ""));
-    assert_eq!(a.ask("GET", "consistent/db/bytes", "").error(), (404, "not-found", ""));
+    assert_eq!(
+        a.ask("GET", "consistent/db/bytes", "").error(),
+        (404, "not-found", "")
+    );
     let version = transaction(version).json()[0]["version"].clone();
     let json = "Content-Type: application/json\r\n";
-    assert_eq!(a.ask_with("PUT", "/v1/thane/consistent/other", json, r#"{"value": "x"}"#).status, 200);
+    assert_eq!(
+        a.ask_with(
+            "PUT",
+            "/v1/thane/consistent/other",
+            json,
+            r#"{"value": "x"}"#
+        )
+        .status,
+        200
+    );
     assert_eq!(
         a.get("consistent?prefix=db/"),
         json!([{"key": "db/bytes", "base64": "/w==", "version": version}])
     );
     assert_eq!(a.get("consistent")[1]["value"], "x");
-    let large = json!(vec![json!({"key": "large", "action": "put", "value": "x".repeat(400_000)}); 3]);
-    assert_eq!(a.ask("POST", "consistent", &large.to_string()).error(), (400, "invalid", ""));
+    let large = json!(vec![
+        json!({"key": "large", "action": "put", "value": "x".repeat(400_000)});
+        3
+    ]);
+    assert_eq!(
+        a.ask("POST", "consistent", &large.to_string()).error(),
+        (400, "invalid", "")
+    );
     a.change("DELETE", "consistent/other", "");
     assert_eq!(a.get("consistent").as_array().unwrap().len(), 1);
 }
@@ -73,32 +113,66 @@ fn a_lock_has_one_holder_and_excludes_the_command() {
     let first = a.open_session("name=first&lease=10m");
     let second = a.open_session("lease=10m");
     let lock = |session: &str| format!("locks/db/backup?session={session}");
-    let fence = a.ask("PUT", &lock(&first), "host-1").json()["fence"].as_u64().unwrap();
-    assert_eq!(a.ask("PUT", &lock(&first), "host-1").json()["fence"], fence, "acquiring is idempotent");
-    assert_eq!(a.ask("PUT", &lock(&second), "").error(), (409, "conflict", "lock-held"));
-    assert_eq!(a.ask("DELETE", &lock(&second), "").error(), (409, "conflict", ""));
-    assert_eq!(output_of(&a.agent, &["lock", "-wait=100ms", "db/backup", "true"]).status.code(), Some(75));
+    let fence = a.ask("PUT", &lock(&first), "host-1").json()["fence"]
+        .as_u64()
+        .unwrap();
+    assert_eq!(
+        a.ask("PUT", &lock(&first), "host-1").json()["fence"],
+        fence,
+        "acquiring is idempotent"
+    );
+    assert_eq!(
+        a.ask("PUT", &lock(&second), "").error(),
+        (409, "conflict", "lock-held")
+    );
+    assert_eq!(
+        a.ask("DELETE", &lock(&second), "").error(),
+        (409, "conflict", "")
+    );
+    assert_eq!(
+        output_of(&a.agent, &["lock", "-wait=100ms", "db/backup", "true"])
+            .status
+            .code(),
+        Some(75)
+    );
     let held = a.get("locks/db/backup");
     assert_eq!(
         (&held["name"], &held["session"], &held["fence"]),
         (&json!("db/backup"), &json!(first), &json!(fence))
     );
-    assert_eq!((&held["value"]["text"], a.get("locks")), (&json!("host-1"), json!([held])));
-    assert_eq!(a.get(&format!("sessions/{first}"))["locks"][0]["key"], "locks/db/backup");
+    assert_eq!(
+        (&held["value"]["text"], a.get("locks")),
+        (&json!("host-1"), json!([held]))
+    );
+    assert_eq!(
+        a.get(&format!("sessions/{first}"))["locks"][0]["key"],
+        "locks/db/backup"
+    );
     assert_eq!(a.get("consistent/locks/db/backup")["session"], first);
 
     std::thread::scope(|threads| {
-        let waiter = threads.spawn(|| a.ask("PUT", &format!("{}&wait=20s", lock(&second)), "").json());
+        let waiter = threads.spawn(|| {
+            a.ask("PUT", &format!("{}&wait=20s", lock(&second)), "")
+                .json()
+        });
         a.change("DELETE", &lock(&first), "");
         assert!(waiter.join().unwrap()["fence"].as_u64().unwrap() > fence);
     });
     a.change("PUT", &format!("sessions/{first}"), "");
     a.change("DELETE", &format!("sessions/{second}"), "");
-    assert_eq!((a.get("locks"), a.get("sessions").as_array().unwrap().len()), (json!([]), 1));
-    assert_eq!(a.ask("DELETE", &lock(&first), "").error(), (409, "conflict", ""));
-    for (method, path) in
-        [("PUT", format!("sessions/{second}")), ("GET", format!("sessions/{second}")), ("PUT", lock(&second))]
-    {
+    assert_eq!(
+        (a.get("locks"), a.get("sessions").as_array().unwrap().len()),
+        (json!([]), 1)
+    );
+    assert_eq!(
+        a.ask("DELETE", &lock(&first), "").error(),
+        (409, "conflict", "")
+    );
+    for (method, path) in [
+        ("PUT", format!("sessions/{second}")),
+        ("GET", format!("sessions/{second}")),
+        ("PUT", lock(&second)),
+    ] {
         assert_eq!(
             a.ask(method, &path, "").error(),
             (404, "not-found", "unknown-session"),
@@ -113,7 +187,11 @@ fn a_session_that_is_not_renewed_loses_its_lock() {
     let a = Served::voter(42, &folders);
     let waiting = a.open_session("lease=10m");
     let lapsing = a.open_session("lease=3s");
-    assert_eq!(a.ask("PUT", &format!("locks/job?session={lapsing}"), "").status, 200);
+    assert_eq!(
+        a.ask("PUT", &format!("locks/job?session={lapsing}"), "")
+            .status,
+        200
+    );
     a.until_ok("PUT", &format!("locks/job?session={waiting}&wait=5s"));
     assert_eq!(
         a.ask("PUT", &format!("sessions/{lapsing}"), "").error(),
@@ -129,16 +207,28 @@ fn a_waiter_keeps_its_place_between_requests_but_not_after_giving_up() {
     let folders = Folders::new("http-queue");
     let a = Served::voter(48, &folders);
     let [holder, first, second] = [(); 3].map(|()| a.open_session("lease=10m"));
-    let take =
-        |session: &str, wait: &str| a.ask("PUT", &format!("locks/job?session={session}&wait={wait}"), "");
+    let take = |session: &str, wait: &str| {
+        a.ask(
+            "PUT",
+            &format!("locks/job?session={session}&wait={wait}"),
+            "",
+        )
+    };
     assert_eq!(take(&holder, "0s").status, 200);
     for session in [&first, &second, &first] {
-        assert_eq!(take(session, "100ms").error(), (409, "conflict", "lock-held"));
+        assert_eq!(
+            take(session, "100ms").error(),
+            (409, "conflict", "lock-held")
+        );
     }
     assert_eq!(a.get("locks/job")["waiters"], json!([first, second]));
     assert_eq!(a.get(&format!("sessions/{first}"))["locks"], json!([]));
     a.change("DELETE", &format!("locks/job?session={holder}"), "");
-    assert_eq!(take(&holder, "0s").status, 200, "waiters that have given up do not keep a free lock");
+    assert_eq!(
+        take(&holder, "0s").status,
+        200,
+        "waiters that have given up do not keep a free lock"
+    );
 }
 
 #[test]
@@ -199,25 +289,53 @@ fn invalid_requests_for_locks_are_rejected_before_the_voters_are_asked() {
         ("POST", "sessions", r#"{"TTL": "1h"}"#, "takes no body"),
         ("PUT", "sessions/7", "", "\"7\""),
         ("PUT", "locks/job", "", "'session' is required"),
-        ("PUT", &format!("locks/job?session={session}&wait=1m"), "", "the maximum is 30s"),
-        ("POST", "consistent", r#"[{"key": "a", "action": "count"}]"#, "unknown action \"count\""),
+        (
+            "PUT",
+            &format!("locks/job?session={session}&wait=1m"),
+            "",
+            "the maximum is 30s",
+        ),
+        (
+            "POST",
+            "consistent",
+            r#"[{"key": "a", "action": "count"}]"#,
+            "unknown action \"count\"",
+        ),
         (
             "POST",
             "consistent",
             r#"[{"key": "a", "action": "put", "session": "s"}]"#,
             "does not take \"session\"",
         ),
-        ("POST", "consistent", r#"[{"key": "a", "action": "acquire", "cas": "0"}]"#, "does not take \"cas\""),
-        ("POST", "consistent", r#"[{"key": "", "action": "put"}]"#, "must be between 1 and 8192"),
+        (
+            "POST",
+            "consistent",
+            r#"[{"key": "a", "action": "acquire", "cas": "0"}]"#,
+            "does not take \"cas\"",
+        ),
+        (
+            "POST",
+            "consistent",
+            r#"[{"key": "", "action": "put"}]"#,
+            "must be between 1 and 8192",
+        ),
         (
             "POST",
             "consistent",
             &json!(vec![json!({"key": "a", "action": "put"}); 65]).to_string(),
             "65 edits",
         ),
-        ("PUT", "consistent/a", &"x".repeat(600_000), "has 600000 bytes"),
+        (
+            "PUT",
+            "consistent/a",
+            &"x".repeat(600_000),
+            "has 600000 bytes",
+        ),
     ] {
         let answer = alone.ask(method, path, body);
-        assert!(answer.status == 400 && answer.body.contains(message), "{method} {path}: {answer:?}");
+        assert!(
+            answer.status == 400 && answer.body.contains(message),
+            "{method} {path}: {answer:?}"
+        );
     }
 }

@@ -26,14 +26,27 @@ fn the_leader_recognizes_itself_and_a_failed_voter_is_unhealthy() {
     let folders = Folders::new("http-servers");
     let mut voters: Vec<Served> = Vec::new();
     for (name, last) in [("a", 136), ("b", 137), ("c", 138)] {
-        let mut flags = vec![format!("-node={name}"), format!("-data-dir={}", folders.of(name))];
-        flags.extend(voters.first().map(|first| format!("-join={}", first.agent.address("Bind addr"))));
-        let flags = flags.iter().map(String::as_str).chain(["-order-voters=a,b,c", "-http-kv=order"]);
+        let mut flags = vec![
+            format!("-node={name}"),
+            format!("-data-dir={}", folders.of(name)),
+        ];
+        flags.extend(
+            voters
+                .first()
+                .map(|first| format!("-join={}", first.agent.address("Bind addr"))),
+        );
+        let flags = flags
+            .iter()
+            .map(String::as_str)
+            .chain(["-order-voters=a,b,c", "-http-kv=order"]);
         voters.push(Served::start(last, &flags.collect::<Vec<_>>()));
     }
     for voter in &voters {
         let health = voter.wait_for_health(200);
-        assert_eq!((&health["Healthy"], &health["FailureTolerance"]), (&json!(true), &json!(1)));
+        assert_eq!(
+            (&health["Healthy"], &health["FailureTolerance"]),
+            (&json!(true), &json!(1))
+        );
     }
     let leader = voters[0].v1("GET", "status/leader").json();
     let is_leader = |voter: &Served| {
@@ -47,18 +60,36 @@ fn the_leader_recognizes_itself_and_a_failed_voter_is_unhealthy() {
         leader == format!("{ip}:{port}")
     };
     voters.sort_by_key(is_leader);
-    assert_eq!(voters.iter().map(is_leader).collect::<Vec<_>>(), [false, false, true]);
+    assert_eq!(
+        voters.iter().map(is_leader).collect::<Vec<_>>(),
+        [false, false, true]
+    );
     let peers = voters[0].v1("GET", "operator/raft/configuration").json();
-    let leaders = peers["Servers"].as_array().unwrap().iter().filter(|server| server["Leader"] == true);
-    assert_eq!(leaders.map(|server| &server["Address"]).collect::<Vec<_>>(), [&leader]);
+    let leaders = peers["Servers"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|server| server["Leader"] == true);
+    assert_eq!(
+        leaders.map(|server| &server["Address"]).collect::<Vec<_>>(),
+        [&leader]
+    );
 
     voters[0].agent.kill();
     let health = voters[2].wait_for_health(429);
-    assert_eq!((&health["Healthy"], &health["FailureTolerance"]), (&json!(false), &json!(0)));
+    assert_eq!(
+        (&health["Healthy"], &health["FailureTolerance"]),
+        (&json!(false), &json!(0))
+    );
     voters[1].agent.kill();
     voters[2].wait_for_health(500);
-    assert_eq!(voters[2].v1("GET", "operator/raft/configuration").status, 500);
-    let stale = voters[2].v1("GET", "operator/raft/configuration?stale").json();
+    assert_eq!(
+        voters[2].v1("GET", "operator/raft/configuration").status,
+        500
+    );
+    let stale = voters[2]
+        .v1("GET", "operator/raft/configuration?stale")
+        .json();
     assert_eq!(stale["Servers"].as_array().unwrap().len(), 3);
 }
 
@@ -66,16 +97,27 @@ fn the_leader_recognizes_itself_and_a_failed_voter_is_unhealthy() {
 fn an_index_that_was_never_issued_is_replaced_immediately() {
     let folders = Folders::new("http-future");
     let data = format!("-data-dir={}", folders.of("a"));
-    let a = Served::start(139, &["-node=a", "-order-voters=a", "-http-kv=order", &data]);
+    let a = Served::start(
+        139,
+        &["-node=a", "-order-voters=a", "-http-kv=order", &data],
+    );
     a.until_ok("GET", "consistent");
     assert_eq!(a.v1("PUT", "kv/color").status, 200);
-    let index = a.v1("GET", "kv/color").json()[0]["ModifyIndex"].as_u64().unwrap();
+    let index = a.v1("GET", "kv/color").json()[0]["ModifyIndex"]
+        .as_u64()
+        .unwrap();
     for query in ["color?", "color?stale&", "?recurse&"] {
         for future in [index + 1000, 999_999_999_999_999, u64::MAX] {
             let head = a.v1("GET", &format!("kv/{query}index={future}")).head;
-            assert!(head.contains(&format!("x-consul-index: {index}")), "{query} {future}: {head}");
+            assert!(
+                head.contains(&format!("x-consul-index: {index}")),
+                "{query} {future}: {head}"
+            );
         }
     }
     let redirect = a.v1("GET", "kv?keys");
-    assert!(redirect.status == 301 && redirect.head.contains("location: /v1/kv/?keys"), "{redirect:?}");
+    assert!(
+        redirect.status == 301 && redirect.head.contains("location: /v1/kv/?keys"),
+        "{redirect:?}"
+    );
 }

@@ -10,8 +10,11 @@ fn members_keep_their_identities_when_a_lost_operator_key_is_replaced() {
     let mut site = Site::new("resign");
     site.token("web", "member", "web-*");
     let trust = |site: &Site, keys: &[&str]| {
-        fs::write(site.path("keys.json"), serde_json::json!({ "operator_public_keys": keys }).to_string())
-            .unwrap();
+        fs::write(
+            site.path("keys.json"),
+            serde_json::json!({ "operator_public_keys": keys }).to_string(),
+        )
+        .unwrap();
     };
     let start = |site: &Site, name: &str, token: &str, seed| {
         let mut flags = site.flags(name, token, "-config-file=@keys.json");
@@ -25,7 +28,9 @@ fn members_keep_their_identities_when_a_lost_operator_key_is_replaced() {
     let reload = |count: usize, agents: [&crate::harness::Agent; 2]| {
         for agent in agents {
             agent.signal("HUP");
-            agent.wait_until("a reload", |log| log.matches("configuration reloaded").count() == count);
+            agent.wait_until("a reload", |log| {
+                log.matches("configuration reloaded").count() == count
+            });
         }
     };
 
@@ -33,10 +38,16 @@ fn members_keep_their_identities_when_a_lost_operator_key_is_replaced() {
     site.public_key = site.keygen("key");
     trust(&site, &[&old, &site.public_key]);
     reload(1, [&first, &second]);
-    assert!(site.run(&first, "operator resign -operator-key=@key").contains("join-token  web-*"));
+    assert!(
+        site.run(&first, "operator resign -operator-key=@key")
+            .contains("join-token  web-*")
+    );
     wait_for(
         &second,
-        &format!("operator resign -dry-run -operator-key={}", site.path("key")),
+        &format!(
+            "operator resign -dry-run -operator-key={}",
+            site.path("key")
+        ),
         "already signed",
     );
     trust(&site, &[&site.public_key]);

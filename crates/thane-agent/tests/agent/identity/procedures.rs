@@ -22,13 +22,27 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
     let first = site.start("web-1", "web", None, "");
     let retire = "operator checkpoint -operator-key=@key -retire-join-tokens";
     site.fails(&first, retire, "knows no other member");
-    let revoked = site.start("web-2", "web", Some(&first), &format!("-services {}", http_flag(187)));
-    wait_for(&first, &site.words(retire).join(" "), "no records to forget");
-    let [rebooting, retired] = ["web-3", "web-4"].map(|name| site.start(name, "web", Some(&first), ""));
+    let revoked = site.start(
+        "web-2",
+        "web",
+        Some(&first),
+        &format!("-services {}", http_flag(187)),
+    );
+    wait_for(
+        &first,
+        &site.words(retire).join(" "),
+        "no records to forget",
+    );
+    let [rebooting, retired] =
+        ["web-3", "web-4"].map(|name| site.start(name, "web", Some(&first), ""));
     site.run(&retired, "topics create -token=ed25519 deploys");
     site.run(&retired, "publish deploys farewell");
     for agent in [&first, &revoked] {
-        wait_for(agent, "subscribe -from=oldest -until-now deploys", "farewell");
+        wait_for(
+            agent,
+            "subscribe -from=oldest -until-now deploys",
+            "farewell",
+        );
     }
     stop(retired, "web-4", &first);
     site.run(&first, "force-leave -prune web-4");
@@ -36,10 +50,19 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
 
     let plan = site.run(&first, "identity revoke -operator-key=@key -dry-run web-2");
     let stay = format!("Would close token {token}. These members stay: web-1, web-3\n");
-    for expected in ["Would revoke", "autoscaling", &stay, "can return: web-3\n", "stay readable: web-4\n"] {
+    for expected in [
+        "Would revoke",
+        "autoscaling",
+        &stay,
+        "can return: web-3\n",
+        "stay readable: web-4\n",
+    ] {
         assert!(plan.contains(expected), "{expected}: {plan}");
     }
-    let plan = site.run(&first, "identity revoke -operator-key=@key -dry-run -keep-token web-2");
+    let plan = site.run(
+        &first,
+        "identity revoke -operator-key=@key -dry-run -keep-token web-2",
+    );
     assert!(plan.contains("any earlier disk"), "{plan}");
     assert!(!site.run(&first, "identity list").contains("closed"));
     assert_eq!(entry(&first, "web-2")["identity"], "valid");
@@ -48,11 +71,18 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
     let _rebooted = site.start("web-3", "web", Some(&first), "");
     wait_for_member(&first, "web-3", "alive");
     let newcomer = site.start("new", "new", Some(&first), "");
-    wait_for(&newcomer, "subscribe -from=oldest -until-now deploys", "farewell");
+    wait_for(
+        &newcomer,
+        "subscribe -from=oldest -until-now deploys",
+        "farewell",
+    );
 
     let refused = site.start_knocking("web-5", "web", &first);
     let report = wait_for(&newcomer, "doctor -format=json", "identity-hosts-refused");
-    assert!(report.contains("web-5") && report.contains("token has been closed"), "{report}");
+    assert!(
+        report.contains("web-5") && report.contains("token has been closed"),
+        "{report}"
+    );
     refused.wait_for("token has been closed");
     site.fails(&refused, "kv put color blue", "token has been closed");
 
@@ -72,8 +102,11 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
         site.fails(&revoked, line, "has been revoked");
     }
     let address = revoked.address("HTTP addr");
-    for request in ["PUT /v1/kv/color", "PUT /v1/event/fire/deploy", "PUT /v1/agent/maintenance?enable=true"]
-    {
+    for request in [
+        "PUT /v1/kv/color",
+        "PUT /v1/event/fire/deploy",
+        "PUT /v1/agent/maintenance?enable=true",
+    ] {
         let response = http(&address, request);
         assert!(
             response.starts_with("HTTP/1.1 500") && response.contains("revoked"),
@@ -90,7 +123,10 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
         assert!(response.contains("x-thane-stale-ms: "), "{response}");
     }
     let read = http(&address, "GET /v1/kv/color").to_lowercase();
-    assert!(read.contains("x-consul-lastcontact: ") && !read.contains("lastcontact: 0"), "{read}");
+    assert!(
+        read.contains("x-consul-lastcontact: ") && !read.contains("lastcontact: 0"),
+        "{read}"
+    );
 }
 
 #[test]
@@ -110,7 +146,11 @@ fn a_rebuilt_cluster_keeps_its_members_when_the_backup_closes_their_token() {
     wait_for_member(&first, "web-3", "alive");
     site.run(&first, "identity revoke -operator-key=@key web-3");
     site.run(&first, "backup save @all.backup");
-    for (agent, name) in [(&mut first, "web-1"), (&mut second, "web-2"), (&mut third, "web-3")] {
+    for (agent, name) in [
+        (&mut first, "web-1"),
+        (&mut second, "web-2"),
+        (&mut third, "web-3"),
+    ] {
         agent.kill();
         fs::remove_dir_all(site.path(name)).unwrap();
     }
@@ -119,16 +159,32 @@ fn a_rebuilt_cluster_keeps_its_members_when_the_backup_closes_their_token() {
     stop(second, "web-2", &first);
     // After a restart, only the agent's own file tells it about the member that is down.
     let roster = site.path("web-1/admitted-members.json");
-    wait_until("a saved roster", || fs::read_to_string(&roster).is_ok_and(|text| text.contains("web-2")));
+    wait_until("a saved roster", || {
+        fs::read_to_string(&roster).is_ok_and(|text| text.contains("web-2"))
+    });
     first.kill();
     let first = site.start("web-1", "web", None, "");
     let _third = site.start("web-3", "web", Some(&first), "");
     wait_for_member(&first, "web-3", "alive");
-    site.fails(&first, "backup restore @all.backup", "an old join token: web-3.");
+    site.fails(
+        &first,
+        "backup restore @all.backup",
+        "an old join token: web-3.",
+    );
     let plan = site.run(&first, "identity revoke -operator-key=@key -dry-run web-3");
-    assert!(plan.contains("These members stay: web-1, web-2\n"), "{plan}");
-    site.run(&first, "identity revoke -operator-key=@key -keep-token web-3");
-    site.fails(&first, "backup restore @all.backup", "would shut out web-1, web-2");
+    assert!(
+        plan.contains("These members stay: web-1, web-2\n"),
+        "{plan}"
+    );
+    site.run(
+        &first,
+        "identity revoke -operator-key=@key -keep-token web-3",
+    );
+    site.fails(
+        &first,
+        "backup restore @all.backup",
+        "would shut out web-1, web-2",
+    );
     assert!(!site.run(&first, "kv list").contains("color"));
     site.run(&first, &close);
     site.run(&first, "backup restore @all.backup");
@@ -153,44 +209,75 @@ fn a_stolen_operator_key_is_replaced_while_the_cluster_keeps_its_quorum() {
             fs::write(site.path(&format!("{name}.json")), settings.to_string()).unwrap();
         }
     };
-    let start =
-        |name: &str, seed| agent(name, seed, &borrowed(&site.words(&format!("-config-file=@{name}.json"))));
+    let start = |name: &str, seed| {
+        agent(
+            name,
+            seed,
+            &borrowed(&site.words(&format!("-config-file=@{name}.json"))),
+        )
+    };
     trust(&[&old]);
     let db = start("db", None);
     let [web, thief] = ["web", "thief"].map(|name| start(name, Some(&db)));
     wait_for(&web, "lock job echo held", "held");
     wait_for_member(&db, "thief", "alive");
-    site.fails(&web, "identity revoke -operator-key=@key db", "lose their quorum");
+    site.fails(
+        &web,
+        "identity revoke -operator-key=@key db",
+        "lose their quorum",
+    );
 
     trust(&[&new]);
     site.fails(&db, "reload", "identities of these members: db, thief, web");
     let validated = site.offline("validate @db.json");
-    assert!(!validated.status.success() && String::from_utf8_lossy(&validated.stdout).contains(&old));
+    assert!(
+        !validated.status.success() && String::from_utf8_lossy(&validated.stdout).contains(&old)
+    );
 
     trust(&[&old, &new]);
     site.run(&db, "reload");
     for (line, reason) in [
-        ("identity revoke -operator-key=@new.key thief", "reject the change: web."),
-        ("operator resign -operator-key=@new.key -ignore-member=web", "the change: thief."),
+        (
+            "identity revoke -operator-key=@new.key thief",
+            "reject the change: web.",
+        ),
+        (
+            "operator resign -operator-key=@new.key -ignore-member=web",
+            "the change: thief.",
+        ),
     ] {
         crate::voters::refused_on_terminal(&db, &borrowed(&site.words(line)), reason);
     }
     site.run(&web, "reload");
     stop(web, "web", &db);
     let revoked = site.run(&db, "identity revoke -operator-key=@new.key thief");
-    assert!(revoked.contains("another operator key is also in use"), "{revoked}");
+    assert!(
+        revoked.contains("another operator key is also in use"),
+        "{revoked}"
+    );
     site.run(&db, "operator resign -operator-key=@new.key");
     trust(&[&new]);
-    wait_until("a valid configuration", || site.offline("validate @db.json").status.success());
+    wait_until("a valid configuration", || {
+        site.offline("validate @db.json").status.success()
+    });
     site.run(&db, "reload");
     trust(&[&old]);
     assert!(
-        String::from_utf8_lossy(&site.offline("validate @db.json").stdout).contains("revocations depend on")
+        String::from_utf8_lossy(&site.offline("validate @db.json").stdout)
+            .contains("revocations depend on")
     );
     trust(&[&new]);
 
     let web = start("web", Some(&db));
     wait_for(&web, "lock job echo held", "held");
-    site.fails(&thief, &format!("join {}", db.address("Bind addr")), "revoked");
-    site.fails(&db, "identity revoke -operator-key=@key web", "does not trust this operator key");
+    site.fails(
+        &thief,
+        &format!("join {}", db.address("Bind addr")),
+        "revoked",
+    );
+    site.fails(
+        &db,
+        "identity revoke -operator-key=@key web",
+        "does not trust this operator key",
+    );
 }

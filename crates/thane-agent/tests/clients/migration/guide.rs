@@ -49,7 +49,12 @@ impl Host {
         let ip = own_host(last);
         let root = folder.path().join(name);
         let thane = Path::new(env!("CARGO_BIN_EXE_thane")).parent().unwrap();
-        let path = format!("{}:{}/bin:{}", thane.display(), consul.display(), std::env::var("PATH").unwrap());
+        let path = format!(
+            "{}:{}/bin:{}",
+            thane.display(),
+            consul.display(),
+            std::env::var("PATH").unwrap()
+        );
         fs::create_dir_all(root.join("etc/consul.d")).unwrap();
         let own = json!({
             "node_name": name,
@@ -59,7 +64,10 @@ impl Host {
             "retry_interval": "1s",
         });
         let host = Self { ip, root, path };
-        host.configure("consul.json", &merged(merged(consul_settings(&host.ip), &own), settings).to_string());
+        host.configure(
+            "consul.json",
+            &merged(merged(consul_settings(&host.ip), &own), settings).to_string(),
+        );
         host
     }
 
@@ -74,12 +82,20 @@ impl Host {
     /// Runs commands that must all succeed, and returns their output.
     fn run(&self, script: &str) -> String {
         let root = self.root.display();
-        let script = script.replace("127.0.0.1", &self.ip).replace("/etc/", &format!("{root}/etc/"));
+        let script = script
+            .replace("127.0.0.1", &self.ip)
+            .replace("/etc/", &format!("{root}/etc/"));
         let script = script.replace("/var/lib/", &format!("{root}/var/lib/"));
         let mut shell = Command::new("bash");
-        shell.args(["-euc", &format!("{SYSTEMCTL}{script}")]).current_dir(&self.root).stdin(Stdio::null());
-        let output =
-            shell.env("PATH", &self.path).env("SERF_RPC_ADDR", format!("{}:7373", self.ip)).output().unwrap();
+        shell
+            .args(["-euc", &format!("{SYSTEMCTL}{script}")])
+            .current_dir(&self.root)
+            .stdin(Stdio::null());
+        let output = shell
+            .env("PATH", &self.path)
+            .env("SERF_RPC_ADDR", format!("{}:7373", self.ip))
+            .output()
+            .unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(output.status.success(), "{script}\n{text}");
         text
@@ -93,7 +109,8 @@ impl Drop for Host {
                 _ = Command::new("kill").args(["-KILL", pid.trim()]).status();
             }
             if thread::panicking() {
-                let log = fs::read_to_string(self.root.join(format!("{unit}.log"))).unwrap_or_default();
+                let log =
+                    fs::read_to_string(self.root.join(format!("{unit}.log"))).unwrap_or_default();
                 eprintln!("--- {unit} on {}\n{log}", self.ip);
             }
         }
@@ -104,11 +121,16 @@ impl Drop for Host {
 fn wait_for_web(api: &Api) {
     wait_for("two healthy instances", || {
         let (status, body) = api.send("GET", "health/service/web?passing", b"");
-        let found = serde_json::from_slice::<Vec<Value>>(&body).map_or(0, |instances| instances.len());
+        let found =
+            serde_json::from_slice::<Vec<Value>>(&body).map_or(0, |instances| instances.len());
         if found == 2 {
             Ok(())
         } else {
-            Err(format!("{}: {status} {}", api.address, String::from_utf8_lossy(&body)))
+            Err(format!(
+                "{}: {status} {}",
+                api.address,
+                String::from_utf8_lossy(&body)
+            ))
         }
     });
 }
@@ -126,38 +148,60 @@ fn fill(consul: &Api) -> Tokens {
         r#"service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }"#,
     );
     consul.create_policy("app", r#"key_prefix "app/" { policy = "write" }"#);
-    consul.put("acl/role", &json!({ "Name": "developers", "Policies": [{ "Name": "app" }] }));
+    consul.put(
+        "acl/role",
+        &json!({ "Name": "developers", "Policies": [{ "Name": "app" }] }),
+    );
     for number in 0..200 {
-        consul.ok("PUT", &format!("kv/app/{number}?flags={number}"), [number, 0xff]);
+        consul.ok(
+            "PUT",
+            &format!("kv/app/{number}?flags={number}"),
+            [number, 0xff],
+        );
     }
     consul.ok("PUT", "kv/billing/key", "secret");
     consul.register_database(5432);
     consul.ok(
         "POST",
         "query",
-        json!({ "Name": "nearest-web", "Service": { "Service": "web", "OnlyPassing": true } }).to_string(),
+        json!({ "Name": "nearest-web", "Service": { "Service": "web", "OnlyPassing": true } })
+            .to_string(),
     );
     Tokens {
         traefik: consul
-            .create_token(&json!({ "Description": "Traefik", "Policies": [{ "Name": "discovery" }] }))
+            .create_token(
+                &json!({ "Description": "Traefik", "Policies": [{ "Name": "discovery" }] }),
+            )
             .0,
-        app: consul.create_token(&json!({ "Roles": [{ "Name": "developers" }], "ExpirationTTL": "1h" })).0,
-        web: consul.create_token(&json!({ "ServiceIdentities": [{ "ServiceName": "web" }] })).0,
+        app: consul
+            .create_token(&json!({ "Roles": [{ "Name": "developers" }], "ExpirationTTL": "1h" }))
+            .0,
+        web: consul
+            .create_token(&json!({ "ServiceIdentities": [{ "ServiceName": "web" }] }))
+            .0,
     }
 }
 
 fn start_traefik(programs: &Path, balancer: &str, host: &Host, token: &str) -> Reaped {
     let mut traefik = Command::new(programs.join("bin/traefik"));
     traefik.arg(format!("--entrypoints.web.address={balancer}"));
-    traefik.arg(format!("--providers.consulcatalog.endpoint.address={}:8500", host.ip));
+    traefik.arg(format!(
+        "--providers.consulcatalog.endpoint.address={}:8500",
+        host.ip
+    ));
     traefik.arg(format!("--providers.consulcatalog.endpoint.token={token}"));
-    traefik
-        .args(["--providers.consulcatalog.watch=true", "--providers.consulcatalog.exposedbydefault=false"]);
+    traefik.args([
+        "--providers.consulcatalog.watch=true",
+        "--providers.consulcatalog.exposedbydefault=false",
+    ]);
     traefik.args([
         "--providers.consulcatalog.refreshinterval=1s",
         "--providers.providersthrottleduration=100ms",
     ]);
-    traefik.args(["--global.checknewversion=false", "--global.sendanonymoususage=false"]);
+    traefik.args([
+        "--global.checknewversion=false",
+        "--global.sendanonymoususage=false",
+    ]);
     Reaped(traefik.stdout(Stdio::null()).spawn().unwrap())
 }
 
@@ -189,7 +233,9 @@ fn under_load(balancer: &str, work: impl FnOnce()) -> BTreeSet<Option<(u16, Stri
 
 #[test]
 fn no_request_fails_while_a_cluster_follows_the_guide() {
-    let (Some(consul), Some(traefik)) = (installed("consul"), installed("traefik")) else { return };
+    let (Some(consul), Some(traefik)) = (installed("consul"), installed("traefik")) else {
+        return;
+    };
     let folder = Folder::new("guide");
     let acl = |tokens| json!({ "enabled": true, "default_policy": "deny", "tokens": tokens });
     let settings = json!({ "server": true, "bootstrap_expect": 1, "acl": acl(json!({ "master": MANAGEMENT, "agent": MANAGEMENT })) });
@@ -223,15 +269,27 @@ fn no_request_fails_while_a_cluster_follows_the_guide() {
     let hosts = [&clients[0], &clients[1], &server];
     let mut expected = (Vec::new(), Vec::new());
     let responses = under_load(&balancer, || expected = follow_guide(hosts, &tokens));
-    assert_eq!(responses, ["one", "two"].map(|name| Some((200, name.to_owned()))).into());
+    assert_eq!(
+        responses,
+        ["one", "two"]
+            .map(|name| Some((200, name.to_owned())))
+            .into()
+    );
 
     for host in hosts {
-        assert!(TcpStream::connect((host.ip.as_str(), 18500)).is_err(), "Consul is still running");
+        assert!(
+            TcpStream::connect((host.ip.as_str(), 18500)).is_err(),
+            "Consul is still running"
+        );
         let api = host.api(8500);
         assert_eq!(api.status("GET", "thane/info"), 200);
         assert_eq!((api.keys(), api.database()), expected);
         check_tokens(&api, &tokens);
-        wait_for_address(&format!("{}:8600", host.ip), "nearest-web.query.consul", &sites[0].host);
+        wait_for_address(
+            &format!("{}:8600", host.ip),
+            "nearest-web.query.consul",
+            &sites[0].host,
+        );
     }
     // Traefik still follows the catalog, with its old token.
     let [one, _two] = sites;
@@ -244,15 +302,23 @@ fn follow_guide(hosts: [&Host; 3], tokens: &Tokens) -> (Vec<[Value; 3]>, Vec<Val
     let [keygen, start, copy, hand_over, last_copy, stop] = blocks(GUIDE, "sh").try_into().unwrap();
     let server = hosts[2];
     fs::write(server.root.join("consul.token"), format!("{MANAGEMENT}\n")).unwrap();
-    let variables = server.run(&format!("{keygen}echo PUBLIC_KEY=$PUBLIC_KEY SERVERS=server"));
-    let variables = variables.lines().find(|line| line.starts_with("PUBLIC_KEY=")).unwrap();
+    let variables = server.run(&format!(
+        "{keygen}echo PUBLIC_KEY=$PUBLIC_KEY SERVERS=server"
+    ));
+    let variables = variables
+        .lines()
+        .find(|line| line.starts_with("PUBLIC_KEY="))
+        .unwrap();
     for host in hosts.iter().rev() {
         host.run(&format!("{variables}\n{start}"));
     }
     server.api(28500).wait_for_leader();
     wait_for_web(&server.api(28500));
     let report = server.run(&copy);
-    assert!(report.contains("Verified") && !report.contains("must still be registered"), "{report}");
+    assert!(
+        report.contains("Verified") && !report.contains("must still be registered"),
+        "{report}"
+    );
 
     for (host, consul_port) in hosts.into_iter().zip([8500, 8500, 18500]) {
         // The applications on a host write to Consul until that host moves, and to Thane afterwards.
@@ -268,11 +334,20 @@ fn follow_guide(hosts: [&Host; 3], tokens: &Tokens) -> (Vec<[Value; 3]>, Vec<Val
     let consul = server.api(18500);
     consul.ok("DELETE", "kv/app/0", "");
     let mut keys = consul.keys();
-    keys.extend(hosts.map(|host| [json!(format!("app/after/{}", host.ip)), json!(0), json!("dGhhbmU=")]));
+    keys.extend(hosts.map(|host| {
+        [
+            json!(format!("app/after/{}", host.ip)),
+            json!(0),
+            json!("dGhhbmU="),
+        ]
+    }));
     keys.sort_by_key(|[key, ..]| key.as_str().unwrap().to_owned());
     let database = consul.database();
     let report = server.run(&last_copy);
-    assert!(report.contains("Verified the copy, but Thane differs from Consul in 3 items"), "{report}");
+    assert!(
+        report.contains("Verified the copy, but Thane differs from Consul in 3 items"),
+        "{report}"
+    );
     for host in hosts {
         host.run(&stop);
     }
@@ -297,6 +372,13 @@ fn check_tokens(api: &Api, tokens: &Tokens) {
             )
             .0
     };
-    assert_eq!([register(&web, "db"), register(&traefik, "web"), register(&web, "web")], [403, 403, 200]);
+    assert_eq!(
+        [
+            register(&web, "db"),
+            register(&traefik, "web"),
+            register(&web, "web")
+        ],
+        [403, 403, 200]
+    );
     web.ok("PUT", "agent/service/deregister/new", "");
 }

@@ -12,8 +12,14 @@ use crate::support::{thane, wait_for};
 /// Clicks the first link or button with this text below `place`, once it is visible.
 fn click(browser: &mut Browser, place: &str, text: &str) {
     let all = format!("[...document.querySelectorAll('{place} :is(a, button:enabled)')]");
-    let found = format!("{all}.find((it) => it.textContent === {} && it.offsetParent)", Value::from(text));
-    browser.wait(&format!("((it) => (it?.click(), it))({found})"), "document.body.innerText");
+    let found = format!(
+        "{all}.find((it) => it.textContent === {} && it.offsetParent)",
+        Value::from(text)
+    );
+    browser.wait(
+        &format!("((it) => (it?.click(), it))({found})"),
+        "document.body.innerText",
+    );
 }
 
 /// Replaces the text of a field in the side panel, as a user would by typing.
@@ -57,7 +63,9 @@ impl Keys<'_> {
 
 #[test]
 fn keys_are_edited_with_compare_and_set_on_a_narrow_screen() {
-    let (Some(axe), Some(mut browser)) = (installed("axe"), start_browser()) else { return };
+    let (Some(axe), Some(mut browser)) = (installed("axe"), start_browser()) else {
+        return;
+    };
     let axe = std::fs::read_to_string(axe.join("axe_playwright_python/axe.min.js")).unwrap();
     let folder = Folder::new("editing");
     let agent = Enforcing::start(236, &folder).agent;
@@ -67,13 +75,21 @@ fn keys_are_edited_with_compare_and_set_on_a_narrow_screen() {
     ];
     let file = folder.write("keys.jsonl", &lines.map(|line| line.to_string()).join("\n"));
     browser.look(400, 800, false);
-    browser.open(&format!("http://{}/ui/#token={}", agent.http(), agent.token));
+    browser.open(&format!(
+        "http://{}/ui/#token={}",
+        agent.http(),
+        agent.token
+    ));
     click(&mut browser, "nav", "Keys");
 
-    for (place, flag) in
-        [(".space:first-child", "-consistent=true"), (".space:last-child", "-consistent=false")]
-    {
-        let keys = Keys { agent: &agent, flag };
+    for (place, flag) in [
+        (".space:first-child", "-consistent=true"),
+        (".space:last-child", "-consistent=false"),
+    ] {
+        let keys = Keys {
+            agent: &agent,
+            flag,
+        };
         keys.run(&["import", &file]);
         for name in ["app/", "logo"] {
             click(&mut browser, place, name);
@@ -86,7 +102,11 @@ fn keys_are_edited_with_compare_and_set_on_a_narrow_screen() {
     }
     // The page may still be reloading a key when the key is deleted.
     let is_expected = |text: &String| text.contains("409") || text.contains("404");
-    assert!(browser.complaints().iter().all(is_expected), "{:?}", browser.complaints());
+    assert!(
+        browser.complaints().iter().all(is_expected),
+        "{:?}",
+        browser.complaints()
+    );
 }
 
 fn edit_during_another_change(browser: &mut Browser, place: &str, keys: &Keys<'_>, axe: &str) {
@@ -123,7 +143,10 @@ fn replace_json(browser: &mut Browser, place: &str, keys: &Keys<'_>) {
     enter(browser, "textarea", "[2]");
     browser.look(1280, 800, false);
     let field = "document.querySelector('textarea')";
-    browser.wait(&format!("{field}.offsetWidth > 700 && {field}.offsetHeight > 350"), SIDE);
+    browser.wait(
+        &format!("{field}.offsetWidth > 700 && {field}.offsetHeight > 350"),
+        SIDE,
+    );
     browser.look(400, 800, false);
     click(browser, "aside", "Save");
     says(browser, SIDE, "Command line");
@@ -168,21 +191,39 @@ fn create_and_delete(browser: &mut Browser, place: &str, keys: &Keys<'_>) {
 
 #[test]
 fn the_page_offers_only_what_the_token_allows() {
-    let Some(mut browser) = start_browser() else { return };
+    let Some(mut browser) = start_browser() else {
+        return;
+    };
     let folder = Folder::new("editing-rules");
     let acl = Enforcing::start(237, &folder);
-    let (agent, keys) = (&acl.agent, Keys { agent: &acl.agent, flag: "-consistent=true" });
+    let (agent, keys) = (
+        &acl.agent,
+        Keys {
+            agent: &acl.agent,
+            flag: "-consistent=true",
+        },
+    );
     for key in ["app/color", "shared/color"] {
         keys.run(&["put", key, "blue"]);
     }
     for name in ["-name=web", "-name=db"] {
-        assert_eq!(thane(&["services", "register", name], &agent.env()).exit_code, Some(0));
+        assert_eq!(
+            thane(&["services", "register", name], &agent.env()).exit_code,
+            Some(0)
+        );
     }
     let rules = r#"key_prefix "" { policy = "read" } key_prefix "app/" { policy = "write" } service "web" { policy = "write" }"#;
     browser.look(1280, 800, false);
-    browser.open(&format!("http://{}/ui/#token={}", agent.http(), acl.token(rules, "dashboard")));
+    browser.open(&format!(
+        "http://{}/ui/#token={}",
+        agent.http(),
+        acl.token(rules, "dashboard")
+    ));
     says(&mut browser, MAIN, "1 alive");
-    for (key, offered) in [("app/color", "Close,Edit,Delete"), ("shared/color", "Close")] {
+    for (key, offered) in [
+        ("app/color", "Close,Edit,Delete"),
+        ("shared/color", "Close"),
+    ] {
         browser.js(&format!("location.hash = '#/map?show=consistent/{key}'"));
         says(&mut browser, SIDE, &format!("get {key}"));
         assert_eq!(buttons(&mut browser), offered);
@@ -193,20 +234,34 @@ fn the_page_offers_only_what_the_token_allows() {
     assert_eq!(keys.export("shared/size"), Value::Null);
 
     let passing = || {
-        get(&agent.http(), "", &format!("/v1/health/service/web?passing&token={}", agent.token))
-            .unwrap()
-            .1
-            .contains("web")
+        get(
+            &agent.http(),
+            "",
+            &format!("/v1/health/service/web?passing&token={}", agent.token),
+        )
+        .unwrap()
+        .1
+        .contains("web")
     };
     browser.js("location.hash = '#/services?show=service/web'");
     click(&mut browser, "aside", "Start maintenance");
     enter(&mut browser, "input", ODD_NAME);
     click(&mut browser, "aside form", "Start maintenance");
-    says(&mut browser, SIDE, &format!("web is in maintenance: {ODD_NAME}"));
+    says(
+        &mut browser,
+        SIDE,
+        &format!("web is in maintenance: {ODD_NAME}"),
+    );
     assert!(!passing());
     click(&mut browser, "aside", "End maintenance");
     click(&mut browser, "aside form", "End maintenance");
-    wait_for("the end of the maintenance", || if passing() { Ok(()) } else { Err(String::new()) });
+    wait_for("the end of the maintenance", || {
+        if passing() {
+            Ok(())
+        } else {
+            Err(String::new())
+        }
+    });
     browser.js("location.hash = '#/services?show=service/db'");
     says(&mut browser, SIDE, "thane services show db");
     assert_eq!(buttons(&mut browser), "Close");
@@ -217,8 +272,13 @@ fn the_page_offers_only_what_the_token_allows() {
     says(&mut browser, "(document.body?.textContent ?? '')", "other");
     browser.forget_complaints();
     let body =
-        json!({ "space": "consistent", "keys": [{ "key": "forged", "value": "1", "cas": "0" }] }).to_string();
-    let url = format!("http://{}/v1/thane/replace-keys?token={}", agent.http(), agent.token);
+        json!({ "space": "consistent", "keys": [{ "key": "forged", "value": "1", "cas": "0" }] })
+            .to_string();
+    let url = format!(
+        "http://{}/v1/thane/replace-keys?token={}",
+        agent.http(),
+        agent.token
+    );
     browser.js(&format!(
         "fetch('{url}', {{ method: 'POST', mode: 'no-cors', body: {} }}).then(() => 0, () => 0)",
         Value::from(body)
@@ -227,7 +287,11 @@ fn the_page_offers_only_what_the_token_allows() {
         browser.js("0");
         let responses = browser.take_events("Network.responseReceivedExtraInfo");
         let is_refusal = |event: &Value| event["params"]["statusCode"] == 403;
-        if responses.iter().any(is_refusal) { Ok(()) } else { Err(format!("{responses:?}")) }
+        if responses.iter().any(is_refusal) {
+            Ok(())
+        } else {
+            Err(format!("{responses:?}"))
+        }
     });
     assert_eq!(keys.export("forged"), Value::Null);
 }

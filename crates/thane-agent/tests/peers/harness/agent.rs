@@ -62,7 +62,15 @@ impl Agent {
     ) -> Self {
         let kind = Cell::new(kind);
         let child = RefCell::new(None);
-        Self(Rc::new(Process { kind, name, ip, files, arguments, prefix, child }))
+        Self(Rc::new(Process {
+            kind,
+            name,
+            ip,
+            files,
+            arguments,
+            prefix,
+            child,
+        }))
     }
 
     /// Whether the agent runs Thane or Serf.
@@ -73,7 +81,11 @@ impl Agent {
     /// Switches to a different binary for the next start, with the same flags, files and address.
     #[track_caller]
     pub(crate) fn hand_over_to(&self, kind: Kind) {
-        assert!(self.0.child.borrow().is_none(), "{} still runs", self.name());
+        assert!(
+            self.0.child.borrow().is_none(),
+            "{} still runs",
+            self.name()
+        );
         self.0.kind.set(kind);
     }
 
@@ -101,7 +113,11 @@ impl Agent {
     /// exits and is restarted, as a service manager would do.
     #[track_caller]
     pub(crate) fn start(&self) {
-        assert!(self.0.child.borrow().is_none(), "{} runs already", self.name());
+        assert!(
+            self.0.child.borrow().is_none(),
+            "{} runs already",
+            self.name()
+        );
         let deadline = Instant::now() + PROCESS_DEADLINE;
         while !self.comes_up(deadline) {
             self.0.child.take();
@@ -131,7 +147,12 @@ impl Agent {
                     self.errors()
                 );
             }
-            assert!(Instant::now() < deadline, "{} did not start:\n{}", self.name(), self.log());
+            assert!(
+                Instant::now() < deadline,
+                "{} did not start:\n{}",
+                self.name(),
+                self.log()
+            );
             thread::sleep(Duration::from_millis(5));
         }
     }
@@ -161,18 +182,33 @@ impl Agent {
     pub(crate) fn start_to_its_end(&self) -> Answer {
         self.spawn();
         let code = self.wait_for_end();
-        Answer { command: format!("{:?}", self.0.arguments), code, stdout: self.log(), stderr: self.errors() }
+        Answer {
+            command: format!("{:?}", self.0.arguments),
+            code,
+            stdout: self.log(),
+            stderr: self.errors(),
+        }
     }
 
     #[track_caller]
     pub(crate) fn spawn(&self) {
         let file = |suffix| {
             let path = self.file(suffix);
-            OpenOptions::new().create(true).append(true).open(&path).expect("the log can be opened")
+            OpenOptions::new()
+                .create(true)
+                .append(true)
+                .open(&path)
+                .expect("the log can be opened")
         };
         let mut command = self.kind().command_within(&self.0.prefix);
-        command.arg("agent").args(&self.0.arguments).stdout(file("log")).stderr(file("err"));
-        let child = command.spawn().unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
+        command
+            .arg("agent")
+            .args(&self.0.arguments)
+            .stdout(file("log"))
+            .stderr(file("err"));
+        let child = command
+            .spawn()
+            .unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
         *self.0.child.borrow_mut() = Some(child);
     }
 
@@ -180,7 +216,9 @@ impl Agent {
     pub(crate) fn cli<A: AsRef<OsStr>>(&self, kind: Kind, arguments: &[A]) -> Answer {
         let (command, rest) = arguments.split_first().expect("a command has a name");
         let address = OsString::from(format!("-rpc-addr={}", self.rpc_address()));
-        let line = [command.as_ref(), &address].into_iter().chain(rest.iter().map(AsRef::as_ref));
+        let line = [command.as_ref(), &address]
+            .into_iter()
+            .chain(rest.iter().map(AsRef::as_ref));
         kind.run_within(&self.0.prefix, line)
     }
 
@@ -193,24 +231,49 @@ impl Agent {
     #[track_caller]
     pub(crate) fn signal(&self, signal: &str) {
         let child = self.0.child.borrow();
-        let id = child.as_ref().unwrap_or_else(|| panic!("{} is not running", self.name())).id();
-        let status = Command::new("sh").args(["-c", &format!("kill -{signal} {id}")]).status();
-        assert!(status.is_ok_and(|status| status.success()), "cannot send {signal} to {}", self.name());
+        let id = child
+            .as_ref()
+            .unwrap_or_else(|| panic!("{} is not running", self.name()))
+            .id();
+        let status = Command::new("sh")
+            .args(["-c", &format!("kill -{signal} {id}")])
+            .status();
+        assert!(
+            status.is_ok_and(|status| status.success()),
+            "cannot send {signal} to {}",
+            self.name()
+        );
     }
 
     /// Kills the process, to simulate a crash.
     #[track_caller]
     pub(crate) fn kill(&self) {
         self.signal("KILL");
-        assert_eq!(self.wait_for_end(), None, "{} exited unexpectedly", self.name());
+        assert_eq!(
+            self.wait_for_end(),
+            None,
+            "{} exited unexpectedly",
+            self.name()
+        );
     }
 
     /// Waits for the process to exit. Returns its exit code, or `None` if a signal killed it.
     #[track_caller]
     pub(crate) fn wait_for_end(&self) -> Option<i32> {
-        let mut child = self.0.child.take().unwrap_or_else(|| panic!("{} is not running", self.name()));
+        let mut child = self
+            .0
+            .child
+            .take()
+            .unwrap_or_else(|| panic!("{} is not running", self.name()));
         wait_until(&mut child, Instant::now() + PROCESS_DEADLINE)
-            .unwrap_or_else(|| panic!("{} did not exit:\n{}{}", self.name(), self.log(), self.errors()))
+            .unwrap_or_else(|| {
+                panic!(
+                    "{} did not exit:\n{}{}",
+                    self.name(),
+                    self.log(),
+                    self.errors()
+                )
+            })
             .code()
     }
 

@@ -113,7 +113,14 @@ impl Cluster {
         // Agent names may repeat within a test, but file names must be unique.
         let number = self.launches.replace(self.launches.get() + 1);
         let files = self.directory.join(format!("{number}-{name}"));
-        Launch { cluster: self, kind, name: name.to_owned(), ip, files, arguments }
+        Launch {
+            cluster: self,
+            kind,
+            name: name.to_owned(),
+            ip,
+            files,
+            arguments,
+        }
     }
 
     /// Prepares an agent whose settings are all in a file, as on a production machine.
@@ -127,7 +134,14 @@ impl Cluster {
     pub(crate) fn machine_at(&self, kind: Kind, name: &str, ip: Ipv4Addr) -> Machine<'_> {
         let number = self.launches.replace(self.launches.get() + 1);
         let directory = self.directory.join(format!("{number}-{name}"));
-        Machine::new(self, kind, name, ip, directory, matches!(self.profile, Profile::Local))
+        Machine::new(
+            self,
+            kind,
+            name,
+            ip,
+            directory,
+            matches!(self.profile, Profile::Local),
+        )
     }
 
     /// Adds an agent to those that the cluster monitors.
@@ -143,10 +157,17 @@ impl Cluster {
     /// Starts `monitor` against `agent` using the CLI of `kind`, and waits until it shows the agent's log.
     #[track_caller]
     pub(crate) fn monitor(&self, kind: Kind, agent: &Agent) -> Monitor {
-        let monitor =
-            Monitor::start(kind, agent, self.path(&format!("{}.{}.monitor", agent.name(), kind.word())));
+        let monitor = Monitor::start(
+            kind,
+            agent,
+            self.path(&format!("{}.{}.monitor", agent.name(), kind.word())),
+        );
         self.wait_for("the monitor to show the agent's log", || {
-            if monitor.text().contains("[INFO]") { Ok(()) } else { Err(format!("{monitor:?}")) }
+            if monitor.text().contains("[INFO]") {
+                Ok(())
+            } else {
+                Err(format!("{monitor:?}"))
+            }
         });
         monitor
     }
@@ -165,7 +186,11 @@ impl Cluster {
 
     /// Waits until `condition` holds. Until then, it returns the reason why it does not.
     #[track_caller]
-    pub(crate) fn wait_for<T>(&self, what: &str, condition: impl FnMut() -> Result<T, String>) -> T {
+    pub(crate) fn wait_for<T>(
+        &self,
+        what: &str,
+        condition: impl FnMut() -> Result<T, String>,
+    ) -> T {
         self.wait_within(CONDITION_DEADLINE, what, condition)
     }
 
@@ -185,10 +210,16 @@ impl Cluster {
             };
             for agent in self.agents.borrow().iter() {
                 if let Some(status) = agent.ended() {
-                    panic!("{} exited with {status} while waiting for {what}: {reason}", agent.name());
+                    panic!(
+                        "{} exited with {status} while waiting for {what}: {reason}",
+                        agent.name()
+                    );
                 }
             }
-            assert!(Instant::now() < deadline, "waited {limit:?} for {what}: {reason}");
+            assert!(
+                Instant::now() < deadline,
+                "waited {limit:?} for {what}: {reason}"
+            );
             thread::sleep(Duration::from_millis(100));
         }
     }
@@ -222,7 +253,9 @@ impl Cluster {
                     match &first {
                         None => first = Some(members),
                         Some(first) if *first == members => {}
-                        Some(first) => return Err(format!("{teller} lists {members:#?}, not {first:#?}")),
+                        Some(first) => {
+                            return Err(format!("{teller} lists {members:#?}, not {first:#?}"));
+                        }
                     }
                 }
             }
@@ -248,12 +281,19 @@ impl Cluster {
             let mut clocks = Vec::new();
             for agent in agents {
                 let answer = agent.own_cli(&["info"]);
-                let clock =
-                    answer.stdout.lines().find(|line| line.contains("member_time = ")).map(str::to_owned);
+                let clock = answer
+                    .stdout
+                    .lines()
+                    .find(|line| line.contains("member_time = "))
+                    .map(str::to_owned);
                 clocks.push(clock.ok_or_else(|| format!("{answer:?}"))?);
             }
             let equal = clocks.iter().all(|clock| *clock == clocks[0]);
-            if equal { Ok(()) } else { Err(format!("{clocks:?}")) }
+            if equal {
+                Ok(())
+            } else {
+                Err(format!("{clocks:?}"))
+            }
         });
     }
 
@@ -266,7 +306,11 @@ impl Cluster {
             self.wait_for("an empty queue", || {
                 let info = agent.own_cli(&["info"]).stdout;
                 let is_empty = info.lines().any(|line| line.trim() == empty);
-                if is_empty { Ok(()) } else { Err(format!("{} tells {info}", agent.name())) }
+                if is_empty {
+                    Ok(())
+                } else {
+                    Err(format!("{} tells {info}", agent.name()))
+                }
             });
         }
     }
@@ -277,7 +321,11 @@ impl Cluster {
     /// that case the prune is repeated.
     #[track_caller]
     pub(crate) fn prune(&self, asked: &Agent, program: Kind, member: &Agent, other: &Agent) {
-        let prune = || asked.cli(program, &["force-leave", "-prune", member.name()]).succeeded();
+        let prune = || {
+            asked
+                .cli(program, &["force-leave", "-prune", member.name()])
+                .succeeded()
+        };
         prune();
         let mut pruned = Instant::now();
         self.wait_for("the pruned member to be gone", || {
@@ -287,7 +335,11 @@ impl Cluster {
             }
             let members = members_through(program, other)?;
             let is_there = members.iter().any(|listed| listed.name == member.name());
-            if is_there { Err(format!("{members:#?}")) } else { Ok(()) }
+            if is_there {
+                Err(format!("{members:#?}"))
+            } else {
+                Ok(())
+            }
         });
     }
 
@@ -296,14 +348,26 @@ impl Cluster {
     #[track_caller]
     fn check_logs(&self) {
         let tolerated = self.tolerated.borrow();
-        let was_held_up = self.agents.borrow().iter().any(|agent| logs::tells_of_a_hold_up(&agent.log()));
+        let was_held_up = self
+            .agents
+            .borrow()
+            .iter()
+            .any(|agent| logs::tells_of_a_hold_up(&agent.log()));
         for agent in self.agents.borrow().iter() {
             assert_eq!(agent.ended(), None, "{} exited unexpectedly", agent.name());
             let errors = agent.errors();
-            assert!(!errors.contains("panic"), "{} panicked:\n{errors}", agent.name());
+            assert!(
+                !errors.contains("panic"),
+                "{} panicked:\n{errors}",
+                agent.name()
+            );
             let log = agent.log();
             let complaints = logs::complaints(&log, &tolerated, was_held_up);
-            assert!(complaints.is_empty(), "{} complains: {complaints:#?}", agent.name());
+            assert!(
+                complaints.is_empty(),
+                "{} complains: {complaints:#?}",
+                agent.name()
+            );
         }
     }
 
@@ -313,9 +377,17 @@ impl Cluster {
             let errors = agent.errors();
             // Every poll of the member list logs this line, so omit it.
             let polls = "agent.ipc: Accepted client";
-            let lines: Vec<_> =
-                log.lines().filter(|line| !line.contains(polls)).chain(errors.lines()).collect();
-            eprintln!("--- {} ({:?}, {}), the end of its log:", agent.name(), agent.kind(), agent.ip());
+            let lines: Vec<_> = log
+                .lines()
+                .filter(|line| !line.contains(polls))
+                .chain(errors.lines())
+                .collect();
+            eprintln!(
+                "--- {} ({:?}, {}), the end of its log:",
+                agent.name(),
+                agent.kind(),
+                agent.ip()
+            );
             for line in &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..] {
                 eprintln!("{line}");
             }

@@ -26,14 +26,18 @@ impl Halves {
     /// Creates the namespaces. Many systems do not allow this, in which case the reason is printed on standard error.
     pub(crate) fn make() -> Option<Self> {
         let programs = ["unshare", "nsenter", "ip"];
-        if let Some(missing) = programs.into_iter().find(|program| !found(Path::new(program))) {
+        if let Some(missing) = programs
+            .into_iter()
+            .find(|program| !found(Path::new(program)))
+        {
             eprintln!("skipped: `{missing}` is needed to partition the network");
             return None;
         }
         // A user namespace lets an unprivileged user create a network namespace.
-        for (unshares, enters) in
-            [(&["-n"][..], &["-n"][..]), (&["-U", "-r", "-n"], &["-U", "--preserve-credentials", "-n"])]
-        {
+        for (unshares, enters) in [
+            (&["-n"][..], &["-n"][..]),
+            (&["-U", "-r", "-n"], &["-U", "--preserve-credentials", "-n"]),
+        ] {
             if let Some(halves) = Self::try_make(unshares, enters) {
                 return Some(halves);
             }
@@ -47,26 +51,40 @@ impl Halves {
         first.args(unshares);
         let first = hold(first)?;
         let mut second = command("nsenter");
-        second.args(["-t", &first.id().to_string()]).args(enters).args(["unshare", "-n"]);
+        second
+            .args(["-t", &first.id().to_string()])
+            .args(enters)
+            .args(["unshare", "-n"]);
         let Some(second) = hold(second) else {
             end(first);
             return None;
         };
-        let halves = Self { holders: [first, second], enters: enters.to_vec() };
+        let halves = Self {
+            holders: [first, second],
+            enters: enters.to_vec(),
+        };
         let far = halves.holders[1].id();
-        let is_made = halves.run(0, &format!("ip link add cable type veth peer name cable netns {far}"))
-            && (0..2).all(|half| {
-                halves.run(half, "ip link set lo up && ip link set cable up")
-                    && hosts(half).all(|host| {
-                        halves.run(half, &format!("ip addr add {}/24 dev cable", Self::address(half, host)))
-                    })
-            });
+        let is_made = halves.run(
+            0,
+            &format!("ip link add cable type veth peer name cable netns {far}"),
+        ) && (0..2).all(|half| {
+            halves.run(half, "ip link set lo up && ip link set cable up")
+                && hosts(half).all(|host| {
+                    halves.run(
+                        half,
+                        &format!("ip addr add {}/24 dev cable", Self::address(half, host)),
+                    )
+                })
+        });
         is_made.then_some(halves)
     }
 
     /// The address of a host in a half; hosts 1 to 4 are in the first, 5 to 8 in the second.
     pub(crate) fn address(half: usize, host: u8) -> Ipv4Addr {
-        assert!(hosts(half).contains(&host), "host {host} is not in half {half}");
+        assert!(
+            hosts(half).contains(&host),
+            "host {host} is not in half {half}"
+        );
         Ipv4Addr::new(10, 254, 254, host)
     }
 
@@ -74,7 +92,11 @@ impl Halves {
     pub(crate) fn prefix(&self, half: usize) -> Vec<OsString> {
         let holder = self.holders[half].id().to_string();
         let words = ["nsenter", "-t", &holder];
-        words.into_iter().chain(self.enters.iter().copied()).map(OsString::from).collect()
+        words
+            .into_iter()
+            .chain(self.enters.iter().copied())
+            .map(OsString::from)
+            .collect()
     }
 
     /// Silently drops all traffic between the halves.
@@ -96,7 +118,10 @@ impl Halves {
         for half in 0..2 {
             for host in hosts(1 - half) {
                 let address = Self::address(1 - half, host).to_string();
-                assert!(self.run(half, &line.replace("{}", &address)), "{line} fails for {address}");
+                assert!(
+                    self.run(half, &line.replace("{}", &address)),
+                    "{line} fails for {address}"
+                );
             }
         }
     }
@@ -105,9 +130,16 @@ impl Halves {
     fn run(&self, half: usize, line: &str) -> bool {
         let prefix = self.prefix(half);
         let mut command = Command::new(&prefix[0]);
-        command.args(&prefix[1..]).args(["sh", "-c", line]).stdin(Stdio::null()).stderr(Stdio::null());
-        let Ok(mut child) = command.spawn() else { return false };
-        wait_until(&mut child, Instant::now() + COMMAND_DEADLINE).is_some_and(|status| status.success())
+        command
+            .args(&prefix[1..])
+            .args(["sh", "-c", line])
+            .stdin(Stdio::null())
+            .stderr(Stdio::null());
+        let Ok(mut child) = command.spawn() else {
+            return false;
+        };
+        wait_until(&mut child, Instant::now() + COMMAND_DEADLINE)
+            .is_some_and(|status| status.success())
     }
 }
 
@@ -139,9 +171,16 @@ fn command(program: &str) -> Command {
 /// Starts a process that keeps the namespace of `command` alive. Returns `None` on failure.
 fn hold(mut command: Command) -> Option<Child> {
     command.args(["sh", "-c", "echo held && exec sleep 3600"]);
-    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
+    let mut child = command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .ok()?;
     let mut line = String::new();
-    let is_read = BufReader::new(child.stdout.take()?).read_line(&mut line).is_ok();
+    let is_read = BufReader::new(child.stdout.take()?)
+        .read_line(&mut line)
+        .is_ok();
     if is_read && line == "held\n" {
         return Some(child);
     }

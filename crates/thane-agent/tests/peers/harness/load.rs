@@ -53,15 +53,20 @@ impl Load {
         let shared = Arc::new(Shared::default());
         let of_thread = Arc::clone(&shared);
         let thread = thread::spawn(move || of_thread.run());
-        let load = Self { shared, thread: Some(thread) };
+        let load = Self {
+            shared,
+            thread: Some(thread),
+        };
         load.send_through(agents);
         load
     }
 
     /// Switches to these members. Once this returns, no command is in progress on any other member. An empty list pauses the load.
     pub(crate) fn send_through(&self, agents: &[&Agent]) {
-        let sender =
-            |agent: &&Agent| Sender { name: agent.name().to_owned(), rpc_address: agent.rpc_address() };
+        let sender = |agent: &&Agent| Sender {
+            name: agent.name().to_owned(),
+            rpc_address: agent.rpc_address(),
+        };
         self.shared.lock().senders = agents.iter().map(sender).collect();
         self.shared.changed.notify_all();
     }
@@ -85,7 +90,11 @@ impl Load {
     #[track_caller]
     pub(crate) fn check(&self) {
         let state = self.shared.lock();
-        assert!(state.faults.is_empty(), "while events and queries were sent: {:#?}", state.faults);
+        assert!(
+            state.faults.is_empty(),
+            "while events and queries were sent: {:#?}",
+            state.faults
+        );
     }
 
     /// Stops the load, and returns the names of all events that were sent.
@@ -121,8 +130,10 @@ impl Shared {
         for number in 0.. {
             let mut state = self.lock();
             while state.senders.is_empty() && !self.ends.load(Ordering::Relaxed) {
-                let (again, _) =
-                    self.changed.wait_timeout(state, PACE).unwrap_or_else(PoisonError::into_inner);
+                let (again, _) = self
+                    .changed
+                    .wait_timeout(state, PACE)
+                    .unwrap_or_else(PoisonError::into_inner);
                 state = again;
             }
             if self.ends.load(Ordering::Relaxed) {
@@ -146,13 +157,18 @@ impl State {
 
     fn event(&mut self, sender: &Sender, number: usize) {
         let name = format!("load-{number}");
-        let program = if number.is_multiple_of(3) { Kind::Serf } else { Kind::Thane };
+        let program = if number.is_multiple_of(3) {
+            Kind::Serf
+        } else {
+            Kind::Thane
+        };
         let address = format!("-rpc-addr={}", sender.rpc_address);
         let answer = program.run(["event", &address, "-coalesce=false", &name, "steady flow"]);
         if answer.code == Some(0) {
             self.sent.push(name);
         } else {
-            self.faults.push(format!("{name} through {}: {answer:?}", sender.name));
+            self.faults
+                .push(format!("{name} through {}: {answer:?}", sender.name));
         }
     }
 
@@ -164,7 +180,8 @@ impl State {
         if answer.code == Some(0) {
             self.queries += 1;
         } else {
-            self.faults.push(format!("a query through {}: {answer:?}", sender.name));
+            self.faults
+                .push(format!("a query through {}: {answer:?}", sender.name));
         }
     }
 }

@@ -95,14 +95,24 @@ pub(crate) fn complaints(log: &str, tolerated: &[String], was_held_up: bool) -> 
         }
     }
     complaints.retain(|complaint| {
-        !has_any(complaint, &ALWAYS_FINE) && !tolerated.iter().any(|fine| complaint.contains(fine.as_str()))
+        !has_any(complaint, &ALWAYS_FINE)
+            && !tolerated
+                .iter()
+                .any(|fine| complaint.contains(fine.as_str()))
     });
-    let (by_luck, bad): (Vec<String>, Vec<String>) =
-        complaints.into_iter().partition(|complaint| has_any(complaint, &AFTER_HOLD_UP));
-    if was_held_up || by_luck.len() <= AFTER_HOLD_UP_MAX { bad } else { [bad, by_luck].concat() }
+    let (by_luck, bad): (Vec<String>, Vec<String>) = complaints
+        .into_iter()
+        .partition(|complaint| has_any(complaint, &AFTER_HOLD_UP));
+    if was_held_up || by_luck.len() <= AFTER_HOLD_UP_MAX {
+        bad
+    } else {
+        [bad, by_luck].concat()
+    }
 }
 
 /// Whether a line starts a log entry, as in `2026/11/21 19:45:38 [INFO] agent: text`, with or without indentation.
 fn is_first(line: &str) -> bool {
-    line.trim_start().starts_with(|first: char| first.is_ascii_digit()) && line.contains(" [")
+    line.trim_start()
+        .starts_with(|first: char| first.is_ascii_digit())
+        && line.contains(" [")
 }

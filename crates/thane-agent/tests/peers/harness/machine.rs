@@ -38,7 +38,8 @@ impl<'a> Machine<'a> {
         directory: PathBuf,
         is_local: bool,
     ) -> Self {
-        fs::create_dir_all(directory.join("serf.d")).expect("the machine's directory can be created");
+        fs::create_dir_all(directory.join("serf.d"))
+            .expect("the machine's directory can be created");
         let script = directory.join("note.sh");
         fs::write(&script, SCRIPT).expect("the script can be written");
         let journal = directory.join("journal");
@@ -109,7 +110,14 @@ impl<'a> Machine<'a> {
         fs::write(configuration.join("agent.json"), text).expect("the settings can be written");
         let flag = format!("-config-dir={}", configuration.display());
         let files = self.directory.join("agent");
-        let agent = Agent::within(self.prefix, self.kind, self.name, self.ip, files, vec![flag.into()]);
+        let agent = Agent::within(
+            self.prefix,
+            self.kind,
+            self.name,
+            self.ip,
+            files,
+            vec![flag.into()],
+        );
         self.cluster.adopt(&agent);
         agent
     }
@@ -127,18 +135,25 @@ impl<'a> Machine<'a> {
 impl Agent {
     /// Returns the names of the user events that the handlers received in all runs, in order.
     pub(crate) fn noted_user_events(&self) -> Vec<String> {
-        self.notes().lines().filter_map(|line| Some(line.strip_prefix("user ")?.to_owned())).collect()
+        self.notes()
+            .lines()
+            .filter_map(|line| Some(line.strip_prefix("user ")?.to_owned()))
+            .collect()
     }
 
     /// Returns the kind and member of the member events that the handlers received in all runs, in order.
     pub(crate) fn noted_member_events(&self) -> Vec<(String, String)> {
         let notes = self.notes();
         let events = notes.lines().filter(|line| line.starts_with("member-"));
-        events.filter_map(|line| line.split_once(' ')).map(|(a, b)| (a.to_owned(), b.to_owned())).collect()
+        events
+            .filter_map(|line| line.split_once(' '))
+            .map(|(a, b)| (a.to_owned(), b.to_owned()))
+            .collect()
     }
 
     fn notes(&self) -> String {
-        fs::read_to_string(self.machine_file("journal")).expect("the agent was built from a Machine")
+        fs::read_to_string(self.machine_file("journal"))
+            .expect("the agent was built from a Machine")
     }
 
     pub(crate) fn snapshot_path(&self) -> PathBuf {
@@ -157,7 +172,11 @@ impl Agent {
         for other in others {
             let alive = format!("alive: {} {}", other.name(), other.gossip_address());
             let gone = format!("not-alive: {}", other.name());
-            if snapshot.lines().rfind(|line| *line == alive || *line == gone) != Some(&alive) {
+            if snapshot
+                .lines()
+                .rfind(|line| *line == alive || *line == gone)
+                != Some(&alive)
+            {
                 return Err(format!("{alive:?} is not the state in {snapshot}"));
             }
         }
@@ -166,7 +185,8 @@ impl Agent {
 
     /// Returns the keys in the keyring file, with the primary key first.
     pub(crate) fn keyring(&self) -> Vec<String> {
-        let bytes = fs::read(self.machine_file("keyring.json")).expect("the machine has a keyring file");
+        let bytes =
+            fs::read(self.machine_file("keyring.json")).expect("the machine has a keyring file");
         serde_json::from_slice(&bytes).expect("a keyring file is a list of strings")
     }
 

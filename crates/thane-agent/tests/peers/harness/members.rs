@@ -23,7 +23,8 @@ pub(crate) fn members_through(kind: Kind, agent: &Agent) -> Result<Vec<Member>, 
     if answer.code != Some(0) {
         return Err(format!("{answer:?}"));
     }
-    let mut members = parse(&answer.stdout).ok_or_else(|| format!("not a list of members: {answer:?}"))?;
+    let mut members =
+        parse(&answer.stdout).ok_or_else(|| format!("not a list of members: {answer:?}"))?;
     members.sort();
     Ok(members)
 }
@@ -36,7 +37,10 @@ pub(crate) fn statuses_through(kind: Kind, agent: &Agent) -> Result<Vec<(String,
 
 /// Name and status of each member, sorted by name.
 pub(crate) fn statuses(members: &[Member]) -> Vec<(&str, &str)> {
-    members.iter().map(|member| (member.name.as_str(), member.status.as_str())).collect()
+    members
+        .iter()
+        .map(|member| (member.name.as_str(), member.status.as_str()))
+        .collect()
 }
 
 fn parse(text: &str) -> Option<Vec<Member>> {
@@ -60,6 +64,8 @@ fn parse_row(row: &Value) -> Option<Member> {
         tags: tags
             .map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
             .collect::<Option<_>>()?,
-        protocol: protocol.map(|(key, value)| Some((key.clone(), value.as_u64()?))).collect::<Option<_>>()?,
+        protocol: protocol
+            .map(|(key, value)| Some((key.clone(), value.as_u64()?)))
+            .collect::<Option<_>>()?,
     })
 }

@@ -64,7 +64,10 @@ impl Kind {
         words.push(self.program().into());
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]);
-        command.env_remove("SERF_RPC_ADDR").env_remove("SERF_RPC_AUTH").stdin(Stdio::null());
+        command
+            .env_remove("SERF_RPC_ADDR")
+            .env_remove("SERF_RPC_AUTH")
+            .stdin(Stdio::null());
         command
     }
 
@@ -93,10 +96,24 @@ impl Kind {
         self.answer(command, arguments)
     }
 
-    fn answer<A: AsRef<OsStr>>(self, mut command: Command, arguments: impl IntoIterator<Item = A>) -> Answer {
-        let arguments: Vec<OsString> = arguments.into_iter().map(|a| a.as_ref().to_owned()).collect();
+    fn answer<A: AsRef<OsStr>>(
+        self,
+        mut command: Command,
+        arguments: impl IntoIterator<Item = A>,
+    ) -> Answer {
+        let arguments: Vec<OsString> = arguments
+            .into_iter()
+            .map(|a| a.as_ref().to_owned())
+            .collect();
         command.args(&arguments);
-        answer_of(command, format!("{} {}", self.word(), arguments.join(OsStr::new(" ")).display()))
+        answer_of(
+            command,
+            format!(
+                "{} {}",
+                self.word(),
+                arguments.join(OsStr::new(" ")).display()
+            ),
+        )
     }
 }
 
@@ -115,22 +132,37 @@ impl Answer {
     /// Asserts that the command succeeded, and returns `self`.
     #[track_caller]
     pub(crate) fn succeeded(self) -> Self {
-        assert_eq!(self.code, Some(0), "`{}` should succeed: {self:#?}", self.command);
+        assert_eq!(
+            self.code,
+            Some(0),
+            "`{}` should succeed: {self:#?}",
+            self.command
+        );
         self
     }
 
     /// Asserts that the command exited with status 1 and printed `words` on standard output, and returns `self`.
     #[track_caller]
     pub(crate) fn refused(self, words: &str) -> Self {
-        assert_eq!(self.code, Some(1), "`{}` should fail: {self:#?}", self.command);
-        assert!(self.stdout.contains(words), "{words:?} should be on standard output: {self:#?}");
+        assert_eq!(
+            self.code,
+            Some(1),
+            "`{}` should fail: {self:#?}",
+            self.command
+        );
+        assert!(
+            self.stdout.contains(words),
+            "{words:?} should be on standard output: {self:#?}"
+        );
         self
     }
 }
 
 fn answer_of(mut command: Command, line: String) -> Answer {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().unwrap_or_else(|error| panic!("cannot start `{line}`: {error}"));
+    let mut child = command
+        .spawn()
+        .unwrap_or_else(|error| panic!("cannot start `{line}`: {error}"));
     let stdout = reader_of(child.stdout.take());
     let stderr = reader_of(child.stderr.take());
     let code = wait_until(&mut child, Instant::now() + COMMAND_DEADLINE)
@@ -139,7 +171,12 @@ fn answer_of(mut command: Command, line: String) -> Answer {
     let text = |reader: thread::JoinHandle<Vec<u8>>| {
         String::from_utf8_lossy(&reader.join().expect("a reader does not panic")).into_owned()
     };
-    Answer { command: line, code, stdout: text(stdout), stderr: text(stderr) }
+    Answer {
+        command: line,
+        code,
+        stdout: text(stdout),
+        stderr: text(stderr),
+    }
 }
 
 /// Both streams are read while the command runs, so that a full pipe cannot block it.
@@ -195,8 +232,9 @@ pub(crate) fn found(program: &Path) -> bool {
     if program.components().count() > 1 {
         return program.is_file();
     }
-    env::var_os("PATH")
-        .is_some_and(|path| env::split_paths(&path).any(|directory| directory.join(program).is_file()))
+    env::var_os("PATH").is_some_and(|path| {
+        env::split_paths(&path).any(|directory| directory.join(program).is_file())
+    })
 }
 
 pub(crate) fn setpriv_is_present() -> bool {
@@ -213,8 +251,9 @@ static FREED: Condvar = Condvar::new();
 impl Place {
     fn take() -> Self {
         let places = thread::available_parallelism().map_or(2, |cores| cores.get().clamp(2, 8));
-        let mut taken =
-            FREED.wait_while(taken(), |taken| *taken >= places).unwrap_or_else(PoisonError::into_inner);
+        let mut taken = FREED
+            .wait_while(taken(), |taken| *taken >= places)
+            .unwrap_or_else(PoisonError::into_inner);
         *taken += 1;
         Self
     }

@@ -38,7 +38,10 @@ impl Recorded {
 
     /// The lines of a member event.
     pub(crate) fn lines(&self) -> Vec<String> {
-        String::from_utf8_lossy(&self.input).lines().map(str::to_owned).collect()
+        String::from_utf8_lossy(&self.input)
+            .lines()
+            .map(str::to_owned)
+            .collect()
     }
 }
 
@@ -53,8 +56,9 @@ pub(crate) fn handler_in(files: &Path, filter: &str) -> String {
 
 #[track_caller]
 pub(crate) fn records_in(directory: &Path) -> Vec<Recorded> {
-    let entries = fs::read_dir(directory)
-        .unwrap_or_else(|error| panic!("no events are recorded in {}: {error}", directory.display()));
+    let entries = fs::read_dir(directory).unwrap_or_else(|error| {
+        panic!("no events are recorded in {}: {error}", directory.display())
+    });
     let mut paths: Vec<PathBuf> = entries
         .map(|entry| entry.expect("the directory can be read").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "env"))
@@ -64,10 +68,13 @@ pub(crate) fn records_in(directory: &Path) -> Vec<Recorded> {
 }
 
 fn record_at(path: &Path) -> Recorded {
-    let variables = String::from_utf8_lossy(&fs::read(path).expect("the record can be read")).into_owned();
+    let variables =
+        String::from_utf8_lossy(&fs::read(path).expect("the record can be read")).into_owned();
     let variables = variables.lines().filter_map(|line| line.split_once('='));
     Recorded {
-        variables: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+        variables: variables
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect(),
         input: fs::read(path.with_extension("stdin")).expect("the record can be read"),
     }
 }
@@ -84,9 +91,15 @@ impl Monitor {
     pub(crate) fn start(kind: Kind, agent: &Agent, output: PathBuf) -> Self {
         let file = File::create(&output).expect("the monitor's output file can be created");
         let mut command = kind.command();
-        command.args(["monitor", "-log-level=DEBUG", &format!("-rpc-addr={}", agent.rpc_address())]);
+        command.args([
+            "monitor",
+            "-log-level=DEBUG",
+            &format!("-rpc-addr={}", agent.rpc_address()),
+        ]);
         command.stdout(file).stderr(Stdio::null());
-        let child = command.spawn().unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
+        let child = command
+            .spawn()
+            .unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
         Self { child, output }
     }
 
@@ -100,8 +113,14 @@ impl Monitor {
         let text = self.text();
         let mut blocks = Vec::new();
         for block in text.split("Event Info:\n").skip(1) {
-            let fields = block.lines().map_while(|line| line.strip_prefix('\t')?.split_once(": "));
-            blocks.push(fields.map(|(key, value)| (key.to_owned(), value.to_owned())).collect());
+            let fields = block
+                .lines()
+                .map_while(|line| line.strip_prefix('\t')?.split_once(": "));
+            blocks.push(
+                fields
+                    .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                    .collect(),
+            );
         }
         blocks
     }

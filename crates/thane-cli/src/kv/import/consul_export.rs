@@ -27,12 +27,15 @@ pub(super) struct ConsulKey {
 /// Decodes a value as Go encodes it: in base64, or as `null` if it is empty.
 pub fn consul_value<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
     let text = Option::<String>::deserialize(from)?.unwrap_or_default();
-    STANDARD.decode(text).map_err(|_invalid| D::Error::custom("the value is not valid base64"))
+    STANDARD
+        .decode(text)
+        .map_err(|_invalid| D::Error::custom("the value is not valid base64"))
 }
 
 /// Whether a line looks like an entry that was taken out of the array, as by `jq -c '.[]'`. Thane's exports omit flags of 0.
 pub(super) fn resembles_entry(line: &str) -> bool {
-    serde_json::from_str::<ConsulKey>(line).is_ok_and(|entry| entry.flags == 0 && !entry.value.is_empty())
+    serde_json::from_str::<ConsulKey>(line)
+        .is_ok_and(|entry| entry.flags == 0 && !entry.value.is_empty())
 }
 
 /// Parses the file `name`, given its first line that is not blank, and the numbered lines after it.
@@ -49,7 +52,9 @@ pub(super) fn parse(
         text.push_str(&line.map_err(|error| invalid(unreadable(number, &error)))?);
     }
     let keys: Vec<ConsulKey> = serde_json::from_str(&text).map_err(|error| {
-        invalid(format!("This JSON array is not the output of 'consul kv export': {error}"))
+        invalid(format!(
+            "This JSON array is not the output of 'consul kv export': {error}"
+        ))
     })?;
     check_names(&keys).map_err(|error| invalid(error.to_string()))?;
     Ok(keys)

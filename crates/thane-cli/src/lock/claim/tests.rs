@@ -11,7 +11,10 @@ struct Script {
 }
 
 fn lock(fence: u64) -> Reply {
-    Reply::Lock(LockTaken { fence, holder: Vec::new() })
+    Reply::Lock(LockTaken {
+        fence,
+        holder: Vec::new(),
+    })
 }
 
 fn outage() -> Error {
@@ -25,7 +28,10 @@ fn ended() -> Error {
 impl Script {
     fn new(wait: Option<Duration>) -> Self {
         let now = Instant::now();
-        Self { claim: Claim::new(LEASE, wait, now), now }
+        Self {
+            claim: Claim::new(LEASE, wait, now),
+            now,
+        }
     }
 
     /// A claim with the session "first", and its request for the lock.
@@ -47,7 +53,14 @@ impl Script {
         (request, sent): (Request, Instant),
         result: Result<Reply, Error>,
     ) -> Option<Outcome> {
-        self.claim.handle(Response { request, sent, result: result.map_err(RpcError::Agent) }, self.now);
+        self.claim.handle(
+            Response {
+                request,
+                sent,
+                result: result.map_err(RpcError::Agent),
+            },
+            self.now,
+        );
         self.claim.poll_outcome(self.now)
     }
 
@@ -60,7 +73,10 @@ impl Script {
 #[test]
 fn a_free_lock_takes_two_requests() {
     let (mut script, take) = Script::waiting(None);
-    assert!(matches!(script.respond(take, Ok(lock(7))), Some(Outcome::Acquired(7))));
+    assert!(matches!(
+        script.respond(take, Ok(lock(7))),
+        Some(Outcome::Acquired(7))
+    ));
 }
 
 #[test]
@@ -71,20 +87,39 @@ fn a_waiter_survives_an_outage_and_renews_before_it_starts() {
         assert!(script.answer(Err(outage())).is_none());
     }
     let renewal = script.request();
-    assert!(script.respond(take, Ok(lock(7))).is_none(), "the lease may be about to expire");
-    assert!(matches!(script.respond(renewal, Ok(Reply::Done)), Some(Outcome::Acquired(7))));
+    assert!(
+        script.respond(take, Ok(lock(7))).is_none(),
+        "the lease may be about to expire"
+    );
+    assert!(matches!(
+        script.respond(renewal, Ok(Reply::Done)),
+        Some(Outcome::Acquired(7))
+    ));
 }
 
 #[test]
 fn a_waiter_renews_less_often_than_a_holder() {
     let (mut script, take) = Script::waiting(None);
     let opened = script.now;
-    assert_eq!(script.claim.poll_timeout(), Some(opened + LEASE.saturating_sub(RENEWAL_MARGIN)));
+    assert_eq!(
+        script.claim.poll_timeout(),
+        Some(opened + LEASE.saturating_sub(RENEWAL_MARGIN))
+    );
     script.now += LEASE / 2;
     assert!(script.respond(take, Ok(lock(7))).is_none());
-    assert!(matches!(script.answer(Ok(Reply::Done)), Some(Outcome::Acquired(7))));
-    assert_eq!(script.now, opened + LEASE / 2, "the renewal was sent immediately");
-    assert_eq!(script.claim.session.unwrap().renew_at, Some(script.now + LEASE / RENEWALS));
+    assert!(matches!(
+        script.answer(Ok(Reply::Done)),
+        Some(Outcome::Acquired(7))
+    ));
+    assert_eq!(
+        script.now,
+        opened + LEASE / 2,
+        "the renewal was sent immediately"
+    );
+    assert_eq!(
+        script.claim.session.unwrap().renew_at,
+        Some(script.now + LEASE / RENEWALS)
+    );
 }
 
 #[test]
@@ -92,7 +127,10 @@ fn a_waiter_whose_session_has_ended_opens_another() {
     let (mut script, take) = Script::waiting(None);
     assert!(script.answer(Err(ended())).is_none());
     assert!(script.answer(Ok(Reply::Session("second".into()))).is_none());
-    assert!(script.respond(take, Ok(lock(7))).is_none(), "that lock ended with the first session");
+    assert!(
+        script.respond(take, Ok(lock(7))).is_none(),
+        "that lock ended with the first session"
+    );
     assert!(matches!(script.request().0, Request::Take { session, .. } if session == "second"));
 }
 
@@ -101,11 +139,17 @@ fn the_wait_is_limited_in_every_state() {
     let wait = Duration::from_secs(30);
     let (mut held, take) = Script::waiting(Some(wait));
     held.now += wait;
-    assert!(matches!(held.respond(take, Ok(lock(0))), Some(Outcome::NotFree(_))));
+    assert!(matches!(
+        held.respond(take, Ok(lock(0))),
+        Some(Outcome::NotFree(_))
+    ));
 
     let mut silent = Script::new(Some(wait));
     silent.request();
-    assert!(matches!(silent.claim.poll_outcome(silent.now + wait + SLACK), Some(Outcome::Undecided)));
+    assert!(matches!(
+        silent.claim.poll_outcome(silent.now + wait + SLACK),
+        Some(Outcome::Undecided)
+    ));
 
     let mut failing = Script::new(Some(wait));
     let start = failing.now;
@@ -115,13 +159,22 @@ fn the_wait_is_limited_in_every_state() {
 
 #[test]
 fn errors_that_do_not_pass_end_an_unlimited_wait() {
-    assert!(matches!(Script::new(None).answer(Err(outage())), Some(Outcome::Failed(_))));
+    assert!(matches!(
+        Script::new(None).answer(Err(outage())),
+        Some(Outcome::Failed(_))
+    ));
     let (mut script, take) = Script::waiting(None);
-    assert!(matches!(script.respond(take, Err(Error::invalid("too long"))), Some(Outcome::Failed(_))));
+    assert!(matches!(
+        script.respond(take, Err(Error::invalid("too long"))),
+        Some(Outcome::Failed(_))
+    ));
 
     let (mut full, mut request) = Script::waiting(None);
     let start = full.now;
-    while full.respond(request, Err(Error::overloaded("full"))).is_none() {
+    while full
+        .respond(request, Err(Error::overloaded("full")))
+        .is_none()
+    {
         request = full.request();
     }
     assert_eq!(full.now - start, DOUBTFUL_MAX);

@@ -71,14 +71,24 @@ enum Turn {
 
 impl MemberStage {
     pub(super) fn hold(&mut self, kind: MemberEventKind, change: Change) -> Room {
-        let went =
-            matches!(kind, MemberEventKind::Leave | MemberEventKind::Failed).then(|| (kind, change.clone()));
+        let went = matches!(kind, MemberEventKind::Leave | MemberEventKind::Failed)
+            .then(|| (kind, change.clone()));
         let came = kind == MemberEventKind::Join;
         let before = self.held.remove(&change.member.name);
-        let (went_before, came_before) = before.map_or((None, false), |held| (held.went, held.came));
-        let held = Held { kind, went: went.or(went_before), came: came || came_before, change };
+        let (went_before, came_before) =
+            before.map_or((None, false), |held| (held.went, held.came));
+        let held = Held {
+            kind,
+            went: went.or(went_before),
+            came: came || came_before,
+            change,
+        };
         self.held.insert(held.change.member.name.clone(), held);
-        if self.held.len() < HELD_MAX { Room::Some } else { Room::Full }
+        if self.held.len() < HELD_MAX {
+            Room::Some
+        } else {
+            Room::Full
+        }
     }
 
     /// Delays the differences between the current member list and the delivered events, after events were missed.
@@ -86,15 +96,33 @@ impl MemberStage {
         // Delayed events are older than the list.
         self.held.clear();
         let found: BTreeSet<&str> = members.iter().map(|member| &*member.name).collect();
-        let forgotten = self.delivered.values().filter(|reported| !found.contains(&*reported.member.name));
+        let forgotten = self
+            .delivered
+            .values()
+            .filter(|reported| !found.contains(&*reported.member.name));
         let forgotten: Vec<Member> = forgotten.map(|reported| reported.member.clone()).collect();
         for member in forgotten {
             // Report a failure before the reap.
-            self.hold(MemberEventKind::Failed, Change { member: member.clone(), cause: Cause::Missed });
-            self.hold(MemberEventKind::Reap, Change { member, cause: Cause::Missed });
+            self.hold(
+                MemberEventKind::Failed,
+                Change {
+                    member: member.clone(),
+                    cause: Cause::Missed,
+                },
+            );
+            self.hold(
+                MemberEventKind::Reap,
+                Change {
+                    member,
+                    cause: Cause::Missed,
+                },
+            );
         }
         for member in members {
-            let change = |member: &Member| Change { member: member.clone(), cause: Cause::Missed };
+            let change = |member: &Member| Change {
+                member: member.clone(),
+                cause: Cause::Missed,
+            };
             let reported = self.delivered.get(&member.name);
             let kind = match member.status {
                 Status::Alive | Status::Leaving => MemberEventKind::Join,
@@ -104,8 +132,9 @@ impl MemberStage {
                 Status::Failed => MemberEventKind::Failed,
             };
             // A member can only have moved if it was gone in between.
-            let moved = reported
-                .filter(|reported| kind == MemberEventKind::Join && reported.member.addr != member.addr);
+            let moved = reported.filter(|reported| {
+                kind == MemberEventKind::Join && reported.member.addr != member.addr
+            });
             if let Some(before) = moved.map(|reported| change(&reported.member)) {
                 self.hold(MemberEventKind::Failed, before);
             }
@@ -125,29 +154,46 @@ impl MemberStage {
         while self.delivered.len() > DELIVERED_MAX {
             self.delivered.pop_first();
         }
-        let joins = news.iter().filter(|(kind, _)| *kind == MemberEventKind::Join);
-        let joined: BTreeSet<(Arc<str>, IpAddr)> =
-            joins.map(|(_, change)| (change.member.name.clone(), change.member.addr.ip())).collect();
+        let joins = news
+            .iter()
+            .filter(|(kind, _)| *kind == MemberEventKind::Join);
+        let joined: BTreeSet<(Arc<str>, IpAddr)> = joins
+            .map(|(_, change)| (change.member.name.clone(), change.member.addr.ip()))
+            .collect();
         let names: BTreeSet<&str> = joined.iter().map(|(name, _)| &**name).collect();
         let addresses: BTreeSet<IpAddr> = joined.iter().map(|(_, address)| *address).collect();
         let mut ordered: BTreeMap<(Turn, MemberEventKind), Vec<Change>> = BTreeMap::new();
         for (kind, change) in news {
             let goes = !matches!(kind, MemberEventKind::Join | MemberEventKind::Update);
             let member = &change.member;
-            let is_followed = names.contains(&*member.name) || addresses.contains(&member.addr.ip());
-            let turn = if goes && is_followed { Turn::First } else { Turn::Usual };
+            let is_followed =
+                names.contains(&*member.name) || addresses.contains(&member.addr.ip());
+            let turn = if goes && is_followed {
+                Turn::First
+            } else {
+                Turn::Usual
+            };
             ordered.entry((turn, kind)).or_default().push(change);
         }
-        ordered.into_iter().map(|((_turn, kind), changes)| (kind, changes))
+        ordered
+            .into_iter()
+            .map(|((_turn, kind), changes)| (kind, changes))
     }
 
     /// Appends the member's events to `news`, if there are any, and remembers them as delivered.
     fn compare(&mut self, held: Held, news: &mut Vec<(MemberEventKind, Change)>) {
-        let Held { kind, change, went, came } = held;
+        let Held {
+            kind,
+            change,
+            went,
+            came,
+        } = held;
         let name = change.member.name.clone();
         let before = self.delivered.remove(&name);
-        let was_there =
-            before.as_ref().filter(|reported| reported.gone.is_none()).map(|reported| &reported.member);
+        let was_there = before
+            .as_ref()
+            .filter(|reported| reported.gone.is_none())
+            .map(|reported| &reported.member);
         // A listener looks for a departed member under the address that was last reported.
         let as_reported = |mut change: Change| {
             if let Some(reported) = was_there {
@@ -189,7 +235,13 @@ impl MemberStage {
                 return;
             }
         };
-        self.delivered.insert(name, Delivered { gone, member: change.member });
+        self.delivered.insert(
+            name,
+            Delivered {
+                gone,
+                member: change.member,
+            },
+        );
     }
 
     #[cfg(test)]

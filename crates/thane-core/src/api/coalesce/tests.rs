@@ -28,7 +28,13 @@ fn change(name: &str, role: &str) -> Change {
         versions: Versions::default(),
         route: None,
     };
-    Change { member, cause: Cause::Announced { incarnation: 1, via: Path::Local } }
+    Change {
+        member,
+        cause: Cause::Announced {
+            incarnation: 1,
+            via: Path::Local,
+        },
+    }
 }
 
 fn member_event(kind: &str, name: &str, role: &str) -> Event {
@@ -53,7 +59,10 @@ fn user(ltime: u64, name: &str, payload: &str, coalesce: bool) -> Event {
 }
 
 fn both() -> Coalescer {
-    Coalescer::new(CoalesceConfig { members: Some(Periods::AGENT), user: Some(Periods::AGENT) })
+    Coalescer::new(CoalesceConfig {
+        members: Some(Periods::AGENT),
+        user: Some(Periods::AGENT),
+    })
 }
 
 fn at(millis: u64) -> Time {
@@ -67,9 +76,13 @@ fn polled(coalescer: &mut Coalescer, now: Time) -> Vec<CoalescedEvent> {
 /// Formats events like the recordings, in order: `member-join` and its members, with `name=role` for updates.
 fn shown(events: &[CoalescedEvent]) -> Vec<(&'static str, Vec<String>)> {
     let show = |event: &CoalescedEvent| {
-        let CoalescedEvent::Members { kind, changes } = event else { panic!("{event:?}") };
+        let CoalescedEvent::Members { kind, changes } = event else {
+            panic!("{event:?}")
+        };
         let names = changes.iter().map(|change| match kind {
-            MemberEventKind::Update => format!("{}={}", change.member.name, change.member.tags()["role"]),
+            MemberEventKind::Update => {
+                format!("{}={}", change.member.name, change.member.tags()["role"])
+            }
             _ => change.member.name.to_string(),
         });
         let kind = match kind {
@@ -96,14 +109,22 @@ fn member_events_match_the_recordings() {
         for (number, round) in case["rounds"].as_array().unwrap().iter().enumerate() {
             for event in round["in"].as_array().unwrap() {
                 let text = |key: &str| event[key].as_str().unwrap();
-                coalescer.push(Time::ZERO, member_event(text("event"), text("member"), text("role")));
+                coalescer.push(
+                    Time::ZERO,
+                    member_event(text("event"), text("member"), text("role")),
+                );
             }
             coalescer.flush();
             let mut expected: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
             for (kind, names) in round["flushed"].as_object().unwrap() {
                 expected.insert(
                     kind,
-                    names.as_array().unwrap().iter().map(|name| name.as_str().unwrap()).collect(),
+                    names
+                        .as_array()
+                        .unwrap()
+                        .iter()
+                        .map(|name| name.as_str().unwrap())
+                        .collect(),
                 );
             }
             match (case["name"].as_str().unwrap(), number) {
@@ -150,7 +171,10 @@ fn user_events_match_the_recordings() {
                 let text = |key: &str| event[key].as_str().unwrap();
                 let ltime = event["ltime"].as_u64().unwrap();
                 let coalesce = event["coalesce"].as_bool().unwrap();
-                coalescer.push(Time::ZERO, user(ltime, text("name"), text("payload"), coalesce));
+                coalescer.push(
+                    Time::ZERO,
+                    user(ltime, text("name"), text("payload"), coalesce),
+                );
                 let passed = polled(&mut coalescer, Time::ZERO).len();
                 assert_eq!(passed == 0, event["handled"].as_bool().unwrap(), "{event}");
             }
@@ -158,8 +182,15 @@ fn user_events_match_the_recordings() {
             let mut found: Vec<String> = polled(&mut coalescer, Time::ZERO)
                 .iter()
                 .map(|event| {
-                    let CoalescedEvent::User(event) = event else { panic!("{event:?}") };
-                    format!("{}@{}:{}", event.name, event.ltime, String::from_utf8_lossy(&event.payload))
+                    let CoalescedEvent::User(event) = event else {
+                        panic!("{event:?}")
+                    };
+                    format!(
+                        "{}@{}:{}",
+                        event.name,
+                        event.ltime,
+                        String::from_utf8_lossy(&event.payload)
+                    )
                 })
                 .collect();
             found.sort();
@@ -172,7 +203,10 @@ fn user_events_match_the_recordings() {
             assert_eq!(found, expected, "{case}");
         }
     }
-    eprintln!("compat: coalescing of user events | cases={0} same={0} listed=0", cases.len());
+    eprintln!(
+        "compat: coalescing of user events | cases={0} same={0} listed=0",
+        cases.len()
+    );
 }
 
 #[test]
@@ -187,9 +221,17 @@ fn kinds_and_names_come_in_order() {
     ] {
         coalescer.push(Time::ZERO, member_event(kind, name, "r"));
     }
-    coalescer.push(Time::ZERO, moved(member_event("member-join", "z", "r"), "10.0.0.1"));
+    coalescer.push(
+        Time::ZERO,
+        moved(member_event("member-join", "z", "r"), "10.0.0.1"),
+    );
     let kinds: Vec<_> = shown(&polled(&mut coalescer, at(1000)));
-    let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+    let names = |names: &[&str]| {
+        names
+            .iter()
+            .map(|name| (*name).to_owned())
+            .collect::<Vec<_>>()
+    };
     assert_eq!(
         kinds,
         [
@@ -214,7 +256,10 @@ fn events_wait_for_quiet_and_never_longer_than_the_period() {
 
     // With an event every 900 ms the stage is never quiescent, so the maximum delay ends the window.
     for (number, millis) in [5000, 5900, 6800, 7700].into_iter().enumerate() {
-        coalescer.push(at(millis), member_event("member-join", &format!("m{number}"), ""));
+        coalescer.push(
+            at(millis),
+            member_event("member-join", &format!("m{number}"), ""),
+        );
         assert_eq!(coalescer.poll(at(millis)), None);
     }
     assert_eq!(coalescer.poll_timeout(), at(8000));
@@ -224,8 +269,14 @@ fn events_wait_for_quiet_and_never_longer_than_the_period() {
     // Each stage has its own window.
     coalescer.push(at(9000), user(1, "deploy", "", true));
     coalescer.push(at(9500), member_event("member-failed", "a", ""));
-    assert!(matches!(polled(&mut coalescer, at(10_000))[..], [CoalescedEvent::User(_)]));
-    assert!(matches!(polled(&mut coalescer, at(10_500))[..], [CoalescedEvent::Members { .. }]));
+    assert!(matches!(
+        polled(&mut coalescer, at(10_000))[..],
+        [CoalescedEvent::User(_)]
+    ));
+    assert!(matches!(
+        polled(&mut coalescer, at(10_500))[..],
+        [CoalescedEvent::Members { .. }]
+    ));
 }
 
 #[test]
@@ -239,14 +290,19 @@ fn a_member_that_fails_and_returns_within_the_window_is_not_reported() {
     assert_eq!(polled(&mut coalescer, at(6900)), []);
     assert_eq!(coalescer.poll_timeout(), Time::NEVER);
     coalescer.push(at(9000), member_event("member-failed", "a", ""));
-    assert_eq!(shown(&polled(&mut coalescer, at(10_000))), [("member-failed", vec!["a".to_owned()])]);
+    assert_eq!(
+        shown(&polled(&mut coalescer, at(10_000))),
+        [("member-failed", vec!["a".to_owned()])]
+    );
 }
 
 /// One event for each member, as `KIND NAME=ROLE@IP`.
 fn lines(events: &[CoalescedEvent]) -> Vec<String> {
     let mut lines = Vec::new();
     for event in events {
-        let CoalescedEvent::Members { kind, changes } = event else { panic!("{event:?}") };
+        let CoalescedEvent::Members { kind, changes } = event else {
+            panic!("{event:?}")
+        };
         for Change { member, .. } in changes {
             let name = &member.name;
             let role = &member.tags()["role"];
@@ -274,20 +330,64 @@ fn a_listener_receives_only_the_changes_since_the_last_report() {
     let reap = "member-reap";
     // Each case lists the earlier events for `a`, the events within one window, and the expected output.
     for (before, events, told) in [
-        (&[][..], &[(join, "1"), (update, "2")][..], &["Join a=2"][..]),
-        (&[], &[(join, "1"), (failed, "1"), (join, "2")], &["Join a=2"]),
+        (
+            &[][..],
+            &[(join, "1"), (update, "2")][..],
+            &["Join a=2"][..],
+        ),
+        (
+            &[],
+            &[(join, "1"), (failed, "1"), (join, "2")],
+            &["Join a=2"],
+        ),
         (&[(join, "1")], &[(update, "2"), (update, "1")], &[]),
-        (&[(join, "1")], &[(failed, "1"), (join, "2")], &["Failed a=1", "Join a=2"]),
-        (&[(join, "1")], &[(leave, "1"), (join, "1"), (update, "2")], &["Leave a=1", "Join a=2"]),
+        (
+            &[(join, "1")],
+            &[(failed, "1"), (join, "2")],
+            &["Failed a=1", "Join a=2"],
+        ),
+        (
+            &[(join, "1")],
+            &[(leave, "1"), (join, "1"), (update, "2")],
+            &["Leave a=1", "Join a=2"],
+        ),
         // The departure carries the previously reported tags, so that a listener can find the member.
-        (&[(join, "1")], &[(update, "2"), (failed, "2")], &["Failed a=1"]),
-        (&[(join, "1"), (failed, "1")], &[(join, "2"), (update, "3")], &["Join a=3"]),
-        (&[(join, "1"), (failed, "1")], &[(join, "2"), (failed, "2")], &[]),
-        (&[(join, "1"), (failed, "1")], &[(leave, "1")], &["Leave a=1"]),
+        (
+            &[(join, "1")],
+            &[(update, "2"), (failed, "2")],
+            &["Failed a=1"],
+        ),
+        (
+            &[(join, "1"), (failed, "1")],
+            &[(join, "2"), (update, "3")],
+            &["Join a=3"],
+        ),
+        (
+            &[(join, "1"), (failed, "1")],
+            &[(join, "2"), (failed, "2")],
+            &[],
+        ),
+        (
+            &[(join, "1"), (failed, "1")],
+            &[(leave, "1")],
+            &["Leave a=1"],
+        ),
         // Failure handlers still see a member that was pruned immediately.
-        (&[(join, "1")], &[(failed, "1"), (reap, "1")], &["Failed a=1", "Reap a=1"]),
-        (&[(join, "1")], &[(leave, "1"), (reap, "1"), (join, "1")], &[]),
-        (&[(join, "1"), (failed, "1"), (reap, "1")], &[(join, "1")], &["Join a=1"]),
+        (
+            &[(join, "1")],
+            &[(failed, "1"), (reap, "1")],
+            &["Failed a=1", "Reap a=1"],
+        ),
+        (
+            &[(join, "1")],
+            &[(leave, "1"), (reap, "1"), (join, "1")],
+            &[],
+        ),
+        (
+            &[(join, "1"), (failed, "1"), (reap, "1")],
+            &[(join, "1")],
+            &["Join a=1"],
+        ),
     ] {
         let mut coalescer = both();
         for (kind, role) in before {
@@ -299,8 +399,15 @@ fn a_listener_receives_only_the_changes_since_the_last_report() {
             coalescer.push(Time::ZERO, member_event(kind, "a", role));
         }
         coalescer.flush_members();
-        let told: Vec<String> = told.iter().map(|line| format!("{line}@127.0.0.1")).collect();
-        assert_eq!(lines(&polled(&mut coalescer, Time::ZERO)), told, "after {before:?}: {events:?}");
+        let told: Vec<String> = told
+            .iter()
+            .map(|line| format!("{line}@127.0.0.1"))
+            .collect();
+        assert_eq!(
+            lines(&polled(&mut coalescer, Time::ZERO)),
+            told,
+            "after {before:?}: {events:?}"
+        );
     }
 }
 
@@ -308,7 +415,10 @@ fn a_listener_receives_only_the_changes_since_the_last_report() {
 fn a_member_that_takes_over_an_address_joins_after_its_former_holder_is_gone() {
     let mut coalescer = both();
     for (name, ip) in [("old", "10.0.0.1"), ("other", "10.0.0.2")] {
-        coalescer.push(Time::ZERO, moved(member_event("member-join", name, "web"), ip));
+        coalescer.push(
+            Time::ZERO,
+            moved(member_event("member-join", name, "web"), ip),
+        );
     }
     coalescer.flush();
     assert_eq!(polled(&mut coalescer, Time::ZERO).len(), 1);
@@ -321,7 +431,11 @@ fn a_member_that_takes_over_an_address_joins_after_its_former_holder_is_gone() {
     }
     coalescer.flush();
     // A pool must not be briefly empty just because its members are being replaced.
-    let told = ["Failed old=web@10.0.0.1", "Join new=web@10.0.0.1", "Failed other=web@10.0.0.2"];
+    let told = [
+        "Failed old=web@10.0.0.1",
+        "Join new=web@10.0.0.1",
+        "Failed other=web@10.0.0.2",
+    ];
     assert_eq!(lines(&polled(&mut coalescer, Time::ZERO)), told);
 }
 
@@ -374,7 +488,11 @@ impl Listener {
         let name = member.name.to_string();
         let now = (member.tags()["role"].clone(), member.addr);
         let told = format!("{kind:?} {now:?}");
-        assert_ne!(self.last.insert(name.clone(), told.clone()), Some(told), "{name} was reported twice");
+        assert_ne!(
+            self.last.insert(name.clone(), told.clone()),
+            Some(told),
+            "{name} was reported twice"
+        );
         let before = match kind {
             MemberEventKind::Join => {
                 let before = self.there.insert(name.clone(), now);
@@ -390,7 +508,10 @@ impl Listener {
                 self.there.remove(&name)
             }
         };
-        assert!(before.is_none_or(|before| before == now), "{name} must depart with its last reported state");
+        assert!(
+            before.is_none_or(|before| before == now),
+            "{name} must depart with its last reported state"
+        );
     }
 }
 
@@ -449,7 +570,9 @@ proptest::proptest! {
 
 fn tell(coalescer: &mut Coalescer, listener: &mut Listener) {
     for event in polled(coalescer, Time::ZERO) {
-        let CoalescedEvent::Members { kind, changes } = event else { panic!("{event:?}") };
+        let CoalescedEvent::Members { kind, changes } = event else {
+            panic!("{event:?}")
+        };
         for change in &changes {
             listener.hear(kind, &change.member);
         }
@@ -462,7 +585,10 @@ fn a_window_that_is_over_takes_no_late_event() {
     coalescer.push(at(0), member_event("member-join", "a", ""));
     // Even though the caller polled late, the update starts the next window and does not hide the join.
     coalescer.push(at(1500), member_event("member-update", "a", "x"));
-    assert_eq!(shown(&polled(&mut coalescer, at(1500))), [("member-join", vec!["a".to_owned()])]);
+    assert_eq!(
+        shown(&polled(&mut coalescer, at(1500))),
+        [("member-join", vec!["a".to_owned()])]
+    );
     assert_eq!(coalescer.poll_timeout(), at(2500));
 }
 
@@ -485,9 +611,15 @@ fn other_events_overtake_those_that_are_held() {
 
 #[test]
 fn a_stage_without_periods_passes_everything() {
-    let zero = Periods { coalesce: Duration::from_secs(3), quiescent: Duration::ZERO };
+    let zero = Periods {
+        coalesce: Duration::from_secs(3),
+        quiescent: Duration::ZERO,
+    };
     for stage in [None, Some(zero)] {
-        let mut coalescer = Coalescer::new(CoalesceConfig { members: stage, user: stage });
+        let mut coalescer = Coalescer::new(CoalesceConfig {
+            members: stage,
+            user: stage,
+        });
         coalescer.push(Time::ZERO, member_event("member-join", "a", ""));
         coalescer.push(Time::ZERO, member_event("member-join", "a", ""));
         coalescer.push(Time::ZERO, user(1, "deploy", "", true));
@@ -500,16 +632,25 @@ fn a_stage_without_periods_passes_everything() {
 fn what_is_remembered_stays_bounded() {
     let mut coalescer = both();
     for number in 0..members::HELD_MAX {
-        coalescer.push(Time::ZERO, member_event("member-failed", &format!("m{number:05}"), ""));
+        coalescer.push(
+            Time::ZERO,
+            member_event("member-failed", &format!("m{number:05}"), ""),
+        );
     }
     // A full stage is flushed without delay.
     let told = shown(&polled(&mut coalescer, Time::ZERO));
     assert_eq!(told[0].1.len(), members::HELD_MAX);
     // Reaped members are forgotten here too.
     for number in 0..members::HELD_MAX {
-        coalescer.push(Time::ZERO, member_event("member-reap", &format!("m{number:05}"), ""));
+        coalescer.push(
+            Time::ZERO,
+            member_event("member-reap", &format!("m{number:05}"), ""),
+        );
     }
-    assert_eq!(shown(&polled(&mut coalescer, Time::ZERO))[0].1.len(), members::HELD_MAX);
+    assert_eq!(
+        shown(&polled(&mut coalescer, Time::ZERO))[0].1.len(),
+        members::HELD_MAX
+    );
     assert_eq!(coalescer.members.as_ref().unwrap().1.remembered(), 0);
 
     for ltime in 0..user::HELD_MAX as u64 {

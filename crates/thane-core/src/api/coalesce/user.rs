@@ -28,7 +28,11 @@ impl UserStage {
             same_name.push(event);
             self.count += 1;
         }
-        if self.count < HELD_MAX { Room::Some } else { Room::Full }
+        if self.count < HELD_MAX {
+            Room::Some
+        } else {
+            Room::Full
+        }
     }
 
     /// Delivers all events, ordered by name and then by arrival.

@@ -32,7 +32,9 @@ pub(crate) struct Crowd(u32);
 impl Context {
     /// Returns whether many members with identities may be joining.
     pub(crate) fn is_in_crowd(&self) -> bool {
-        self.identities.as_ref().is_some_and(|identities| identities.crowd.0 > 0)
+        self.identities
+            .as_ref()
+            .is_some_and(|identities| identities.crowd.0 > 0)
     }
 
     /// Begins or prolongs a crowd if gossip is not keeping up with new members.
@@ -52,7 +54,10 @@ impl Context {
         let has_cheap_exchanges = !self.config.push_pull_interval.is_zero()
             && self.config.abilities.has(Capabilities::DIGESTS)
             && self.config.delegate.is_none();
-        if let Some(identities) = self.identities.as_mut().filter(|it| it.is_required && has_cheap_exchanges)
+        if let Some(identities) = self
+            .identities
+            .as_mut()
+            .filter(|it| it.is_required && has_cheap_exchanges)
         {
             identities.crowd = Crowd(exchanges);
         }
@@ -77,7 +82,10 @@ impl Context {
     /// Returns whether to leave this member's probe to the members that have keys for it. On a busy machine, a
     /// handshake can take longer than the probe.
     pub(crate) fn skips_probe_of(&self, id: MemberId) -> bool {
-        let is_starting = self.identities.as_ref().is_some_and(|identities| identities.is_starting);
+        let is_starting = self
+            .identities
+            .as_ref()
+            .is_some_and(|identities| identities.is_starting);
         is_starting && self.is_in_crowd() && self.lacks_keys(id)
     }
 
@@ -95,9 +103,12 @@ impl Context {
         }) else {
             return self.table.choose(&mut self.rng, k, wanted);
         };
-        let is_in_overlay =
-            |entry: &Entry| !identities.keys.of(&entry.name).is_empty() || identities.awaits_keys(entry);
-        let mut chosen = self.table.choose(&mut self.rng, k, |id, it| wanted(id, it) && is_in_overlay(it));
+        let is_in_overlay = |entry: &Entry| {
+            !identities.keys.of(&entry.name).is_empty() || identities.awaits_keys(entry)
+        };
+        let mut chosen = self.table.choose(&mut self.rng, k, |id, it| {
+            wanted(id, it) && is_in_overlay(it)
+        });
         if chosen.len() < k {
             let is_other = |id, entry: &Entry| wanted(id, entry) && !is_in_overlay(entry);
             chosen.extend(self.table.choose(&mut self.rng, k - chosen.len(), is_other));

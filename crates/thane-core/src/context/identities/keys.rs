@@ -43,7 +43,10 @@ impl DatagramKeys {
 
     pub(crate) fn add(&mut self, pair: KeyPair) {
         self.names.insert(pair.id, pair.peer.name.clone());
-        self.by_name.entry(pair.peer.name.clone()).or_default().push(pair);
+        self.by_name
+            .entry(pair.peer.name.clone())
+            .or_default()
+            .push(pair);
     }
 
     pub(crate) fn contains(&self, id: StreamId) -> bool {
@@ -51,14 +54,24 @@ impl DatagramKeys {
     }
 
     pub(crate) fn get_mut(&mut self, id: StreamId) -> Option<&mut KeyPair> {
-        self.by_name.get_mut(self.names.get(&id)?)?.iter_mut().find(|pair| pair.id == id)
+        self.by_name
+            .get_mut(self.names.get(&id)?)?
+            .iter_mut()
+            .find(|pair| pair.id == id)
     }
 
     /// Returns the newest usable keys for the machine with this name at one of these addresses.
     pub(crate) fn newest(&self, name: &str, addrs: [SocketAddr; 2]) -> Option<&KeyPair> {
-        let is_there =
-            |pair: &KeyPair| addrs.iter().any(|addr| pair.peer.addr == *addr || pair.seen_at == Some(*addr));
-        self.by_name.get(name)?.iter().rev().find(|pair| pair.is_confirmed && is_there(pair))
+        let is_there = |pair: &KeyPair| {
+            addrs
+                .iter()
+                .any(|addr| pair.peer.addr == *addr || pair.seen_at == Some(*addr))
+        };
+        self.by_name
+            .get(name)?
+            .iter()
+            .rev()
+            .find(|pair| pair.is_confirmed && is_there(pair))
     }
 
     /// Returns the key pairs for this name that newer pairs have replaced.
@@ -77,7 +90,9 @@ impl DatagramKeys {
 
     /// Removes a key pair. Returns whether it was in the index.
     pub(crate) fn remove(&mut self, id: StreamId) -> bool {
-        let Some(name) = self.names.remove(&id) else { return false };
+        let Some(name) = self.names.remove(&id) else {
+            return false;
+        };
         if let Some(pairs) = self.by_name.get_mut(&name) {
             pairs.retain(|pair| pair.id != id);
             if pairs.is_empty() {

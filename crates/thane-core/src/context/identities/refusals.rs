@@ -61,9 +61,13 @@ impl Refusals {
     /// A bare refusal counts only while it is recent and the node has no live peer.
     pub(crate) fn exclusion(&self, now: Time, live_peers: usize) -> Option<Exclusion> {
         let counts = |it: &LastRefusal| live_peers == 0 && now.since(it.at) < MEMORY;
-        let by_peer =
-            self.unresolved.filter(counts).map(|it| Exclusion { reason: it.reason, by: Some(it.by) });
-        self.own_ban.map(|reason| Exclusion { reason, by: None }).or(by_peer)
+        let by_peer = self.unresolved.filter(counts).map(|it| Exclusion {
+            reason: it.reason,
+            by: Some(it.by),
+        });
+        self.own_ban
+            .map(|reason| Exclusion { reason, by: None })
+            .or(by_peer)
     }
 
     pub(crate) fn peer_refused(&mut self, name: &str, addr: SocketAddr, reason: Refusal, at: Time) {
@@ -72,7 +76,12 @@ impl Refusals {
         if self.peers.len() == PEERS_MAX {
             self.peers.pop_front();
         }
-        self.peers.push_back(RefusedPeer { name, addr, reason, at });
+        self.peers.push_back(RefusedPeer {
+            name,
+            addr,
+            reason,
+            at,
+        });
     }
 
     pub(crate) fn peer_admitted(&mut self, name: &str) {
@@ -80,7 +89,11 @@ impl Refusals {
     }
 
     pub(crate) fn recent_peers(&self, now: Time) -> Vec<RefusedPeer> {
-        self.peers.iter().filter(|peer| now.since(peer.at) < MEMORY).cloned().collect()
+        self.peers
+            .iter()
+            .filter(|peer| now.since(peer.at) < MEMORY)
+            .cloned()
+            .collect()
     }
 }
 
@@ -88,7 +101,8 @@ impl Refusals {
 mod tests {
     use super::*;
 
-    const PEER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 7946);
+    const PEER: SocketAddr =
+        SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 7946);
 
     #[test]
     fn a_bare_refusal_neither_shuts_out_a_node_that_has_peers_nor_lasts() {
@@ -102,9 +116,21 @@ mod tests {
             (Refusal::UntrustedOperator, soon, 1, false),
             (Refusal::OtherLabel, late, 0, false),
         ] {
-            let unresolved = Some(LastRefusal { by: PEER, at: Time::ZERO, reason });
-            let exclusion = Refusals { unresolved, ..Refusals::default() }.exclusion(now, live_peers);
-            assert_eq!(exclusion.is_some(), expected, "{reason:?} with {live_peers} peers at {now:?}");
+            let unresolved = Some(LastRefusal {
+                by: PEER,
+                at: Time::ZERO,
+                reason,
+            });
+            let exclusion = Refusals {
+                unresolved,
+                ..Refusals::default()
+            }
+            .exclusion(now, live_peers);
+            assert_eq!(
+                exclusion.is_some(),
+                expected,
+                "{reason:?} with {live_peers} peers at {now:?}"
+            );
         }
     }
 
@@ -112,7 +138,12 @@ mod tests {
     fn refused_hosts_are_bounded_and_forgotten() {
         let mut refusals = Refusals::default();
         for number in (0..100).chain([99]) {
-            refusals.peer_refused(&format!("web-{number}"), PEER, Refusal::TokenClosed, Time::ZERO);
+            refusals.peer_refused(
+                &format!("web-{number}"),
+                PEER,
+                Refusal::TokenClosed,
+                Time::ZERO,
+            );
         }
         refusals.peer_admitted("web-98");
         let recent = refusals.recent_peers(Time::ZERO);

@@ -60,7 +60,15 @@ pub(crate) struct StreamState {
 
 impl StreamState {
     pub(crate) fn new(id: StreamId, transport: Transport, expected: Option<Arc<str>>) -> Self {
-        Self { transport, driver_id: id, expected, peer: None, owes_records: false, refusal: None, writes: 0 }
+        Self {
+            transport,
+            driver_id: id,
+            expected,
+            peer: None,
+            owes_records: false,
+            refusal: None,
+            writes: 0,
+        }
     }
 }
 
@@ -78,7 +86,10 @@ impl Identities {
     pub(crate) fn hello(&self, addr: SocketAddr, label: &str, keeps_keys: bool) -> Bytes {
         let credential = self.own.credential();
         // After a change of the operator key, only the replicated record is still trusted.
-        let token = self.directory.token(&credential.token()).unwrap_or(&credential.record);
+        let token = self
+            .directory
+            .token(&credential.token())
+            .unwrap_or(&credential.record);
         let greeting = Greeting {
             name: credential.name.clone(),
             signature: credential.admission.signature,
@@ -93,12 +104,17 @@ impl Identities {
 
     /// The start times of the handshakes for keys that are in progress.
     pub(crate) fn handshakes(&self) -> impl Iterator<Item = Time> {
-        self.waiting.values().filter(|waiting| waiting.stream.is_some()).map(|waiting| waiting.since)
+        self.waiting
+            .values()
+            .filter(|waiting| waiting.stream.is_some())
+            .map(|waiting| waiting.since)
     }
 
     /// Returns whether a handshake for this member's keys is in progress.
     pub(super) fn awaits_keys(&self, entry: &Entry) -> bool {
-        self.waiting.get(&(entry.name.clone(), entry.reached_at())).is_some_and(|it| it.stream.is_some())
+        self.waiting
+            .get(&(entry.name.clone(), entry.reached_at()))
+            .is_some_and(|it| it.stream.is_some())
     }
 
     pub(crate) fn hint(&mut self, addr: SocketAddr, transport: Transport) {
@@ -121,14 +137,24 @@ impl Context {
 
     /// Returns the keys for the member at this address, and their age.
     pub(crate) fn keys_for(&self, name: &str, to: SocketAddr) -> Option<(StreamId, Duration)> {
-        let entry = self.table.find(name).map(|id| &self.table[id]).filter(|entry| entry.reached_at() == to);
-        let pair = self.identities.as_ref()?.keys.newest(name, [to, entry.map_or(to, Entry::addr)])?;
+        let entry = self
+            .table
+            .find(name)
+            .map(|id| &self.table[id])
+            .filter(|entry| entry.reached_at() == to);
+        let pair = self
+            .identities
+            .as_ref()?
+            .keys
+            .newest(name, [to, entry.map_or(to, Entry::addr)])?;
         Some((pair.id, self.now.since(pair.since)))
     }
 
     /// Chooses the transport for the member with this name, or for whichever member is at the address.
     pub(crate) fn transport_to(&self, name: Option<&str>, to: SocketAddr) -> Transport {
-        let Some(identities) = &self.identities else { return Transport::Plain };
+        let Some(identities) = &self.identities else {
+            return Transport::Plain;
+        };
         if identities.is_required {
             return Transport::Secure;
         }
@@ -137,14 +163,21 @@ impl Context {
         }
         let entry = match name {
             Some(name) => self.table.find(name).map(|id| &self.table[id]),
-            None => {
-                self.table.iter().map(|(_, entry)| entry).find(|it| it.is_live() && it.reached_at() == to)
-            }
+            None => self
+                .table
+                .iter()
+                .map(|(_, entry)| entry)
+                .find(|it| it.is_live() && it.reached_at() == to),
         };
-        let is_announced = entry
-            .is_some_and(|entry| entry.abilities.has(Capabilities::IDENTITY) && entry.reached_at() == to);
+        let is_announced = entry.is_some_and(|entry| {
+            entry.abilities.has(Capabilities::IDENTITY) && entry.reached_at() == to
+        });
         let has_keys = name.is_some_and(|name| self.keys_for(name, to).is_some());
-        if is_announced || has_keys { Transport::Secure } else { Transport::Plain }
+        if is_announced || has_keys {
+            Transport::Secure
+        } else {
+            Transport::Plain
+        }
     }
 
     /// Returns whether a packet to this member would have to wait for a handshake.
@@ -154,7 +187,8 @@ impl Context {
     }
 
     pub(crate) fn uses_datagram_keys(&self, id: MemberId) -> bool {
-        self.transport_to(Some(&self.table[id].name), self.table[id].reached_at()) == Transport::Secure
+        self.transport_to(Some(&self.table[id].name), self.table[id].reached_at())
+            == Transport::Secure
     }
 
     // ---- packets ----
@@ -166,22 +200,31 @@ impl Context {
         receiver: Receiver<'_>,
         messages: &[impl AsRef<[u8]>],
     ) -> bool {
-        let Some(identities) = &self.identities else { return false };
+        let Some(identities) = &self.identities else {
+            return false;
+        };
         let sender_keys = identities.sender.as_ref().and_then(|sender| sender.keys);
         // An earlier message in the same packet may have caused its keys to be dropped.
         let reply_keys = sender_keys
             .filter(|keys| matches!(receiver, Receiver::Sender) && identities.keys.contains(*keys));
         let name = self.name_of(receiver);
         let is_secure = match &name {
-            Some(name) => reply_keys.is_some() || self.transport_to(Some(name), to) == Transport::Secure,
+            Some(name) => {
+                reply_keys.is_some() || self.transport_to(Some(name), to) == Transport::Secure
+            }
             None => identities.is_required,
         };
         if !is_secure {
             return false;
         }
         // The authentication tag replaces the checksum.
-        let packet = identities.uncompressed.seal_packet(messages, Checksum::Omit, [0; 12]);
-        match (reply_keys.or_else(|| Some(self.keys_for(name.as_ref()?, to)?.0)), name) {
+        let packet = identities
+            .uncompressed
+            .seal_packet(messages, Checksum::Omit, [0; 12]);
+        match (
+            reply_keys.or_else(|| Some(self.keys_for(name.as_ref()?, to)?.0)),
+            name,
+        ) {
             (Some(keys), _) => self.send_with_keys(to, keys, packet),
             (None, Some(name)) => self.wait_for_keys(name, to, packet),
             (None, None) => self.count_identity(|counters| &mut counters.packets_without_keys),
@@ -192,36 +235,51 @@ impl Context {
     fn send_with_keys(&mut self, to: SocketAddr, keys: StreamId, packet: Vec<u8>) {
         self.counters.packets_sent += 1;
         self.counters.packet_bytes_sent += (packet.len() + DATAGRAM_OVERHEAD) as u64;
-        self.outputs.push_back(Output::SendSecure { to, keys, packet });
+        self.outputs
+            .push_back(Output::SendSecure { to, keys, packet });
     }
 
     fn wait_for_keys(&mut self, name: Arc<str>, to: SocketAddr, packet: Vec<u8>) {
         self.shake_hands(&name, to);
-        let Some(identities) = &mut self.identities else { return };
-        let is_dropped =
-            match identities.waiting.get_mut(&(name, to)).filter(|waiting| waiting.stream.is_some()) {
-                Some(Waiting { packets, .. }) => {
-                    packets.push_back(packet);
-                    packets.len() > WAITING_PACKETS_MAX && packets.pop_front().is_some()
-                }
-                None => true,
-            };
+        let Some(identities) = &mut self.identities else {
+            return;
+        };
+        let is_dropped = match identities
+            .waiting
+            .get_mut(&(name, to))
+            .filter(|waiting| waiting.stream.is_some())
+        {
+            Some(Waiting { packets, .. }) => {
+                packets.push_back(packet);
+                packets.len() > WAITING_PACKETS_MAX && packets.pop_front().is_some()
+            }
+            None => true,
+        };
         identities.counters.packets_without_keys += u64::from(is_dropped);
     }
 
     /// Starts a handshake for new datagram keys, unless one is in progress or a limit is reached.
     pub(crate) fn shake_hands(&mut self, name: &Arc<str>, to: SocketAddr) {
-        let (Some(identities), now) = (&mut self.identities, self.now) else { return };
+        let (Some(identities), now) = (&mut self.identities, self.now) else {
+            return;
+        };
         let waiting = &mut identities.waiting;
-        waiting.retain(|_, waiting| waiting.stream.is_some() || now.since(waiting.since) < HANDSHAKE_GAP);
+        waiting.retain(|_, waiting| {
+            waiting.stream.is_some() || now.since(waiting.since) < HANDSHAKE_GAP
+        });
         if waiting.len() >= HANDSHAKES_MAX || waiting.contains_key(&(name.clone(), to)) {
             return;
         }
         let stream = Some(self.dial(to, Receiver::Named(name), Purpose::Handshake));
         if let Some(identities) = &mut self.identities {
-            identities
-                .waiting
-                .insert((name.clone(), to), Waiting { stream, since: now, packets: VecDeque::new() });
+            identities.waiting.insert(
+                (name.clone(), to),
+                Waiting {
+                    stream,
+                    since: now,
+                    packets: VecDeque::new(),
+                },
+            );
         }
     }
 
@@ -236,31 +294,59 @@ impl Context {
 
     /// Starts to use keys that the peer is known to have, and sends the packets that have waited for them.
     pub(crate) fn confirm_keys(&mut self, keys: StreamId) {
-        let Some(identities) = &mut self.identities else { return };
-        let Some(pair) = identities.keys.get_mut(keys).filter(|pair| !pair.is_confirmed) else { return };
+        let Some(identities) = &mut self.identities else {
+            return;
+        };
+        let Some(pair) = identities
+            .keys
+            .get_mut(keys)
+            .filter(|pair| !pair.is_confirmed)
+        else {
+            return;
+        };
         pair.is_confirmed = true;
         let name = pair.peer.name.clone();
-        let addrs: Vec<_> = identities.waiting.keys().filter(|it| it.0 == name).map(|(_, to)| *to).collect();
+        let addrs: Vec<_> = identities
+            .waiting
+            .keys()
+            .filter(|it| it.0 == name)
+            .map(|(_, to)| *to)
+            .collect();
         for surplus in identities.keys.surplus(&name) {
             self.drop_keys(surplus);
         }
         for to in addrs {
-            let Some((keys, _age)) = self.keys_for(&name, to) else { continue };
-            let waiting = self.identities.as_mut().and_then(|it| it.waiting.get_mut(&(name.clone(), to)));
-            for packet in waiting.map(|waiting| std::mem::take(&mut waiting.packets)).unwrap_or_default() {
+            let Some((keys, _age)) = self.keys_for(&name, to) else {
+                continue;
+            };
+            let waiting = self
+                .identities
+                .as_mut()
+                .and_then(|it| it.waiting.get_mut(&(name.clone(), to)));
+            for packet in waiting
+                .map(|waiting| std::mem::take(&mut waiting.packets))
+                .unwrap_or_default()
+            {
                 self.send_with_keys(to, keys, packet);
             }
         }
     }
 
     pub(crate) fn drop_keys(&mut self, keys: StreamId) {
-        if self.identities.as_mut().is_some_and(|identities| identities.keys.remove(keys)) {
+        if self
+            .identities
+            .as_mut()
+            .is_some_and(|identities| identities.keys.remove(keys))
+        {
             self.outputs.push_back(Output::DropKeys { keys });
         }
     }
 
     pub(crate) fn drop_keys_of(&mut self, name: &str) {
-        let pairs = self.identities.iter().flat_map(|identities| identities.keys.of(name));
+        let pairs = self
+            .identities
+            .iter()
+            .flat_map(|identities| identities.keys.of(name));
         for keys in pairs.map(|pair| pair.id).collect::<Vec<_>>() {
             self.drop_keys(keys);
         }
@@ -277,32 +363,56 @@ impl Context {
     }
 
     pub(crate) fn is_secure(&self, id: StreamId) -> bool {
-        self.stream_state(id).is_some_and(|state| state.transport == Transport::Secure)
+        self.stream_state(id)
+            .is_some_and(|state| state.transport == Transport::Secure)
     }
 
     /// Translates an ID from the driver. Returns `None` for a connection that a newer connection has replaced.
     pub(crate) fn stream_for(&self, driver_id: StreamId) -> Option<StreamId> {
-        let Some(identities) = &self.identities else { return Some(driver_id) };
-        let id = identities.redialed.get(&driver_id).copied().unwrap_or(driver_id);
-        identities.streams.get(&id).is_none_or(|state| state.driver_id == driver_id).then_some(id)
+        let Some(identities) = &self.identities else {
+            return Some(driver_id);
+        };
+        let id = identities
+            .redialed
+            .get(&driver_id)
+            .copied()
+            .unwrap_or(driver_id);
+        identities
+            .streams
+            .get(&id)
+            .is_none_or(|state| state.driver_id == driver_id)
+            .then_some(id)
     }
 
     /// Chooses the transport of a new outbound stream.
-    pub(crate) fn choose_transport(&mut self, id: StreamId, to: SocketAddr, receiver: Receiver<'_>) {
+    pub(crate) fn choose_transport(
+        &mut self,
+        id: StreamId,
+        to: SocketAddr,
+        receiver: Receiver<'_>,
+    ) {
         if self.identities.is_none() {
             return;
         }
         let expected = self.name_of(receiver);
         let is_reply = matches!(receiver, Receiver::Sender) && expected.is_some();
-        let transport = if is_reply { Transport::Secure } else { self.transport_to(expected.as_deref(), to) };
+        let transport = if is_reply {
+            Transport::Secure
+        } else {
+            self.transport_to(expected.as_deref(), to)
+        };
         if let Some(identities) = &mut self.identities {
-            identities.streams.insert(id, StreamState::new(id, transport, expected));
+            identities
+                .streams
+                .insert(id, StreamState::new(id, transport, expected));
         }
     }
 
     /// Asks the driver to connect an outbound stream.
     pub(crate) fn connect(&mut self, id: StreamId) {
-        let Some(stream) = self.streams.get(&id) else { return };
+        let Some(stream) = self.streams.get(&id) else {
+            return;
+        };
         let to = stream.peer;
         let timeout = stream.allowed;
         let output = match self.identities.as_ref().zip(self.stream_state(id)) {
@@ -313,12 +423,24 @@ impl Context {
                     | Purpose::Ping { .. }
                     | Purpose::Look { .. }
                     | Purpose::PushPull { join: true, .. } => true,
-                    _ => state.expected.as_ref().is_some_and(|name| self.keys_for(name, to).is_none()),
+                    _ => state
+                        .expected
+                        .as_ref()
+                        .is_some_and(|name| self.keys_for(name, to).is_none()),
                 };
                 let hello = identities.hello(self.own_addr(), &self.config.label, wants_keys);
-                Output::DialSecure { stream: state.driver_id, to, timeout, hello }
+                Output::DialSecure {
+                    stream: state.driver_id,
+                    to,
+                    timeout,
+                    hello,
+                }
             }
-            state => Output::Dial { stream: state.map_or(id, |(_, state)| state.driver_id), to, timeout },
+            state => Output::Dial {
+                stream: state.map_or(id, |(_, state)| state.driver_id),
+                to,
+                timeout,
+            },
         };
         self.outputs.push_back(output);
     }
@@ -327,10 +449,16 @@ impl Context {
     /// false if the stream must fail instead, because it has already fallen back or has carried more than its first
     /// message.
     pub(crate) fn fall_back(&mut self, id: StreamId, transport: Transport) -> bool {
-        let Some(identities) = self.identities.as_mut().filter(|it| !it.is_required) else { return false };
-        let Some(stream) = self.streams.get_mut(&id) else { return false };
+        let Some(identities) = self.identities.as_mut().filter(|it| !it.is_required) else {
+            return false;
+        };
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return false;
+        };
         identities.hint(stream.peer, transport);
-        let Some(state) = identities.streams.get_mut(&id) else { return false };
+        let Some(state) = identities.streams.get_mut(&id) else {
+            return false;
+        };
         if state.driver_id != id || state.writes > 1 || stream.purpose == Purpose::Handshake {
             return false;
         }
@@ -353,14 +481,27 @@ impl Context {
 
     /// Forgets how a stream was protected. Returns the ID by which the driver knows it.
     pub(crate) fn release_stream(&mut self, id: StreamId) -> StreamId {
-        let Some(identities) = &mut self.identities else { return id };
-        let Some(StreamState { driver_id, .. }) = identities.streams.remove(&id) else { return id };
+        let Some(identities) = &mut self.identities else {
+            return id;
+        };
+        let Some(StreamState { driver_id, .. }) = identities.streams.remove(&id) else {
+            return id;
+        };
         identities.redialed.remove(&driver_id);
-        if let Some(waiting) = identities.waiting.values_mut().find(|waiting| waiting.stream == Some(id)) {
+        if let Some(waiting) = identities
+            .waiting
+            .values_mut()
+            .find(|waiting| waiting.stream == Some(id))
+        {
             waiting.stream = None;
-            identities.counters.packets_without_keys += std::mem::take(&mut waiting.packets).len() as u64;
+            identities.counters.packets_without_keys +=
+                std::mem::take(&mut waiting.packets).len() as u64;
         }
-        if identities.keys.get_mut(driver_id).is_some_and(|pair| !pair.is_confirmed) {
+        if identities
+            .keys
+            .get_mut(driver_id)
+            .is_some_and(|pair| !pair.is_confirmed)
+        {
             self.drop_keys(driver_id);
         }
         driver_id

@@ -34,22 +34,31 @@ pub(super) fn check_caller(
 ) -> Result<(), Error> {
     let own = cx.own_name();
     let Some(id) = cx.cx.table.find(by) else {
-        return Err(Error::denied(format!("{own} does not know the member {by:?} yet")));
+        return Err(Error::denied(format!(
+            "{own} does not know the member {by:?} yet"
+        )));
     };
     if id == cx.cx.own {
-        return Err(Error::denied(format!("{by:?} is the name of the member that was called")));
+        return Err(Error::denied(format!(
+            "{by:?} is the name of the member that was called"
+        )));
     }
     let is_authenticated = cx.authenticated_sender() == Some(by);
     if proof.is_empty() {
         // Trust members whose release does not support proofs.
         let can_prove = cx.cx.table[id].abilities.has(Capabilities::SIGNED_CALLS);
         return if can_prove && !is_authenticated {
-            Err(Error::denied(format!("{own} received no proof that the caller is {by}")))
+            Err(Error::denied(format!(
+                "{own} received no proof that the caller is {by}"
+            )))
         } else {
             Ok(())
         };
     }
-    let check = Request::Check { by: by.to_owned(), proof: Bytes::copy_from_slice(proof) };
+    let check = Request::Check {
+        by: by.to_owned(),
+        proof: Bytes::copy_from_slice(proof),
+    };
     match ask_topics(cx, check) {
         // The topics layer is queried even for an authenticated caller, because it tracks callers and their keys.
         _ if is_authenticated => Ok(()),
@@ -61,14 +70,18 @@ pub(super) fn check_caller(
             "{own} does not trust the key of {by}, and the call came from another member's address; if {by} was \
              reinstalled, run 'thane topics trust {by}' on {own}"
         ))),
-        _ => Err(Error::denied(format!("{own} received a call that falsely claims to be from {by}"))),
+        _ => Err(Error::denied(format!(
+            "{own} received a call that falsely claims to be from {by}"
+        ))),
     }
 }
 
 /// Returns the names of the voters, or an empty list if this member knows of none.
 pub(super) fn voters(cx: &mut LayerContext<'_>) -> Vec<String> {
     match ask_topics(cx, Request::Routes(Vec::new())) {
-        Some(Reply::Routes { card: Some(card), .. }) => card.voters,
+        Some(Reply::Routes {
+            card: Some(card), ..
+        }) => card.voters,
         _ => Vec::new(),
     }
 }
@@ -85,9 +98,15 @@ fn ask_topics(cx: &mut LayerContext<'_>, request: Request) -> Option<Reply> {
 /// Returns whether a stream comes from another member's address instead of the caller's. An unknown address is
 /// acceptable, since a caller behind NAT can come from anywhere.
 fn is_elsewhere(cx: &LayerContext<'_>, stream: StreamId, id: MemberId) -> bool {
-    let peer = cx.cx.streams.get(&stream).map(|open| open.peer.ip().to_canonical());
+    let peer = cx
+        .cx
+        .streams
+        .get(&stream)
+        .map(|open| open.peer.ip().to_canonical());
     let Some(from) = peer else { return true };
     let is_at = |entry: &Entry| entry.addr().ip() == from || entry.reached_at().ip() == from;
     // A process on the same machine may call from any of its addresses.
-    !from.is_loopback() && !is_at(&cx.cx.table[id]) && cx.cx.table.iter().any(|(_, entry)| is_at(entry))
+    !from.is_loopback()
+        && !is_at(&cx.cx.table[id])
+        && cx.cx.table.iter().any(|(_, entry)| is_at(entry))
 }

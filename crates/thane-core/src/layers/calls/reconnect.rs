@@ -51,8 +51,11 @@ pub(super) struct Attempts {
 impl Attempts {
     pub(super) fn start(&mut self, cx: &mut LayerContext<'_>, Reconnect { members }: &Reconnect) {
         let cx = &mut *cx.cx;
-        let known: Vec<_> =
-            members.iter().filter_map(|name| cx.table.find(name)).filter(|id| *id != cx.own).collect();
+        let known: Vec<_> = members
+            .iter()
+            .filter_map(|name| cx.table.find(name))
+            .filter(|id| *id != cx.own)
+            .collect();
         let is_too_soon = self.last.is_some_and(|last| cx.now.since(last) < INTERVAL);
         if known.is_empty() || is_too_soon || cx.life != LifeState::Alive {
             return;
@@ -64,7 +67,11 @@ impl Attempts {
         self.last = Some(cx.now);
         self.count = self.count.wrapping_add(1);
         // The name is checked first, because the address may belong to a different cluster by now.
-        let purpose = Purpose::Ask { seq: cx.next_seq(), target, op: None };
+        let purpose = Purpose::Ask {
+            seq: cx.next_seq(),
+            target,
+            op: None,
+        };
         cx.dial(to, Receiver::Member(id), purpose);
     }
 }

@@ -35,11 +35,16 @@ impl Cells {
             if self.closing.deadline.is_none() {
                 self.closing.deadline = Some(cx.now() + TIME_MAX);
                 cx.notice(Level::Info, "cell_closed", || {
-                    format!("all members of cell {} have left; removing it from the directory", self.own.name)
+                    format!(
+                        "all members of cell {} have left; removing it from the directory",
+                        self.own.name
+                    )
                 });
             }
         }
-        let Some(deadline) = self.closing.deadline else { return };
+        let Some(deadline) = self.closing.deadline else {
+            return;
+        };
         let is_idle = self.federation.streams() == 0 && !store(cx, |kv, cx| kv.is_importing(cx));
         let is_over = directory(cx).len() == 0
             || self.federation.is_shared(cx)
@@ -64,6 +69,10 @@ impl Cells {
     fn is_last_member(&self, cx: &LayerContext<'_>, listing: &Listing) -> bool {
         self.readiness.is_cell_whole()
             && cx.have_all_others_left()
-            && listing.summary.contacts.iter().all(|contact| cx.is_listed(&contact.name))
+            && listing
+                .summary
+                .contacts
+                .iter()
+                .all(|contact| cx.is_listed(&contact.name))
     }
 }

@@ -50,7 +50,9 @@ impl fmt::Display for Summary {
         if self.is_root {
             write!(f, " {ROOT}")?;
         }
-        self.contacts.iter().try_for_each(|Peer { name, addr }| write!(f, "\n{addr} {name}"))
+        self.contacts
+            .iter()
+            .try_for_each(|Peer { name, addr }| write!(f, "\n{addr} {name}"))
     }
 }
 
@@ -58,7 +60,9 @@ impl Summary {
     /// Returns the name and the summary of each cell in the rows of a shared store.
     pub(crate) fn persisted(rows: &[(Bytes, Bytes)]) -> Vec<(String, Self)> {
         let summaries = kv::persisted_values(rows).filter_map(|(key, value)| {
-            let name = key.strip_prefix(DIRECTORY_PREFIX).filter(|name| is_name(name))?;
+            let name = key
+                .strip_prefix(DIRECTORY_PREFIX)
+                .filter(|name| is_name(name))?;
             Some((name.to_owned(), Self::parse(&value)?))
         });
         summaries.collect()
@@ -66,16 +70,35 @@ impl Summary {
 
     pub(crate) fn parse(text: &[u8]) -> Option<Self> {
         let mut lines = str::from_utf8(text).ok()?.lines();
-        let mut words = lines.next()?.strip_prefix(VERSION)?.strip_prefix(' ')?.split(' ');
-        let mut number = |name| words.next()?.strip_prefix(name)?.parse::<u32>().ok().map(u64::from);
+        let mut words = lines
+            .next()?
+            .strip_prefix(VERSION)?
+            .strip_prefix(' ')?
+            .split(' ');
+        let mut number = |name| {
+            words
+                .next()?
+                .strip_prefix(name)?
+                .parse::<u32>()
+                .ok()
+                .map(u64::from)
+        };
         let live = number("live=")?;
         let failed = number("failed=")?;
         let is_root = words.any(|word| word == ROOT);
         let contact = |line: &str| {
             let (addr, name) = line.split_once(' ')?;
-            Some(Peer { name: name.into(), addr: addr.parse().ok().filter(|addr| is_reachable(*addr))? })
+            Some(Peer {
+                name: name.into(),
+                addr: addr.parse().ok().filter(|addr| is_reachable(*addr))?,
+            })
         };
-        Some(Self { live, failed, contacts: lines.filter_map(contact).take(CONTACTS_MAX).collect(), is_root })
+        Some(Self {
+            live,
+            failed,
+            contacts: lines.filter_map(contact).take(CONTACTS_MAX).collect(),
+            is_root,
+        })
     }
 }
 
@@ -126,7 +149,9 @@ impl Directory {
 
     /// All cells, ordered by name.
     pub fn all(&self, now: Time) -> impl Iterator<Item = Listing> {
-        self.0.all(DIRECTORY_PREFIX).filter_map(move |entry| self.listing(&entry, now))
+        self.0
+            .all(DIRECTORY_PREFIX)
+            .filter_map(move |entry| self.listing(&entry, now))
     }
 
     /// Whether the directory lists the whole fleet. Until then, a cell that is missing from it may still exist.
@@ -141,7 +166,10 @@ impl Directory {
             return Freshness::Loading;
         }
         let others = self.all(now).filter(|listing| listing.name != own);
-        match (others.min_by_key(|listing| listing.age), self.0.freshness(now)) {
+        match (
+            others.min_by_key(|listing| listing.age),
+            self.0.freshness(now),
+        ) {
             (Some(latest), _) if latest.is_silent() => Freshness::Stale { age: latest.age },
             (_, stale @ Freshness::Stale { .. }) => stale,
             (_, Freshness::Loading | Freshness::Current) => Freshness::Current,
@@ -155,10 +183,19 @@ impl Directory {
     /// The cells that are roots. The summaries of the others are not parsed.
     pub(super) fn roots(&self, now: Time) -> impl Iterator<Item = Listing> {
         let may_be_root = |entry: &Entry| {
-            let head = entry.value.bytes().and_then(|text| text.split(|byte| *byte == b'\n').next());
-            head.is_some_and(|head| head.split(|byte| *byte == b' ').any(|word| word == ROOT.as_bytes()))
+            let head = entry
+                .value
+                .bytes()
+                .and_then(|text| text.split(|byte| *byte == b'\n').next());
+            head.is_some_and(|head| {
+                head.split(|byte| *byte == b' ')
+                    .any(|word| word == ROOT.as_bytes())
+            })
         };
-        self.0.all(DIRECTORY_PREFIX).filter(may_be_root).filter_map(move |entry| self.listing(&entry, now))
+        self.0
+            .all(DIRECTORY_PREFIX)
+            .filter(may_be_root)
+            .filter_map(move |entry| self.listing(&entry, now))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -170,9 +207,15 @@ impl Directory {
     }
 
     fn listing(&self, entry: &Entry, now: Time) -> Option<Listing> {
-        let name = entry.key.strip_prefix(DIRECTORY_PREFIX).filter(|name| is_name(name))?.to_owned();
+        let name = entry
+            .key
+            .strip_prefix(DIRECTORY_PREFIX)
+            .filter(|name| is_name(name))?
+            .to_owned();
         let values = std::iter::once(&entry.value).chain(&entry.others);
-        let mut summaries: Vec<_> = values.filter_map(|value| Summary::parse(value.bytes()?)).collect();
+        let mut summaries: Vec<_> = values
+            .filter_map(|value| Summary::parse(value.bytes()?))
+            .collect();
         summaries.sort_by_key(|summary| summary.live);
         let mut summary = summaries.pop()?;
         for contact in summaries.into_iter().flat_map(|other| other.contacts) {
@@ -201,7 +244,10 @@ mod tests {
     fn a_summary_of_the_first_version_is_read_and_written_alike() {
         let text = "v1 live=200 failed=1\n10.0.0.7:7946 web 7\n[fd00::1]:7946 db";
         let summary = Summary::parse(text.as_bytes()).unwrap();
-        assert_eq!((summary.live, summary.failed, &*summary.contacts[0].name), (200, 1, "web 7"));
+        assert_eq!(
+            (summary.live, summary.failed, &*summary.contacts[0].name),
+            (200, 1, "web 7")
+        );
         assert_eq!(summary.to_string(), text);
     }
 
@@ -211,15 +257,26 @@ mod tests {
         let summary = Summary::parse(text.as_bytes()).unwrap();
         assert!(summary.is_root);
         assert_eq!(summary.to_string(), text);
-        assert!(!Summary::parse(b"v1 live=1 failed=0\n10.0.0.7:7946 root").unwrap().is_root);
+        assert!(
+            !Summary::parse(b"v1 live=1 failed=0\n10.0.0.7:7946 root")
+                .unwrap()
+                .is_root
+        );
     }
 
     #[test]
     fn later_additions_are_skipped_and_other_versions_refused() {
         let later =
-            Summary::parse(b"v1 live=2 failed=0 zone=x\nnonsense\n0.0.0.0:1 a\n10.0.0.1:1 b").unwrap();
+            Summary::parse(b"v1 live=2 failed=0 zone=x\nnonsense\n0.0.0.0:1 a\n10.0.0.1:1 b")
+                .unwrap();
         assert_eq!(later.to_string(), "v1 live=2 failed=0\n10.0.0.1:1 b");
-        for text in [&b""[..], b"v10 live=1 failed=0", b"v1 live=-1 failed=0", b"v1 live=1", b"\xff"] {
+        for text in [
+            &b""[..],
+            b"v10 live=1 failed=0",
+            b"v1 live=-1 failed=0",
+            b"v1 live=1",
+            b"\xff",
+        ] {
             assert_eq!(Summary::parse(text), None);
         }
     }

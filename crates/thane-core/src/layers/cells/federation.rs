@@ -80,7 +80,9 @@ impl Cells {
         set_timer(cx, timer::FEDERATE, period);
         let digests = store(cx, |kv, _| kv.digests());
         if it.contents.replace(digests.contents) != Some(digests.contents) {
-            it.wanted = SAME_MIN.div_ceil(contacts).min(directory(cx).len().saturating_sub(1));
+            it.wanted = SAME_MIN
+                .div_ceil(contacts)
+                .min(directory(cx).len().saturating_sub(1));
             it.attempts = ATTEMPTS_MAX.div_ceil(contacts);
             it.cursor = cx.random() as usize;
             self.placement.store_changed(cx);
@@ -106,7 +108,9 @@ impl Cells {
         let cells = directory.len();
         let listing = (0..cells).find_map(|_| {
             *cursor = (*cursor % cells + 1) % cells;
-            directory.nth(*cursor, cx.now()).filter(|it| it.name != self.own.name)
+            directory
+                .nth(*cursor, cx.now())
+                .filter(|it| it.name != self.own.name)
         })?;
         let contacts = listing.summary.contacts;
         Some(contacts[(cx.random() as usize).checked_rem(contacts.len())?].addr)
@@ -131,7 +135,11 @@ impl Cells {
     }
 
     pub(super) fn hello(&self, intent: Intent) -> Vec<u8> {
-        wire::encode(&Message::Hello { fleet: self.own.fleet.clone(), cell: self.own.name.clone(), intent })
+        wire::encode(&Message::Hello {
+            fleet: self.own.fleet.clone(),
+            cell: self.own.name.clone(),
+            intent,
+        })
     }
 
     pub(super) fn peer_replied(
@@ -162,7 +170,9 @@ impl Cells {
             }
             (_, Some(Message::Refused(reason))) => {
                 cx.notice(Level::Info, "cell_refuses", || {
-                    format!("a contact in another cell refused to compare shared keys: {reason:.200}")
+                    format!(
+                        "a contact in another cell refused to compare shared keys: {reason:.200}"
+                    )
                 });
             }
             _ => {}
@@ -171,10 +181,21 @@ impl Cells {
         cx.close(stream);
     }
 
-    pub(super) fn answer_comparison(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, theirs: Digests) {
+    pub(super) fn answer_comparison(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        stream: StreamId,
+        theirs: Digests,
+    ) {
         self.expect_fleet(cx);
         let digests = store(cx, |kv, _| kv.digests());
-        _ = cx.answer(stream, &wire::encode(&Message::Compared { cell: self.own.name.clone(), digests }));
+        _ = cx.answer(
+            stream,
+            &wire::encode(&Message::Compared {
+                cell: self.own.name.clone(),
+                digests,
+            }),
+        );
         if digests == theirs {
             return cx.close(stream);
         }

@@ -85,7 +85,10 @@ impl Inbound {
     }
 
     pub(super) fn links(&self) -> usize {
-        self.clients.values().filter(|client| client.link.is_some()).count()
+        self.clients
+            .values()
+            .filter(|client| client.link.is_some())
+            .count()
     }
 
     pub(super) fn calls(&self) -> usize {
@@ -98,8 +101,14 @@ impl Inbound {
 
     /// A call that awaits its answer, and the link that it arrived on, if any.
     fn unanswered(&mut self, id: u64) -> Option<(&mut Served, Option<&mut Link>)> {
-        let served = self.calls.get_mut(&id).filter(|served| served.stage != Stage::Answered)?;
-        let link = self.clients.get_mut(&served.stream).and_then(|client| client.link.as_mut());
+        let served = self
+            .calls
+            .get_mut(&id)
+            .filter(|served| served.stage != Stage::Answered)?;
+        let link = self
+            .clients
+            .get_mut(&served.stream)
+            .and_then(|client| client.link.as_mut());
         Some((served, link))
     }
 
@@ -108,13 +117,18 @@ impl Inbound {
         self.quota.release(served.service);
         if let Some(client) = self.clients.get_mut(&served.stream) {
             client.calls.remove(&served.number);
-            client.link.iter_mut().for_each(|link| link.discard(served.number));
+            client
+                .link
+                .iter_mut()
+                .for_each(|link| link.discard(served.number));
         }
         Some(served)
     }
 
     fn upload(&mut self, stream: StreamId, number: u64, chunk: &[u8]) -> Result<(), Violation> {
-        let Some(client) = self.clients.get_mut(&stream) else { return Ok(()) };
+        let Some(client) = self.clients.get_mut(&stream) else {
+            return Ok(());
+        };
         if client.uploads.len() > CALLS_MAX {
             return Err(Violation("too many requests are incomplete"));
         }
@@ -135,14 +149,23 @@ impl Inbound {
 
     /// Removes the earlier chunks of a request. Returns `None` if they were dropped.
     fn take_upload(&mut self, stream: StreamId, number: u64) -> Option<Vec<u8>> {
-        let bytes = self.clients.get_mut(&stream)?.uploads.remove(&number).unwrap_or(Some(Vec::new()))?;
+        let bytes = self
+            .clients
+            .get_mut(&stream)?
+            .uploads
+            .remove(&number)
+            .unwrap_or(Some(Vec::new()))?;
         self.uploads_bytes -= bytes.len();
         Some(bytes)
     }
 
     fn keep_alive_later(&mut self, cx: &mut LayerContext<'_>) {
         if !std::mem::replace(&mut self.is_keep_alive_set, true) {
-            set_timer(cx, timer::KEEP_ALIVE, (cx.config().tcp_timeout / 3).min(KEEP_ALIVE_MAX));
+            set_timer(
+                cx,
+                timer::KEEP_ALIVE,
+                (cx.config().tcp_timeout / 3).min(KEEP_ALIVE_MAX),
+            );
         }
     }
 }
@@ -155,7 +178,9 @@ fn close_with(cx: &mut LayerContext<'_>, stream: StreamId, last: &Message) {
 
 fn report_refusal(cx: &mut LayerContext<'_>, what: &str, reason: &str) {
     cx.counters().cell_streams_refused += 1;
-    cx.notice(Level::Info, "cell_stream_refused", || format!("refused {what}: {reason}"));
+    cx.notice(Level::Info, "cell_stream_refused", || {
+        format!("refused {what}: {reason}")
+    });
 }
 
 fn shortened(error: CallError) -> CallError {
@@ -170,18 +195,37 @@ fn shortened(error: CallError) -> CallError {
 impl Cells {
     // ---- streams ----
 
-    pub(super) fn serve(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, message: Option<Message>) {
+    pub(super) fn serve(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        stream: StreamId,
+        message: Option<Message>,
+    ) {
         match (self.inbound.clients.get(&stream), message) {
-            (None, Some(Message::Hello { fleet, cell, intent })) => {
+            (
+                None,
+                Some(Message::Hello {
+                    fleet,
+                    cell,
+                    intent,
+                }),
+            ) => {
                 let refusal = self.refusal(cx, &fleet, &intent).or_else(|| {
                     let is_full = matches!(intent, Intent::Call { .. }) && !self.admit_client(cx);
                     is_full.then(|| format!("{} {BUSY}", cx.own_name()))
                 });
-                let Some(reason) = refusal else { return self.welcome(cx, stream, &cell, &intent) };
+                let Some(reason) = refusal else {
+                    return self.welcome(cx, stream, &cell, &intent);
+                };
                 report_refusal(cx, &format!("a stream from cell {cell:.64}"), &reason);
                 close_with(cx, stream, &Message::Refused(reason));
             }
-            (Some(Client { link: None, calls, .. }), Some(Message::Request(request))) if calls.is_empty() => {
+            (
+                Some(Client {
+                    link: None, calls, ..
+                }),
+                Some(Message::Request(request)),
+            ) if calls.is_empty() => {
                 let opening = Opening {
                     request,
                     members: 0,
@@ -233,9 +277,12 @@ impl Cells {
         let idle = self.inbound.clients.iter_mut().filter(|(_, client)| {
             client.calls.is_empty() && client.uploads.is_empty() && client.idle_from <= cx.now()
         });
-        let links =
-            idle.filter_map(|(stream, client)| Some((client.idle_from, *stream, client.link.as_mut()?)));
-        let Some((_, stream, link)) = links.min_by_key(|(idle_from, ..)| *idle_from) else { return false };
+        let links = idle.filter_map(|(stream, client)| {
+            Some((client.idle_from, *stream, client.link.as_mut()?))
+        });
+        let Some((_, stream, link)) = links.min_by_key(|(idle_from, ..)| *idle_from) else {
+            return false;
+        };
         link.send(Frame::Shutdown);
         while let Some(message) = link.poll(cx.now(), &mut Vec::new()) {
             _ = cx.answer(stream, &message);
@@ -244,10 +291,18 @@ impl Cells {
         true
     }
 
-    fn welcome(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, from: &str, intent: &Intent) {
+    fn welcome(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        stream: StreamId,
+        from: &str,
+        intent: &Intent,
+    ) {
         match intent {
             Intent::LookUp => {
-                let summary = directory(cx).get(from, cx.now()).map(|it| it.summary.to_string());
+                let summary = directory(cx)
+                    .get(from, cx.now())
+                    .map(|it| it.summary.to_string());
                 close_with(cx, stream, &Message::Summary(summary.unwrap_or_default()));
             }
             Intent::Compare(theirs) => self.answer_comparison(cx, stream, *theirs),
@@ -282,17 +337,26 @@ impl Cells {
         sequence: u64,
         frames: Vec<Frame>,
     ) -> Result<(), Violation> {
-        let Some(link) = self.inbound.link(stream) else { return Ok(()) };
+        let Some(link) = self.inbound.link(stream) else {
+            return Ok(());
+        };
         self.unsent.insert(stream);
         for frame in link.receive(cx.now(), sequence, frames)? {
             // Relaying an earlier frame's call may have closed this link to make room.
-            let Some(client) = self.inbound.clients.get_mut(&stream) else { break };
+            let Some(client) = self.inbound.clients.get_mut(&stream) else {
+                break;
+            };
             match frame {
-                Frame::Data { call, .. } | Frame::End { call, .. } if client.calls.contains_key(&call) => {
+                Frame::Data { call, .. } | Frame::End { call, .. }
+                    if client.calls.contains_key(&call) =>
+                {
                     return Err(Violation("a call number is used twice"));
                 }
                 Frame::Data { call, bytes } => self.inbound.upload(stream, call, &bytes)?,
-                Frame::End { call, outcome: Ok(last) } => {
+                Frame::End {
+                    call,
+                    outcome: Ok(last),
+                } => {
                     client.idle_from = cx.now();
                     self.request_arrived(cx, stream, call, &last)?;
                 }
@@ -300,8 +364,15 @@ impl Cells {
                     Some(&id) => self.abandon(cx, id),
                     None => drop(self.inbound.take_upload(stream, call)),
                 },
-                Frame::Ping => client.link.iter_mut().for_each(|link| link.send(Frame::Pong)),
-                _ => return Err(Violation("the caller sent a frame that only a contact may send")),
+                Frame::Ping => client
+                    .link
+                    .iter_mut()
+                    .for_each(|link| link.send(Frame::Pong)),
+                _ => {
+                    return Err(Violation(
+                        "the caller sent a frame that only a contact may send",
+                    ));
+                }
             }
         }
         Ok(())
@@ -309,8 +380,15 @@ impl Cells {
 
     fn drop_client(&mut self, cx: &mut LayerContext<'_>, stream: StreamId) {
         cx.close(stream);
-        let Some(client) = self.inbound.clients.remove(&stream) else { return };
-        self.inbound.uploads_bytes -= client.uploads.values().flatten().map(Vec::len).sum::<usize>();
+        let Some(client) = self.inbound.clients.remove(&stream) else {
+            return;
+        };
+        self.inbound.uploads_bytes -= client
+            .uploads
+            .values()
+            .flatten()
+            .map(Vec::len)
+            .sum::<usize>();
         for id in client.calls.into_values() {
             self.abandon(cx, id);
         }
@@ -319,8 +397,14 @@ impl Cells {
     /// Keeps single-call streams from timing out. On a link, the caller's pings do that.
     pub(super) fn keep_alive(&mut self, cx: &mut LayerContext<'_>) {
         self.inbound.is_keep_alive_set = false;
-        let singles = self.inbound.clients.iter().filter(|(_, client)| client.link.is_none());
-        let singles: Vec<_> = singles.map(|(stream, client)| (*stream, client.calls.len())).collect();
+        let singles = self
+            .inbound
+            .clients
+            .iter()
+            .filter(|(_, client)| client.link.is_none());
+        let singles: Vec<_> = singles
+            .map(|(stream, client)| (*stream, client.calls.len()))
+            .collect();
         for (stream, calls) in singles {
             if !cx.is_open(stream) {
                 self.drop_client(cx, stream);
@@ -347,9 +431,13 @@ impl Cells {
             return Ok(());
         };
         bytes.extend_from_slice(last);
-        let opening: Opening =
-            wire::decode(&bytes.into()).map_err(|_malformed| Violation("a request cannot be decoded"))?;
-        let intent = Intent::Call { cell: self.own.name.clone(), members: opening.members, link: 0 };
+        let opening: Opening = wire::decode(&bytes.into())
+            .map_err(|_malformed| Violation("a request cannot be decoded"))?;
+        let intent = Intent::Call {
+            cell: self.own.name.clone(),
+            members: opening.members,
+            link: 0,
+        };
         match self.refusal(cx, &self.own.fleet, &intent) {
             Some(reason) => self.refuse_call(cx, stream, number, reason),
             None => self.accept_call(cx, stream, number, opening),
@@ -357,25 +445,66 @@ impl Cells {
         Ok(())
     }
 
-    fn refuse_call(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, number: u64, reason: String) {
+    fn refuse_call(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        stream: StreamId,
+        number: u64,
+        reason: String,
+    ) {
         report_refusal(cx, "a call from another cell", &reason);
         let outcome = Err(CallError::Unreached(reason));
         if let Some(link) = self.inbound.link(stream) {
-            link.send(Frame::End { call: number, outcome });
+            link.send(Frame::End {
+                call: number,
+                outcome,
+            });
         } else {
             close_with(cx, stream, &Message::Answer(outcome));
             self.drop_client(cx, stream);
         }
     }
 
-    fn accept_call(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, number: u64, opening: Opening) {
-        let Opening { request, is_repeatable, credit, role: forwarded, needs_locks_role, .. } = opening;
-        let role = cx.role_on(stream).map(|role| role.min(forwarded.unwrap_or(role)));
-        let Inbound { clients, calls, last_id, quota, .. } = &mut self.inbound;
-        let Some(client) = clients.get_mut(&stream) else { return };
-        let stage = if request.cell == self.own.name { Stage::Executing } else { Stage::Relayed };
+    fn accept_call(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        stream: StreamId,
+        number: u64,
+        opening: Opening,
+    ) {
+        let Opening {
+            request,
+            is_repeatable,
+            credit,
+            role: forwarded,
+            needs_locks_role,
+            ..
+        } = opening;
+        let role = cx
+            .role_on(stream)
+            .map(|role| role.min(forwarded.unwrap_or(role)));
+        let Inbound {
+            clients,
+            calls,
+            last_id,
+            quota,
+            ..
+        } = &mut self.inbound;
+        let Some(client) = clients.get_mut(&stream) else {
+            return;
+        };
+        let stage = if request.cell == self.own.name {
+            Stage::Executing
+        } else {
+            Stage::Relayed
+        };
         if stage == Stage::Relayed && !client.may_relay {
-            return self.refuse_call(cx, stream, number, format!("{} is not a gateway", cx.own_name()));
+            return self.refuse_call(
+                cx,
+                stream,
+                number,
+                format!("{} is not a gateway", cx.own_name()),
+            );
         }
         if !quota.acquire(request.service) {
             return self.refuse_call(cx, stream, number, format!("{} {BUSY}", cx.own_name()));
@@ -384,10 +513,27 @@ impl Cells {
         let id = *last_id;
         let service = request.service;
         client.calls.insert(number, id);
-        client.link.iter_mut().for_each(|link| link.begin(number, credit));
-        calls.insert(id, Served { stream, number, service, stage, size: 0, collected: Vec::new() });
+        client
+            .link
+            .iter_mut()
+            .for_each(|link| link.begin(number, credit));
+        calls.insert(
+            id,
+            Served {
+                stream,
+                number,
+                service,
+                stage,
+                size: 0,
+                collected: Vec::new(),
+            },
+        );
         if stage == Stage::Relayed {
-            let delivery = Delivery { role, needs_locks_role, ..Delivery::in_parts(is_repeatable) };
+            let delivery = Delivery {
+                role,
+                needs_locks_role,
+                ..Delivery::in_parts(is_repeatable)
+            };
             self.call(cx, Caller::Member(id), request, delivery);
         } else {
             self.execute(cx, id, request, role);
@@ -403,10 +549,20 @@ impl Cells {
     ) {
         cx.counters().cell_calls_served += 1;
         if service == PING {
-            let pong = Pong { live: cx.live() as u64, failed: cx.failed() as u64 };
+            let pong = Pong {
+                live: cx.live() as u64,
+                failed: cx.failed() as u64,
+            };
             return self.answer(cx, id, Ok(wire::encode(&pong).into()));
         }
-        cx.tell_with_role(&Notification::Called { stream: id, service, body }, role);
+        cx.tell_with_role(
+            &Notification::Called {
+                stream: id,
+                service,
+                body,
+            },
+            role,
+        );
     }
 
     fn abandon(&mut self, cx: &mut LayerContext<'_>, id: u64) {
@@ -427,7 +583,9 @@ impl Cells {
 
     /// Queues a part of a response.
     pub(super) fn answer_part(&mut self, cx: &mut LayerContext<'_>, id: u64, part: Bytes) {
-        let Some((served, link)) = self.inbound.unanswered(id) else { return };
+        let Some((served, link)) = self.inbound.unanswered(id) else {
+            return;
+        };
         let stage = served.stage;
         let bytes = part.len();
         served.size += bytes;
@@ -442,14 +600,29 @@ impl Cells {
             }
             (Ok(()), _) => {
                 served.collected.extend_from_slice(&part);
-                self.part_sent(cx, id, Sent::Chunk { call: 0, bytes, is_drained: true });
+                self.part_sent(
+                    cx,
+                    id,
+                    Sent::Chunk {
+                        call: 0,
+                        bytes,
+                        is_drained: true,
+                    },
+                );
             }
         }
     }
 
     /// Ends a call with the last part of its response, or with an error.
-    pub(super) fn answer(&mut self, cx: &mut LayerContext<'_>, id: u64, answer: Result<Bytes, CallError>) {
-        let Some((served, link)) = self.inbound.unanswered(id) else { return };
+    pub(super) fn answer(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        id: u64,
+        answer: Result<Bytes, CallError>,
+    ) {
+        let Some((served, link)) = self.inbound.unanswered(id) else {
+            return;
+        };
         served.stage = Stage::Answered;
         let stream = served.stream;
         let answer = answer
@@ -469,17 +642,29 @@ impl Cells {
     pub(super) fn report_distance(&mut self, id: u64, cell: &str, round_trip: Duration) {
         let stream = self.inbound.calls.get(&id).map(|served| served.stream);
         if let Some(link) = stream.and_then(|stream| self.inbound.link(stream)) {
-            link.send(Frame::Distance { cell: cell.to_owned(), round_trip });
+            link.send(Frame::Distance {
+                cell: cell.to_owned(),
+                round_trip,
+            });
         }
     }
 
     /// Returns the next message for an incoming link.
-    pub(super) fn poll_inbound(&mut self, cx: &mut LayerContext<'_>, stream: StreamId) -> Option<Vec<u8>> {
+    pub(super) fn poll_inbound(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        stream: StreamId,
+    ) -> Option<Vec<u8>> {
         let mut progress = Vec::new();
         let message = self.inbound.link(stream)?.poll(cx.now(), &mut progress)?;
         for sent in progress {
             let (Sent::Chunk { call, .. } | Sent::End { call }) = sent;
-            if let Some(&id) = self.inbound.clients.get(&stream).and_then(|client| client.calls.get(&call)) {
+            if let Some(&id) = self
+                .inbound
+                .clients
+                .get(&stream)
+                .and_then(|client| client.calls.get(&call))
+            {
                 self.part_sent(cx, id, sent);
             }
         }
@@ -490,8 +675,15 @@ impl Cells {
     fn part_sent(&mut self, cx: &mut LayerContext<'_>, id: u64, sent: Sent) {
         match (sent, self.inbound.calls.get(&id).map(|served| served.stage)) {
             (Sent::End { .. }, _) => drop(self.inbound.remove_call(id)),
-            (Sent::Chunk { bytes, .. }, Some(Stage::Relayed)) => self.consumed(Caller::Member(id), bytes),
-            (Sent::Chunk { is_drained: true, .. }, Some(Stage::Executing)) => {
+            (Sent::Chunk { bytes, .. }, Some(Stage::Relayed)) => {
+                self.consumed(Caller::Member(id), bytes)
+            }
+            (
+                Sent::Chunk {
+                    is_drained: true, ..
+                },
+                Some(Stage::Executing),
+            ) => {
                 cx.tell(&wire::encode(&Transfer::Drained { stream: id }));
             }
             _ => {}

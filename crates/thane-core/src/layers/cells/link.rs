@@ -68,8 +68,14 @@ struct Body {
 /// The progress that a call has made with one frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sent {
-    Chunk { call: u64, bytes: usize, is_drained: bool },
-    End { call: u64 },
+    Chunk {
+        call: u64,
+        bytes: usize,
+        is_drained: bool,
+    },
+    End {
+        call: u64,
+    },
 }
 
 /// A message that the peer must not send. The link is closed.
@@ -78,11 +84,17 @@ pub(super) struct Violation(pub(super) &'static str);
 
 impl Body {
     fn is_ready(&self) -> bool {
-        if self.parts.is_empty() { self.outcome.is_some() } else { self.credit > 0 }
+        if self.parts.is_empty() {
+            self.outcome.is_some()
+        } else {
+            self.credit > 0
+        }
     }
 
     fn take_chunk(&mut self) -> Bytes {
-        let Some(part) = self.parts.front_mut() else { return Bytes::new() };
+        let Some(part) = self.parts.front_mut() else {
+            return Bytes::new();
+        };
         let chunk = part.split_to(self.credit.min(part.len().min(CHUNK_BYTES) as u64) as usize);
         if part.is_empty() {
             self.parts.pop_front();
@@ -95,7 +107,11 @@ impl Body {
 impl Link {
     /// Each end chooses the first sequence number that it expects, so messages from an earlier link are useless.
     pub(super) fn new(first_sent: u64, first_received: u64) -> Self {
-        Self { next_sent: first_sent, next_received: first_received, ..Self::default() }
+        Self {
+            next_sent: first_sent,
+            next_received: first_received,
+            ..Self::default()
+        }
     }
 
     /// Queues a frame ahead of all bodies.
@@ -105,7 +121,14 @@ impl Link {
 
     /// Starts a body, of which the receiver initially accepts `credit` bytes.
     pub(super) fn begin(&mut self, call: u64, credit: u64) {
-        self.bodies.insert(call, Body { parts: VecDeque::new(), outcome: None, credit });
+        self.bodies.insert(
+            call,
+            Body {
+                parts: VecDeque::new(),
+                outcome: None,
+                credit,
+            },
+        );
     }
 
     pub(super) fn write(&mut self, call: u64, part: Bytes) {
@@ -137,7 +160,9 @@ impl Link {
     }
 
     fn update(&mut self, call: u64, change: impl FnOnce(&mut Body)) {
-        let Some(body) = self.bodies.get_mut(&call) else { return };
+        let Some(body) = self.bodies.get_mut(&call) else {
+            return;
+        };
         change(body);
         if body.is_ready() {
             self.ready.insert(call);
@@ -158,7 +183,9 @@ impl Link {
         self.received += frames.iter().map(Frame::weight).sum::<u64>();
         if self.received - self.acknowledged >= CHUNK_BYTES as u64 {
             self.acknowledged = self.received;
-            self.send(Frame::Ack { total: self.received });
+            self.send(Frame::Ack {
+                total: self.received,
+            });
         }
         frames.retain(|frame| {
             match *frame {
@@ -199,19 +226,30 @@ impl Link {
         }
         // Every other turn goes to the newest call, so a lookup overtakes thousands of blocking queries that woke up.
         self.is_turn_of_newest = !self.is_turn_of_newest;
-        let call = if self.is_turn_of_newest { self.ready.pop_last() } else { self.ready.pop_next() }?;
+        let call = if self.is_turn_of_newest {
+            self.ready.pop_last()
+        } else {
+            self.ready.pop_next()
+        }?;
         let body = self.bodies.get_mut(&call)?;
         let bytes = body.take_chunk();
         let is_drained = body.parts.is_empty();
         if let Some(outcome) = body.outcome.take_if(|_| is_drained) {
             self.bodies.remove(&call);
             sent.push(Sent::End { call });
-            return Some(Frame::End { call, outcome: outcome.map(|()| bytes) });
+            return Some(Frame::End {
+                call,
+                outcome: outcome.map(|()| bytes),
+            });
         }
         if body.is_ready() {
             self.ready.insert(call);
         }
-        sent.push(Sent::Chunk { call, bytes: bytes.len(), is_drained });
+        sent.push(Sent::Chunk {
+            call,
+            bytes: bytes.len(),
+            is_drained,
+        });
         Some(Frame::Data { call, bytes })
     }
 }
@@ -223,7 +261,9 @@ pub(super) fn first_sequence(cx: &mut LayerContext<'_>) -> u64 {
 
 impl Violation {
     pub(super) fn report(self, cx: &mut LayerContext<'_>) {
-        cx.drop_message("cell_message", || format!("closed a link with another cell: {}", self.0));
+        cx.drop_message("cell_message", || {
+            format!("closed a link with another cell: {}", self.0)
+        });
     }
 }
 

@@ -44,8 +44,15 @@ impl MassFailure {
     pub(super) fn tick(&mut self, cx: &mut LayerContext<'_>) {
         cx.exchange_state();
         if self.is_catching_up {
-            self.is_catching_up = self.failures.back().is_some_and(|last| cx.now().since(*last) < PERIOD * 2);
-            let pause = if self.is_catching_up { jitter(cx, PERIOD) } else { WINDOW };
+            self.is_catching_up = self
+                .failures
+                .back()
+                .is_some_and(|last| cx.now().since(*last) < PERIOD * 2);
+            let pause = if self.is_catching_up {
+                jitter(cx, PERIOD)
+            } else {
+                WINDOW
+            };
             set_timer(cx, timer::MASS_FAILURE, pause);
         }
     }

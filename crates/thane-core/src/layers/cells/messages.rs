@@ -268,8 +268,15 @@ impl Form<Result<Bytes, CallError>> for Outcome {
         }
     }
 
-    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Result<Bytes, CallError>, DecodeError> {
-        Ok(if r.bool(field)? { Ok(Wire::read(r, field)?) } else { Err(Wire::read(r, field)?) })
+    fn read(
+        r: &mut Reader<'_>,
+        field: &'static str,
+    ) -> Result<Result<Bytes, CallError>, DecodeError> {
+        Ok(if r.bool(field)? {
+            Ok(Wire::read(r, field)?)
+        } else {
+            Err(Wire::read(r, field)?)
+        })
     }
 }
 
@@ -327,19 +334,47 @@ mod tests {
 
     #[test]
     fn the_bytes_between_cells_stay_as_they_are() {
-        let hello = |intent| Message::Hello { fleet: "f".into(), cell: "a".into(), intent };
-        let digests = Digests { contents: 1, seen: 2 };
+        let hello = |intent| Message::Hello {
+            fleet: "f".into(),
+            cell: "a".into(),
+            intent,
+        };
+        let digests = Digests {
+            contents: 1,
+            seen: 2,
+        };
         let retry_for = Duration::from_micros(9);
         let cases: [(_, &[u8]); 11] = [
             (hello(Intent::LookUp), b"\x01\xa1f\xa1a\x01"),
-            (hello(Intent::Compare(digests)), b"\x01\xa1f\xa1a\x02\x01\x02"),
-            (hello(Intent::Call { cell: "b".into(), members: 7, link: 0 }), b"\x01\xa1f\xa1a\x03\xa1b\x07"),
+            (
+                hello(Intent::Compare(digests)),
+                b"\x01\xa1f\xa1a\x02\x01\x02",
+            ),
+            (
+                hello(Intent::Call {
+                    cell: "b".into(),
+                    members: 7,
+                    link: 0,
+                }),
+                b"\x01\xa1f\xa1a\x03\xa1b\x07",
+            ),
             (Message::Refused("no".into()), b"\x02\xa2no"),
             (Message::Summary(String::new()), b"\x03\xa0"),
-            (Message::Compared { cell: "b".into(), digests }, b"\x04\xa1b\x01\x02"),
+            (
+                Message::Compared {
+                    cell: "b".into(),
+                    digests,
+                },
+                b"\x04\xa1b\x01\x02",
+            ),
             (Message::Ready, b"\x05"),
             (
-                Message::Request(Request { cell: "b".into(), service: 3, body: "x".into(), retry_for }),
+                Message::Request(Request {
+                    cell: "b".into(),
+                    service: 3,
+                    body: "x".into(),
+                    retry_for,
+                }),
                 b"\x06\xa1b\x03\xc4\x01x\x09",
             ),
             (Message::Pending, b"\x07"),
@@ -349,7 +384,9 @@ mod tests {
         for (message, bytes) in cases {
             assert_eq!(wire::encode(&message), bytes, "{message:?}");
             assert_eq!(wire::decode(&bytes.into()), Ok(message));
-            assert!((0..bytes.len()).all(|cut| wire::decode::<Message>(&bytes[..cut].into()).is_err()));
+            assert!(
+                (0..bytes.len()).all(|cut| wire::decode::<Message>(&bytes[..cut].into()).is_err())
+            );
         }
     }
 }

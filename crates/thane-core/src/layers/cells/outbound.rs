@@ -65,7 +65,11 @@ pub(super) struct Delivery {
 
 impl Delivery {
     pub(super) fn in_parts(is_repeatable: bool) -> Self {
-        Self { is_repeatable, is_in_parts: true, ..Self::default() }
+        Self {
+            is_repeatable,
+            is_in_parts: true,
+            ..Self::default()
+        }
     }
 }
 
@@ -204,7 +208,10 @@ impl Obstacle {
                     | Self::Fault(StreamFault::WrongKey | StreamFault::IdentityRefused, _)
             )
         );
-        let reason = obstacle.map_or_else(|| "none of its contacts responds".to_owned(), Self::describe);
+        let reason = obstacle.map_or_else(
+            || "none of its contacts responds".to_owned(),
+            Self::describe,
+        );
         if is_running {
             return reason;
         }
@@ -264,7 +271,14 @@ impl Outbound {
     }
 
     fn measured(&mut self, now: Time, cell: &str, round_trip: Duration) {
-        remember(&mut self.distances, cell, Distance { round_trip, measured_at: now });
+        remember(
+            &mut self.distances,
+            cell,
+            Distance {
+                round_trip,
+                measured_at: now,
+            },
+        );
     }
 
     fn round_trip(&self, cell: &str) -> Option<Duration> {
@@ -283,11 +297,17 @@ impl Cells {
         cx.counters().cell_calls += 1;
         self.cancel(cx, caller);
         let refusal = if request.body.len() > BODY_BYTES_MAX {
-            format!("the request has {} bytes, but the limit is {BODY_BYTES_MAX}", request.body.len())
+            format!(
+                "the request has {} bytes, but the limit is {BODY_BYTES_MAX}",
+                request.body.len()
+            )
         } else if directory(cx).get(&request.cell, cx.now()).is_none() {
             "there is no such cell".to_owned()
         } else if !self.outbound.quota.acquire(request.service) {
-            format!("{} calls to other cells are already in progress; try again later", self.outbound.calls())
+            format!(
+                "{} calls to other cells are already in progress; try again later",
+                self.outbound.calls()
+            )
         } else {
             delivery.is_repeatable |= request.service == PING;
             let call = Call {
@@ -303,7 +323,12 @@ impl Cells {
             };
             return self.advance(cx, caller, call);
         };
-        self.report(cx, caller, Err(CallError::Unreached(refusal)), Duration::ZERO);
+        self.report(
+            cx,
+            caller,
+            Err(CallError::Unreached(refusal)),
+            Duration::ZERO,
+        );
     }
 
     /// Drops a call without reporting a result. A connection that is being opened for the call is kept, since on a slow
@@ -345,7 +370,10 @@ impl Cells {
             }
         }
         let Outbound { agenda, alarm, .. } = &mut self.outbound;
-        if let Some(next) = agenda.next().filter(|next| alarm.is_none_or(|alarm| *next < alarm)) {
+        if let Some(next) = agenda
+            .next()
+            .filter(|next| alarm.is_none_or(|alarm| *next < alarm))
+        {
             *alarm = Some(next);
             set_timer(cx, timer::CALLS, next.since(cx.now()));
         }
@@ -364,8 +392,15 @@ impl Cells {
         if !call.round.is_running && now >= call.round.next_wave {
             call.round = self.begin_round(cx, &call.request.cell);
         }
-        let is_hopeful = call.round.awaited.iter().any(|stream| !self.outbound.is_stalled(*stream));
-        if call.sent.is_none() && call.round.is_running && (!is_hopeful || now >= call.round.next_wave) {
+        let is_hopeful = call
+            .round
+            .awaited
+            .iter()
+            .any(|stream| !self.outbound.is_stalled(*stream));
+        if call.sent.is_none()
+            && call.round.is_running
+            && (!is_hopeful || now >= call.round.next_wave)
+        {
             if !call.round.untried.is_empty() {
                 self.launch_wave(cx, caller, &mut call);
             } else if !is_hopeful {
@@ -377,10 +412,18 @@ impl Cells {
                 for stream in &call.round.awaited {
                     self.outbound.stop_waiting(*stream, caller);
                 }
-                call.round = Round { next_wave: now + RETRY_PAUSE, ..Round::default() };
+                call.round = Round {
+                    next_wave: now + RETRY_PAUSE,
+                    ..Round::default()
+                };
             }
         }
-        let Round { is_running, untried, next_wave, .. } = &call.round;
+        let Round {
+            is_running,
+            untried,
+            next_wave,
+            ..
+        } = &call.round;
         if call.sent.is_none() && (!is_running || !untried.is_empty()) {
             self.outbound.agenda.set(Due::Call(caller), *next_wave);
         }
@@ -391,16 +434,33 @@ impl Cells {
         let (cell, members, mut untried): (_, _, Vec<_>) = if cx.is_behind_gateways() {
             // Behind NAT, a gateway's advertised address may work only from outside the site.
             let gateways = cx.peers().filter(|entry| is_gateway(&entry.meta));
-            (self.own.name.clone(), cx.live() as u64, gateways.map(Entry::reached_at).collect())
+            (
+                self.own.name.clone(),
+                cx.live() as u64,
+                gateways.map(Entry::reached_at).collect(),
+            )
         } else {
-            let summary = directory(cx).get(target, cx.now()).map(|listing| listing.summary);
+            let summary = directory(cx)
+                .get(target, cx.now())
+                .map(|listing| listing.summary);
             let summary = summary.unwrap_or_default();
-            (target.to_owned(), summary.live, summary.contacts.iter().map(|contact| contact.addr).collect())
+            (
+                target.to_owned(),
+                summary.live,
+                summary
+                    .contacts
+                    .iter()
+                    .map(|contact| contact.addr)
+                    .collect(),
+            )
         };
         cx.shuffle(&mut untried);
         let sticky = self.outbound.sticky.get(target);
         let rank = |addr: &SocketAddr| {
-            let shared = self.outbound.shared.get(&Contact { cell: cell.clone(), addr: *addr });
+            let shared = self.outbound.shared.get(&Contact {
+                cell: cell.clone(),
+                addr: *addr,
+            });
             let is_linked = shared.is_some_and(|stream| self.outbound.is_linked(*stream));
             (Some(addr) == sticky, is_linked, shared.is_some())
         };
@@ -408,21 +468,43 @@ impl Cells {
         if cell != target {
             untried.drain(..untried.len().saturating_sub(GATEWAYS_MAX));
         }
-        let is_known =
-            untried.last().map(rank).is_some_and(|(is_sticky, is_linked, _)| is_sticky || is_linked);
-        let width = if is_known || self.outbound.calls() >= HEDGED_CALLS_MAX { 1 } else { HEDGE };
-        Round { is_running: true, cell, members, untried, width, ..Round::default() }
+        let is_known = untried
+            .last()
+            .map(rank)
+            .is_some_and(|(is_sticky, is_linked, _)| is_sticky || is_linked);
+        let width = if is_known || self.outbound.calls() >= HEDGED_CALLS_MAX {
+            1
+        } else {
+            HEDGE
+        };
+        Round {
+            is_running: true,
+            cell,
+            members,
+            untried,
+            width,
+            ..Round::default()
+        }
     }
 
     /// Tries the next contacts.
     fn launch_wave(&mut self, cx: &mut LayerContext<'_>, caller: Caller, call: &mut Call) {
-        let round_trip = self.outbound.round_trip(&call.round.cell).unwrap_or_default();
+        let round_trip = self
+            .outbound
+            .round_trip(&call.round.cell)
+            .unwrap_or_default();
         call.round.next_wave = cx.now() + cx.config().probe_timeout.max(round_trip * 3);
         for _ in 0..call.round.width {
-            let Some(&addr) = call.round.untried.last() else { break };
-            let contact = Contact { cell: call.round.cell.clone(), addr };
+            let Some(&addr) = call.round.untried.last() else {
+                break;
+            };
+            let contact = Contact {
+                cell: call.round.cell.clone(),
+                addr,
+            };
             let shared = self.outbound.shared.get(&contact).copied();
-            let Some(stream) = shared.or_else(|| self.connect(cx, contact, call.round.members)) else {
+            let Some(stream) = shared.or_else(|| self.connect(cx, contact, call.round.members))
+            else {
                 if call.round.awaited.is_empty() {
                     self.outbound.starved.insert(caller);
                 }
@@ -440,7 +522,9 @@ impl Cells {
 
     /// Passes on a part of a response.
     fn part_arrived(&mut self, cx: &mut LayerContext<'_>, caller: Caller, bytes: Bytes) {
-        let Some(call) = self.outbound.calls.get_mut(&caller) else { return };
+        let Some(call) = self.outbound.calls.get_mut(&caller) else {
+            return;
+        };
         let size = bytes.len();
         call.received += size;
         if call.received > RESPONSE_BYTES_MAX {
@@ -465,7 +549,9 @@ impl Cells {
         addr: SocketAddr,
         answer: Result<Bytes, CallError>,
     ) {
-        let Some(mut call) = self.outbound.calls.remove(&caller) else { return };
+        let Some(mut call) = self.outbound.calls.remove(&caller) else {
+            return;
+        };
         let answer = match answer {
             Err(CallError::Unreached(reason)) if call.received == 0 => {
                 call.sent = None;
@@ -483,8 +569,14 @@ impl Cells {
         let now = cx.now();
         remember(&mut self.outbound.sticky, cell, addr);
         // An older gateway does not report its distance, so the duration of a ping is used instead.
-        if let Some(Placed { at, .. }) = call.sent.filter(|_| call.request.service == PING && answer.is_ok())
-            && self.outbound.distances.get(cell).is_none_or(|distance| distance.measured_at < at)
+        if let Some(Placed { at, .. }) = call
+            .sent
+            .filter(|_| call.request.service == PING && answer.is_ok())
+            && self
+                .outbound
+                .distances
+                .get(cell)
+                .is_none_or(|distance| distance.measured_at < at)
         {
             self.outbound.measured(now, cell, now.since(at));
         }
@@ -494,7 +586,10 @@ impl Cells {
         self.end_call(cx, caller, call, answer);
     }
 
-    #[expect(clippy::needless_pass_by_value, reason = "the call must have been taken out of the table")]
+    #[expect(
+        clippy::needless_pass_by_value,
+        reason = "the call must have been taken out of the table"
+    )]
     fn end_call(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -503,7 +598,10 @@ impl Cells {
         answer: Result<Bytes, CallError>,
     ) {
         self.forget(caller, &call);
-        let took = call.sent.map(|placed| cx.now().since(placed.at)).unwrap_or_default();
+        let took = call
+            .sent
+            .map(|placed| cx.now().since(placed.at))
+            .unwrap_or_default();
         self.report(cx, caller, answer, took);
     }
 
@@ -514,10 +612,14 @@ impl Cells {
         answer: Result<Bytes, CallError>,
         took: Duration,
     ) {
-        cx.counters().cell_calls_unanswered +=
-            u64::from(matches!(answer, Err(CallError::Unreached(_) | CallError::Uncertain)));
+        cx.counters().cell_calls_unanswered += u64::from(matches!(
+            answer,
+            Err(CallError::Unreached(_) | CallError::Uncertain)
+        ));
         match caller {
-            Caller::Application(id) => cx.tell(&wire::encode(&Notification::Ended { id, answer, took })),
+            Caller::Application(id) => {
+                cx.tell(&wire::encode(&Notification::Ended { id, answer, took }))
+            }
             Caller::Member(id) => self.answer(cx, id, answer),
         }
     }

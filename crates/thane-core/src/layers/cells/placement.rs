@@ -103,9 +103,16 @@ impl Placement {
 /// A newcomer skips the events that the cell had before it arrived. A part of the cell that is found later may have
 /// accepted events while the newcomer was running, so that part's events are delivered.
 pub(super) fn heal(cx: &mut LayerContext<'_>, summary: &Summary) {
-    let missing = summary.contacts.iter().filter(|contact| !cx.is_live(&contact.name));
+    let missing = summary
+        .contacts
+        .iter()
+        .filter(|contact| !cx.is_live(&contact.name));
     let missing = missing.cloned().collect();
-    let history = if cx.fleet().has_looked_up_cell { History::Deliver } else { History::Skip };
+    let history = if cx.fleet().has_looked_up_cell {
+        History::Deliver
+    } else {
+        History::Skip
+    };
     cx.join(missing, history);
 }
 
@@ -138,11 +145,18 @@ impl Cells {
             return self.federation.represent(cx, 0);
         }
         let roster = Roster::of(cx);
-        let rank = roster.contacts().iter().position(|contact| contact.name == cx.own_name());
+        let rank = roster
+            .contacts()
+            .iter()
+            .position(|contact| contact.name == cx.own_name());
         self.placement.is_writer = rank == Some(0);
         let listing = directory(cx).get(&self.own.name, cx.now());
-        if let Some(listing) = listing.as_ref().filter(|_| self.placement.is_writer && cx.may_join()) {
-            let is_recent = |(version, at)| version == listing.version && cx.now().since(at) < HEAL_PERIOD;
+        if let Some(listing) = listing
+            .as_ref()
+            .filter(|_| self.placement.is_writer && cx.may_join())
+        {
+            let is_recent =
+                |(version, at)| version == listing.version && cx.now().since(at) < HEAL_PERIOD;
             if !self.placement.healed.is_some_and(is_recent) {
                 self.placement.healed = Some((listing.version, cx.now()));
                 heal(cx, &listing.summary);
@@ -159,7 +173,14 @@ impl Cells {
         if !is_placed {
             return;
         }
-        self.federation.represent(cx, if rank.is_some() { roster.contacts().len() } else { 0 });
+        self.federation.represent(
+            cx,
+            if rank.is_some() {
+                roster.contacts().len()
+            } else {
+                0
+            },
+        );
         if self.placement.is_writer && !self.readiness.is_awaiting_members() {
             self.find_roots(cx);
             let delay = self.publish(cx, &roster, listing.as_ref());
@@ -174,8 +195,10 @@ impl Cells {
         }
         // While the listed contacts do not respond, another newcomer may replace them.
         let is_stalled = cx.is_joining() && cx.may_join() && !self.readiness.is_cell_whole();
-        if let Some(seed) =
-            self.placement.seed.filter(|_| is_stalled && cx.now() >= self.placement.next_look_up)
+        if let Some(seed) = self
+            .placement
+            .seed
+            .filter(|_| is_stalled && cx.now() >= self.placement.next_look_up)
         {
             self.look_up(cx, seed);
         }
@@ -190,14 +213,16 @@ impl Cells {
             gateways.truncate(CONTACTS_MAX);
             cx.join(gateways, History::Deliver);
         }
-        self.placement.review_in(cx, self.placement.next_gateway_join.since(cx.now()));
+        self.placement
+            .review_in(cx, self.placement.next_gateway_join.since(cx.now()));
     }
 
     /// Advances a newcomer through its stages. Returns true once it is placed.
     fn settle(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let now = cx.now();
         let has_replicas = cx.entries().nth(1).is_some();
-        let (has_caught_up, is_importing) = store(cx, |kv, cx| (kv.has_caught_up(), kv.is_importing(cx)));
+        let (has_caught_up, is_importing) =
+            store(cx, |kv, cx| (kv.has_caught_up(), kv.is_importing(cx)));
         let is_busy = cx.is_joining() || is_importing || self.federation.streams() > 0;
         let lacks_fleet = self.placement.seed.is_some() && directory(cx).len() < 2;
         self.placement.stage = match self.placement.stage {
@@ -210,7 +235,9 @@ impl Cells {
                 }
                 Stage::Settling(now + SETTLE_TIMEOUT)
             }
-            Stage::Settling(until) if now >= until || !is_busy && (has_caught_up || !has_replicas) => {
+            Stage::Settling(until)
+                if now >= until || !is_busy && (has_caught_up || !has_replicas) =>
+            {
                 Stage::Placed
             }
             stage => stage,
@@ -220,18 +247,42 @@ impl Cells {
     }
 
     /// Writes the summary if it is due. Returns the delay until the next review.
-    fn publish(&mut self, cx: &mut LayerContext<'_>, roster: &Roster, listing: Option<&Listing>) -> Duration {
-        let summary = Summary { is_root: !cx.fleet().has_met_other_cell, ..roster.summary() };
-        let since_written = self.placement.written.map_or(Duration::MAX, |at| cx.now().since(at));
-        if let Some(Listing { summary: listed, age, is_contested, version, .. }) = listing {
+    fn publish(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        roster: &Roster,
+        listing: Option<&Listing>,
+    ) -> Duration {
+        let summary = Summary {
+            is_root: !cx.fleet().has_met_other_cell,
+            ..roster.summary()
+        };
+        let since_written = self
+            .placement
+            .written
+            .map_or(Duration::MAX, |at| cx.now().since(at));
+        if let Some(Listing {
+            summary: listed,
+            age,
+            is_contested,
+            version,
+            ..
+        }) = listing
+        {
             // A cell is marked as a root only at its next renewal, since the writer may simply not have reached its
             // seeds yet.
             let was_root = listed.is_root && !summary.is_root;
             if !is_contested && *age < RENEW_AFTER && !roster.outdates(listed) && !was_root {
                 return RENEW_AFTER.saturating_sub(*age);
             }
-            let has_strangers = listed.contacts.iter().any(|contact| !cx.is_listed(&contact.name));
-            let is_tried = self.placement.healed.is_some_and(|(healed, _)| healed == *version);
+            let has_strangers = listed
+                .contacts
+                .iter()
+                .any(|contact| !cx.is_listed(&contact.name));
+            let is_tried = self
+                .placement
+                .healed
+                .is_some_and(|(healed, _)| healed == *version);
             if has_strangers && (cx.is_joining() || !is_tried) {
                 // This summary may be the only trace of another part of the cell.
                 return REVIEW_DELAY;
@@ -239,7 +290,10 @@ impl Cells {
             // This member's last summary was overwritten by a writer that it cannot reach.
             let is_rivals = *age < since_written
                 && since_written < 2 * YIELD
-                && listed.contacts.iter().all(|contact| !cx.is_live(&contact.name));
+                && listed
+                    .contacts
+                    .iter()
+                    .all(|contact| !cx.is_live(&contact.name));
             if is_rivals && listed.live >= summary.live && *age < YIELD {
                 return YIELD.saturating_sub(*age);
             }
@@ -252,15 +306,23 @@ impl Cells {
             });
             return HEAL_PERIOD;
         }
-        let Placement { gap, written, seed, .. } = &mut self.placement;
+        let Placement {
+            gap, written, seed, ..
+        } = &mut self.placement;
         if since_written < *gap {
             return gap.saturating_sub(since_written);
         }
-        *gap = if since_written < *gap * 2 { backoff(*gap, GAP_MIN, GAP_MAX) } else { GAP_MIN };
+        *gap = if since_written < *gap * 2 {
+            backoff(*gap, GAP_MIN, GAP_MAX)
+        } else {
+            GAP_MIN
+        };
         let is_first = written.replace(cx.now()).is_none();
         cx.counters().cell_summaries_written += 1;
         let key = Directory::key(&self.own.name);
-        store(cx, |kv, cx| kv.put_lease(cx, &key, summary.to_string().into(), LEASE));
+        store(cx, |kv, cx| {
+            kv.put_lease(cx, &key, summary.to_string().into(), LEASE)
+        });
         if let Some(seed) = seed.filter(|_| is_first) {
             // Other newcomers query the seed, and the directory may have no other cell yet.
             self.compare_with_seed(cx, seed);

@@ -34,7 +34,10 @@ mod tests {
     fn one_service_cannot_take_all_calls() {
         let mut quota = Quota::default();
         let mut fill = |service| (0..CALLS_MAX).filter(|_| quota.acquire(service)).count();
-        assert_eq!([fill(5), fill(1), fill(6)], [SERVICE_CALLS_MAX, CALLS_MAX - SERVICE_CALLS_MAX, 0]);
+        assert_eq!(
+            [fill(5), fill(1), fill(6)],
+            [SERVICE_CALLS_MAX, CALLS_MAX - SERVICE_CALLS_MAX, 0]
+        );
         quota.release(5);
         assert!(quota.acquire(6));
     }

@@ -77,14 +77,32 @@ enum Evidence {
 
 impl Evidence {
     fn of(cx: &LayerContext<'_>, listing: Option<&Listing>, is_placed: bool) -> Self {
-        let Some(Listing { summary, age, is_contested, .. }) = listing else {
-            return if is_placed { Self::Complete { age: Duration::ZERO } } else { Self::Pending };
+        let Some(Listing {
+            summary,
+            age,
+            is_contested,
+            ..
+        }) = listing
+        else {
+            return if is_placed {
+                Self::Complete {
+                    age: Duration::ZERO,
+                }
+            } else {
+                Self::Pending
+            };
         };
         let contacts = &summary.contacts;
         let own = cx.own_name();
-        let present = contacts.iter().filter(|contact| cx.is_present_at(contact)).count();
-        let is_contact = contacts.iter().any(|contact| contact.name == own && cx.is_present_at(contact));
-        let is_only_member = summary.live <= 1 && contacts.iter().all(|contact| contact.name == own);
+        let present = contacts
+            .iter()
+            .filter(|contact| cx.is_present_at(contact))
+            .count();
+        let is_contact = contacts
+            .iter()
+            .any(|contact| contact.name == own && cx.is_present_at(contact));
+        let is_only_member =
+            summary.live <= 1 && contacts.iter().all(|contact| contact.name == own);
         if is_only_member {
             Self::Complete { age: *age }
         } else if present == 0 {
@@ -93,7 +111,9 @@ impl Evidence {
             Self::Contested
         } else if present < contacts.len() && !cx.may_join() {
             Self::Pending
-        } else if is_contact && 2 * cx.listed() as u64 <= summary.live && summary.live > contacts.len() as u64
+        } else if is_contact
+            && 2 * cx.listed() as u64 <= summary.live
+            && summary.live > contacts.len() as u64
         {
             Self::Minority
         } else {
@@ -137,9 +157,15 @@ impl Readiness {
     /// Notes the size of the directory, and returns whether more summaries may be on their way.
     fn is_importing(&mut self, size: usize, is_alone: bool, now: Time) -> bool {
         if is_alone {
-            self.import = Some(Import { size, changed: now, deadline: now + IMPORT_TIME_MAX });
+            self.import = Some(Import {
+                size,
+                changed: now,
+                deadline: now + IMPORT_TIME_MAX,
+            });
         }
-        let Some(import) = &mut self.import else { return false };
+        let Some(import) = &mut self.import else {
+            return false;
+        };
         if std::mem::replace(&mut import.size, size) != size {
             import.changed = now;
         }
@@ -170,7 +196,11 @@ impl Cells {
             !self.readiness.is_cell_whole() && summary.live > summary.contacts.len() as u64;
     }
 
-    pub(super) fn review_readiness(&mut self, cx: &mut LayerContext<'_>, listing: Option<&Listing>) {
+    pub(super) fn review_readiness(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        listing: Option<&Listing>,
+    ) {
         let now = cx.now();
         let is_placed = self.placement.is_placed();
         self.readiness.has_seen_fleet = self.readiness.has_seen_fleet || self.knows_other_cell(cx);
@@ -191,7 +221,9 @@ impl Cells {
         readiness.cell = if uptime >= WHOLE_TIME_MAX {
             CellState::Whole
         } else {
-            readiness.cell.next(Evidence::of(cx, listing, is_placed), now)
+            readiness
+                .cell
+                .next(Evidence::of(cx, listing, is_placed), now)
         };
         let fleet = cx.fleet();
         fleet.expects_members |= fleet.has_met_other_cell && readiness.is_awaiting_members();
@@ -199,18 +231,25 @@ impl Cells {
 
         // A summary of that age shows that an earlier run, or another member, has already waited for other cells to
         // make contact.
-        let has_listened = uptime.max(listing.map(|listing| listing.age).unwrap_or_default()) >= LISTEN_TIME
+        let has_listened = uptime.max(listing.map(|listing| listing.age).unwrap_or_default())
+            >= LISTEN_TIME
             && now >= readiness.expects_fleet_until;
         cx.fleet().has_listened |= has_listened || readiness.has_seen_fleet;
         let is_only_cell = has_listened && !cx.fleet().has_met_other_cell && !cx.misses_seeds();
-        let knows_fleet = if readiness.has_seen_fleet { !is_importing } else { is_only_cell };
+        let knows_fleet = if readiness.has_seen_fleet {
+            !is_importing
+        } else {
+            is_only_cell
+        };
         readiness.is_loaded |= is_placed && readiness.is_cell_whole() && knows_fleet;
         directory(cx).set_loaded(readiness.is_loaded);
     }
 
     fn knows_other_cell(&self, cx: &mut LayerContext<'_>) -> bool {
         let directory = directory(cx);
-        (0..2).filter_map(|index| directory.nth(index, cx.now())).any(|listing| listing.name != self.own.name)
+        (0..2)
+            .filter_map(|index| directory.nth(index, cx.now()))
+            .any(|listing| listing.name != self.own.name)
     }
 }
 
@@ -238,11 +277,22 @@ mod tests {
         use CellState::{AwaitingMembers, Replacing, Searching, Whole};
         use Evidence::{Contested, Minority, Pending, Strangers};
         let at = |seconds| Time::from_start(Duration::from_secs(seconds));
-        let complete = |seconds| Evidence::Complete { age: Duration::from_secs(seconds) };
+        let complete = |seconds| Evidence::Complete {
+            age: Duration::from_secs(seconds),
+        };
         for (name, steps) in [
-            ("a new cell", vec![(0, Pending, Searching), (2, complete(0), Whole)]),
-            ("a slow join", vec![(0, Strangers, Replacing(None)), (1, complete(600), Whole)]),
-            ("a gateway restarts", vec![(0, Minority, AwaitingMembers), (9, complete(600), Whole)]),
+            (
+                "a new cell",
+                vec![(0, Pending, Searching), (2, complete(0), Whole)],
+            ),
+            (
+                "a slow join",
+                vec![(0, Strangers, Replacing(None)), (1, complete(600), Whole)],
+            ),
+            (
+                "a gateway restarts",
+                vec![(0, Minority, AwaitingMembers), (9, complete(600), Whole)],
+            ),
             (
                 "all machines are replaced",
                 vec![

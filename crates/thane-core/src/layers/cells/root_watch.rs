@@ -35,9 +35,18 @@ impl Cells {
     pub(super) fn find_roots(&mut self, cx: &mut LayerContext<'_>) {
         let watch = &mut self.root_watch;
         let now = cx.now();
-        let contacts = |root: Listing| root.summary.contacts.iter().map(|contact| contact.addr).collect();
-        let mut roots: Vec<Vec<_>> =
-            directory(cx).roots(now).filter(|root| root.name != self.own.name).map(contacts).collect();
+        let contacts = |root: Listing| {
+            root.summary
+                .contacts
+                .iter()
+                .map(|contact| contact.addr)
+                .collect()
+        };
+        let mut roots: Vec<Vec<_>> = directory(cx)
+            .roots(now)
+            .filter(|root| root.name != self.own.name)
+            .map(contacts)
+            .collect();
         if roots.is_empty() {
             return;
         }
@@ -62,8 +71,12 @@ impl Cells {
         watch.turn = watch.turn.wrapping_add(1);
         // The seed is the machine that matters most, and it may not be a contact, or may have a new address.
         let seed = self.placement.seed();
-        let others = watch.roots.iter().filter(|contacts| !seed.is_some_and(|seed| contacts.contains(&seed)));
-        let contacts = others.filter_map(|contacts| Some(contacts[watch.turn.checked_rem(contacts.len())?]));
+        let others = watch
+            .roots
+            .iter()
+            .filter(|contacts| !seed.is_some_and(|seed| contacts.contains(&seed)));
+        let contacts =
+            others.filter_map(|contacts| Some(contacts[watch.turn.checked_rem(contacts.len())?]));
         for addr in seed.into_iter().chain(contacts).collect::<Vec<_>>() {
             self.compare_with(cx, addr);
         }

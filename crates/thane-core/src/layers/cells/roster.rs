@@ -25,8 +25,14 @@ pub(super) struct Roster {
 
 impl Roster {
     pub(super) fn of(cx: &LayerContext<'_>) -> Self {
-        let members = cx.entries().map(|entry| (&entry.name, entry.addr(), &entry.meta[..]));
-        Self { eligible: eligible(members), live: cx.live() as u64, failed: cx.failed() as u64 }
+        let members = cx
+            .entries()
+            .map(|entry| (&entry.name, entry.addr(), &entry.meta[..]));
+        Self {
+            eligible: eligible(members),
+            live: cx.live() as u64,
+            failed: cx.failed() as u64,
+        }
     }
 
     pub(super) fn contacts(&self) -> &[Peer] {
@@ -34,11 +40,20 @@ impl Roster {
     }
 
     pub(super) fn summary(&self) -> Summary {
-        Summary { live: self.live, failed: self.failed, contacts: self.contacts().to_vec(), is_root: false }
+        Summary {
+            live: self.live,
+            failed: self.failed,
+            contacts: self.contacts().to_vec(),
+            is_root: false,
+        }
     }
 
     pub(super) fn outdates(&self, summary: &Summary) -> bool {
-        let valid = summary.contacts.iter().filter(|contact| self.eligible.contains(contact)).count();
+        let valid = summary
+            .contacts
+            .iter()
+            .filter(|contact| self.eligible.contains(contact))
+            .count();
         let tolerance = summary.live.div_ceil(PRECISION).max(1);
         2 * valid <= summary.contacts.len()
             || summary.contacts.len() != self.contacts().len()
@@ -49,9 +64,19 @@ impl Roster {
 
 fn eligible<'a>(members: impl Iterator<Item = (&'a Arc<str>, SocketAddr, &'a [u8])>) -> Vec<Peer> {
     let (gateways, others): (Vec<_>, Vec<_>) = members.partition(|(.., meta)| is_gateway(meta));
-    let mut members = if gateways.is_empty() { others } else { gateways };
+    let mut members = if gateways.is_empty() {
+        others
+    } else {
+        gateways
+    };
     members.sort_by_cached_key(|(name, ..)| mix(digest(name.as_bytes())));
-    members.into_iter().map(|(name, addr, _)| Peer { name: Arc::clone(name), addr }).collect()
+    members
+        .into_iter()
+        .map(|(name, addr, _)| Peer {
+            name: Arc::clone(name),
+            addr,
+        })
+        .collect()
 }
 
 impl Summary {
@@ -59,7 +84,12 @@ impl Summary {
     #[doc(hidden)]
     pub fn of(members: &[Member]) -> Self {
         let eligible = eligible(members.iter().map(|it| (&it.name, it.addr, &it.meta[..])));
-        Roster { eligible, live: members.len() as u64, failed: 0 }.summary()
+        Roster {
+            eligible,
+            live: members.len() as u64,
+            failed: 0,
+        }
+        .summary()
     }
 }
 
@@ -68,8 +98,15 @@ mod tests {
     use super::*;
 
     fn roster(members: std::ops::Range<u16>, failed: u64) -> Roster {
-        let peer = |port: u16| Peer { name: port.to_string().into(), addr: ([10, 0, 0, 1], port).into() };
-        Roster { live: members.len() as u64, eligible: members.map(peer).collect(), failed }
+        let peer = |port: u16| Peer {
+            name: port.to_string().into(),
+            addr: ([10, 0, 0, 1], port).into(),
+        };
+        Roster {
+            live: members.len() as u64,
+            eligible: members.map(peer).collect(),
+            failed,
+        }
     }
 
     #[test]

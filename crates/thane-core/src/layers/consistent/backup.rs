@@ -54,8 +54,16 @@ impl ConsistentStore {
             session.is_none_or(|session| session.on_end == OnEnd::Release)
         };
         let pairs = self.pairs.iter().filter(outlives_its_holder);
-        let pairs = pairs.map(|pair| Pair { holder: None, ..pair.clone() }).collect();
-        KeysBackup { position: self.position(), pairs }
+        let pairs = pairs
+            .map(|pair| Pair {
+                holder: None,
+                ..pair.clone()
+            })
+            .collect();
+        KeysBackup {
+            position: self.position(),
+            pairs,
+        }
     }
 
     /// Returns the store that results from restoring `backup`, as the only command of a new `epoch`.
@@ -70,7 +78,11 @@ impl ConsistentStore {
     /// [`Why::Invalid`] if a key or a value exceeds its limit, and [`Why::Full`] if the result would not fit.
     pub fn restored(&self, backup: KeysBackup, epoch: Epoch) -> Result<Self, Why> {
         let revision = epoch.first;
-        debug_assert!(revision > self.revision, "revision {revision} must be higher than {}", self.revision);
+        debug_assert!(
+            revision > self.revision,
+            "revision {revision} must be higher than {}",
+            self.revision
+        );
         let mut restored = Self {
             revision,
             epochs: self.epochs.clone(),
@@ -82,7 +94,9 @@ impl ConsistentStore {
         };
         restored.epochs.begin(epoch, self.revision);
         for saved in backup.pairs {
-            if !(1..=self.key_bytes_max()).contains(&saved.key.len()) || saved.value.len() > VALUE_BYTES_MAX {
+            if !(1..=self.key_bytes_max()).contains(&saved.key.len())
+                || saved.value.len() > VALUE_BYTES_MAX
+            {
                 return Err(Why::Invalid);
             }
             let pair = match self.pairs.get(&saved.key) {
@@ -100,15 +114,26 @@ impl ConsistentStore {
         for (_, key) in &self.locks {
             restored.replace(key, self.pairs.get(key).cloned());
         }
-        let exceeds = restored.pairs.iter().any(|pair| restored.exceeds_fixed_limits(&pair.key));
+        let exceeds = restored
+            .pairs
+            .iter()
+            .any(|pair| restored.exceeds_fixed_limits(&pair.key));
         restored.has_outgrown_fixed_limits |= exceeds;
-        if restored.bytes > self.bytes_max_with_reserve() { Err(Why::Full) } else { Ok(restored) }
+        if restored.bytes > self.bytes_max_with_reserve() {
+            Err(Why::Full)
+        } else {
+            Ok(restored)
+        }
     }
 
     /// Returns the first revision of a recent epoch, which shows whether and when a [restore](Self::restored) took
     /// effect.
     pub fn start_of_epoch(&self, id: u64) -> Option<u64> {
-        self.epochs.to_list().into_iter().find(|(epoch, _)| epoch.id == id).map(|(epoch, _)| epoch.first)
+        self.epochs
+            .to_list()
+            .into_iter()
+            .find(|(epoch, _)| epoch.id == id)
+            .map(|(epoch, _)| epoch.first)
     }
 }
 
@@ -117,21 +142,43 @@ mod tests {
     use super::super::{Command, Session, SessionId, Step};
     use super::*;
 
-    const RESTORE: Epoch = Epoch { id: 77, first: 1000 };
+    const RESTORE: Epoch = Epoch {
+        id: 77,
+        first: 1000,
+    };
 
     fn apply(store: &mut ConsistentStore, command: &Command) {
         store.apply(store.revision() + 1, 0, command);
     }
 
     fn put(store: &mut ConsistentStore, key: &str, value: impl Into<Bytes>, flags: u64) {
-        let step = Step::Put { key: key.into(), value: value.into(), flags, expects: None };
+        let step = Step::Put {
+            key: key.into(),
+            value: value.into(),
+            flags,
+            expects: None,
+        };
         apply(store, &Command::Transact(vec![step]));
     }
 
     fn hold(store: &mut ConsistentStore, key: &str, on_end: OnEnd) -> SessionId {
         let id = SessionId::from_bytes([store.revision() as u8; 16]);
-        apply(store, &Command::Open { id, session: Session { on_end, ..Session::default() } });
-        let step = Step::Acquire { key: key.into(), value: "held".into(), flags: 9, session: id };
+        apply(
+            store,
+            &Command::Open {
+                id,
+                session: Session {
+                    on_end,
+                    ..Session::default()
+                },
+            },
+        );
+        let step = Step::Acquire {
+            key: key.into(),
+            value: "held".into(),
+            flags: 9,
+            session: id,
+        };
         apply(store, &Command::Transact(vec![step]));
         id
     }
@@ -150,16 +197,33 @@ mod tests {
         put(&mut store, "added", "new", 0);
         put(&mut store, "changed", "new", 42);
         put(&mut store, "reflagged", "old", 0);
-        apply(&mut store, &Command::Transact(vec![Step::Delete { key: "deleted".into(), expects: None }]));
+        apply(
+            &mut store,
+            &Command::Transact(vec![Step::Delete {
+                key: "deleted".into(),
+                expects: None,
+            }]),
+        );
 
         let restored = store.restored(backup, RESTORE).unwrap();
         assert_eq!(keys(&restored), ["changed", "deleted", "reflagged", "same"]);
         for pair in restored.list("", None) {
-            let modified = if &*pair.key == "same" { 4 } else { RESTORE.first };
-            assert_eq!((&pair.value[..], pair.flags, pair.modified), (&b"old"[..], 42, modified), "{pair:?}");
+            let modified = if &*pair.key == "same" {
+                4
+            } else {
+                RESTORE.first
+            };
+            assert_eq!(
+                (&pair.value[..], pair.flags, pair.modified),
+                (&b"old"[..], 42, modified),
+                "{pair:?}"
+            );
         }
         assert_eq!(
-            (store.start_of_epoch(RESTORE.id), restored.start_of_epoch(RESTORE.id)),
+            (
+                store.start_of_epoch(RESTORE.id),
+                restored.start_of_epoch(RESTORE.id)
+            ),
             (None, Some(1000))
         );
         assert_eq!(ConsistentStore::decode(&restored.encode()), Ok(restored));
@@ -170,8 +234,13 @@ mod tests {
         let mut store = ConsistentStore::default();
         hold(&mut store, "ephemeral", OnEnd::Delete);
         hold(&mut store, "lasting", OnEnd::Release);
-        let restored = ConsistentStore::default().restored(store.backup(), RESTORE).unwrap();
-        assert_eq!((keys(&restored), restored.sessions().count()), (vec!["lasting"], 0));
+        let restored = ConsistentStore::default()
+            .restored(store.backup(), RESTORE)
+            .unwrap();
+        assert_eq!(
+            (keys(&restored), restored.sessions().count()),
+            (vec!["lasting"], 0)
+        );
         let pair = restored.get("lasting").unwrap();
         assert_eq!((pair.holder, pair.flags, pair.lock_index), (None, 9, 1));
     }
@@ -195,11 +264,21 @@ mod tests {
         let mut store = ConsistentStore::default();
         put(&mut store, "key", vec![0; VALUE_BYTES_MAX], 0);
         let pair = store.get("key").unwrap();
-        let renamed = |key: String| Pair { key: key.into(), ..pair.clone() };
-        let too_many =
-            (0..store.bytes_max() / VALUE_BYTES_MAX).map(|number| renamed(number.to_string())).collect();
-        for (pairs, why) in [(vec![renamed(String::new())], Why::Invalid), (too_many, Why::Full)] {
-            let backup = KeysBackup { pairs, ..KeysBackup::default() };
+        let renamed = |key: String| Pair {
+            key: key.into(),
+            ..pair.clone()
+        };
+        let too_many = (0..store.bytes_max() / VALUE_BYTES_MAX)
+            .map(|number| renamed(number.to_string()))
+            .collect();
+        for (pairs, why) in [
+            (vec![renamed(String::new())], Why::Invalid),
+            (too_many, Why::Full),
+        ] {
+            let backup = KeysBackup {
+                pairs,
+                ..KeysBackup::default()
+            };
             assert_eq!(store.restored(backup, RESTORE).err(), Some(why));
         }
     }

@@ -35,14 +35,20 @@ impl Command {
     pub(super) fn capacity_in(encoded: &Bytes) -> Option<u64> {
         let (_, bytes): (Self, u64) =
             wire::decode(Some(encoded).filter(|it| it.first() == Some(&LEAD))?).ok()?;
-        (CAPACITY_MIN as u64..=CAPACITY_MAX as u64).contains(&bytes).then_some(bytes)
+        (CAPACITY_MIN as u64..=CAPACITY_MAX as u64)
+            .contains(&bytes)
+            .then_some(bytes)
     }
 }
 
 impl ConsistentStore {
     /// The capacity: the maximum of [`ConsistentStore::bytes`], except for locks and small records.
     pub const fn bytes_max(&self) -> usize {
-        if self.is_resized() { self.capacity as usize } else { BYTES_MAX }
+        if self.is_resized() {
+            self.capacity as usize
+        } else {
+            BYTES_MAX
+        }
     }
 
     /// The size that [`ConsistentStore::bytes`] never exceeds.
@@ -52,7 +58,11 @@ impl ConsistentStore {
 
     /// Maximum size of a key, in bytes.
     pub const fn key_bytes_max(&self) -> usize {
-        if self.is_resized() { LONG_KEY_BYTES_MAX } else { KEY_BYTES_MAX }
+        if self.is_resized() {
+            LONG_KEY_BYTES_MAX
+        } else {
+            KEY_BYTES_MAX
+        }
     }
 
     /// Whether the store has a capacity of its own, instead of the fixed limits of Thane 0.1.1.
@@ -86,14 +96,19 @@ impl ConsistentStore {
         // Data cannot take the second half of the reserve, however it is arranged.
         let data_bytes_max = usize::midpoint(self.bytes_max(), self.bytes_max_with_reserve());
         purpose == Purpose::Lock
-            || total <= data_bytes_max && self.list(directory(key), None).nth(BULK_KEYS_MIN).is_none()
+            || total <= data_bytes_max
+                && self.list(directory(key), None).nth(BULK_KEYS_MIN).is_none()
     }
 }
 
 /// The first two levels of a key's directory. Vault, for example, keeps its leader under `vault/core/`, and its tokens under
 /// `vault/sys/`.
 fn directory(key: &str) -> &str {
-    let end = key.match_indices('/').take(2).last().map_or(0, |(at, _)| at + 1);
+    let end = key
+        .match_indices('/')
+        .take(2)
+        .last()
+        .map_or(0, |(at, _)| at + 1);
     &key[..end]
 }
 
@@ -109,22 +124,34 @@ mod tests {
     }
 
     fn run(store: &mut ConsistentStore, step: Step) -> Result<(), Why> {
-        match store.apply(store.revision() + 1, 0, &Command::Transact(vec![step])).outcome {
+        match store
+            .apply(store.revision() + 1, 0, &Command::Transact(vec![step]))
+            .outcome
+        {
             Outcome::Done(_) => Ok(()),
             Outcome::Refused(refusals) => Err(refusals[0].why),
         }
     }
 
     fn put(store: &mut ConsistentStore, key: &str, bytes: usize) -> Result<(), Why> {
-        run(store, Step::Put { key: key.into(), value: vec![0; bytes].into(), flags: 0, expects: None })
+        run(
+            store,
+            Step::Put {
+                key: key.into(),
+                value: vec![0; bytes].into(),
+                flags: 0,
+                expects: None,
+            },
+        )
     }
 
     #[test]
     fn a_store_that_is_full_of_tokens_still_takes_a_lock_a_leader_and_deletions() {
         let mut store = resized(CAPACITY_MIN);
         for bytes in [2000, 0] {
-            let full =
-                (0..).find_map(|number| put(&mut store, &format!("vault/sys/{bytes}/{number}"), bytes).err());
+            let full = (0..).find_map(|number| {
+                put(&mut store, &format!("vault/sys/{bytes}/{number}"), bytes).err()
+            });
             assert_eq!(full, Some(Why::Full));
         }
         assert_eq!(put(&mut store, "vault/core/large", 20_000), Err(Why::Full));
@@ -133,18 +160,39 @@ mod tests {
         let full = (0..).find_map(|number| put(&mut store, &format!("{number}/key"), 0).err());
         assert_eq!(full, Some(Why::Full));
         let session = SessionId::from_bytes([1; 16]);
-        store.apply(store.revision() + 1, 0, &Command::Open { id: session, session: Session::default() });
-        let acquire = Step::Acquire { key: "vault/core/lock".into(), value: "b".into(), flags: 0, session };
+        store.apply(
+            store.revision() + 1,
+            0,
+            &Command::Open {
+                id: session,
+                session: Session::default(),
+            },
+        );
+        let acquire = Step::Acquire {
+            key: "vault/core/lock".into(),
+            value: "b".into(),
+            flags: 0,
+            session,
+        };
         assert_eq!(run(&mut store, acquire), Ok(()));
-        assert_eq!(run(&mut store, Step::DeleteTree("vault/sys/".into())), Ok(()));
+        assert_eq!(
+            run(&mut store, Step::DeleteTree("vault/sys/".into())),
+            Ok(())
+        );
     }
 
     #[test]
     fn earlier_releases_can_follow_until_their_limits_are_exceeded() {
         let long_key = "k".repeat(LONG_KEY_BYTES_MAX);
-        assert_eq!(put(&mut ConsistentStore::default(), &long_key, 0), Err(Why::Invalid));
+        assert_eq!(
+            put(&mut ConsistentStore::default(), &long_key, 0),
+            Err(Why::Invalid)
+        );
         let mut store = resized(2 * BYTES_MAX);
-        assert_eq!(put(&mut store, &format!("{long_key}k"), 0), Err(Why::Invalid));
+        assert_eq!(
+            put(&mut store, &format!("{long_key}k"), 0),
+            Err(Why::Invalid)
+        );
         assert!(store.suits_earlier_releases() && !resized(CAPACITY_MIN).suits_earlier_releases());
         assert_eq!(put(&mut store, &long_key, 0), Ok(()));
         assert!(!store.suits_earlier_releases());
@@ -157,7 +205,11 @@ mod tests {
         assert_eq!(Command::decode(&command), Ok(Command::Lead { epoch: 7 }));
         assert_eq!(Command::capacity_in(&command), Some(256 << 20));
         let store =
-            ConsistentStore::decode(&[1, 1, 0x90, 0x90, 0x90, 0x90, 0xce, 0x10, 0, 0, 0, 0xc3]).unwrap();
-        assert_eq!((store.bytes_max(), store.suits_earlier_releases()), (256 << 20, false));
+            ConsistentStore::decode(&[1, 1, 0x90, 0x90, 0x90, 0x90, 0xce, 0x10, 0, 0, 0, 0xc3])
+                .unwrap();
+        assert_eq!(
+            (store.bytes_max(), store.suits_earlier_releases()),
+            (256 << 20, false)
+        );
     }
 }

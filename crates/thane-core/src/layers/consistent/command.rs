@@ -219,7 +219,9 @@ impl Command {
 
     /// Returns whether an encoded command is a transaction with more than [`STEPS_MAX`] steps that has not been admitted yet.
     pub fn needs_admission(encoded: &[u8]) -> bool {
-        let Some((&TRANSACT, steps)) = encoded.split_first() else { return false };
+        let Some((&TRANSACT, steps)) = encoded.split_first() else {
+            return false;
+        };
         matches!(Reader::new(steps).array("steps"), Ok(Some(count)) if count > STEPS_MAX)
     }
 

@@ -52,7 +52,11 @@ impl Epochs {
             // An empty replica counts as a prefix of this history only if no epochs have been forgotten.
             return self.all.front().is_none_or(|(_, before)| *before == 0);
         }
-        let Some(at) = self.all.iter().position(|(epoch, _)| epoch.id == position.epoch) else {
+        let Some(at) = self
+            .all
+            .iter()
+            .position(|(epoch, _)| epoch.id == position.epoch)
+        else {
             return false;
         };
         let last = self.all.get(at + 1).map_or(revision, |(_, before)| *before);
@@ -60,7 +64,9 @@ impl Epochs {
     }
 
     pub(super) fn skips(&self, revision: u64) -> bool {
-        self.all.iter().any(|(epoch, before)| *before < revision && revision < epoch.first)
+        self.all
+            .iter()
+            .any(|(epoch, before)| *before < revision && revision < epoch.first)
     }
 
     pub(super) fn to_list(&self) -> Vec<(Epoch, u64)> {
@@ -108,8 +114,20 @@ mod tests {
             epochs.begin(Epoch { id, first: 10 * id }, 10 * id - 1);
         }
         let end = 10 * (EPOCHS_MAX as u64 + 2);
-        assert!(!epochs.includes(Position { epoch: 1, revision: 10 }, end));
-        assert!(epochs.includes(Position { epoch: 2, revision: 20 }, end));
+        assert!(!epochs.includes(
+            Position {
+                epoch: 1,
+                revision: 10
+            },
+            end
+        ));
+        assert!(epochs.includes(
+            Position {
+                epoch: 2,
+                revision: 20
+            },
+            end
+        ));
         assert!(!epochs.includes(Position::default(), end));
     }
 }

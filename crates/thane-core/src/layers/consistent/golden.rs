@@ -32,23 +32,53 @@ fn commands() -> [Command; 7] {
         ..Session::default()
     };
     let steps = vec![
-        Step::Put { key: key.clone(), value: value.clone(), flags: 3, expects: Some(0) },
-        Step::Acquire { key: key.clone(), value: value.clone(), flags: 0, session: id() },
-        Step::Release { key: key.clone(), value, flags: 0, session: id() },
-        Step::Delete { key: key.clone(), expects: None },
+        Step::Put {
+            key: key.clone(),
+            value: value.clone(),
+            flags: 3,
+            expects: Some(0),
+        },
+        Step::Acquire {
+            key: key.clone(),
+            value: value.clone(),
+            flags: 0,
+            session: id(),
+        },
+        Step::Release {
+            key: key.clone(),
+            value,
+            flags: 0,
+            session: id(),
+        },
+        Step::Delete {
+            key: key.clone(),
+            expects: None,
+        },
         Step::DeleteTree(key.clone()),
         Step::Get(key.clone()),
         Step::GetTree(key.clone()),
-        Step::Check { key: key.clone(), is: Check::Missing },
-        Step::Check { key: key.clone(), is: Check::Modified(9) },
-        Step::Check { key: key.clone(), is: Check::HeldBy(id()) },
+        Step::Check {
+            key: key.clone(),
+            is: Check::Missing,
+        },
+        Step::Check {
+            key: key.clone(),
+            is: Check::Modified(9),
+        },
+        Step::Check {
+            key: key.clone(),
+            is: Check::HeldBy(id()),
+        },
     ];
     [
         Command::Lead { epoch: 1 << 40 },
         Command::Open { id: id(), session },
         Command::Renew(id()),
         Command::End(id()),
-        Command::Expire { session: id(), renewed: 7 },
+        Command::Expire {
+            session: id(),
+            renewed: 7,
+        },
         Command::EndDelay { key, since: 7 },
         Command::Transact(steps),
     ]
@@ -58,8 +88,18 @@ fn commands() -> [Command; 7] {
 fn store() -> ConsistentStore {
     let mut store = ConsistentStore::default();
     let [lead, open, ..] = commands();
-    let acquire = |key: &str| Step::Acquire { key: key.into(), value: "v".into(), flags: 5, session: id() };
-    let put = Step::Put { key: "p".into(), value: "free".into(), flags: 0, expects: None };
+    let acquire = |key: &str| Step::Acquire {
+        key: key.into(),
+        value: "v".into(),
+        flags: 5,
+        session: id(),
+    };
+    let put = Step::Put {
+        key: "p".into(),
+        value: "free".into(),
+        flags: 0,
+        expects: None,
+    };
     let all = [
         lead,
         open.clone(),
@@ -75,23 +115,43 @@ fn store() -> ConsistentStore {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+    bytes
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect::<Vec<_>>()
+        .concat()
 }
 
 fn bytes(hex: &str) -> Bytes {
     let digits: Vec<u32> = hex.chars().filter_map(|digit| digit.to_digit(16)).collect();
-    digits.as_chunks::<2>().0.iter().map(|[high, low]| (high << 4 | low) as u8).collect()
+    digits
+        .as_chunks::<2>()
+        .0
+        .iter()
+        .map(|[high, low]| (high << 4 | low) as u8)
+        .collect()
 }
 
 #[test]
 fn commands_of_the_first_version_are_read() {
     assert_eq!(commands().map(|command| hex(&command.encode())), COMMANDS);
-    assert_eq!(COMMANDS.map(|encoded| Command::decode(&bytes(encoded))), commands().map(Ok));
+    assert_eq!(
+        COMMANDS.map(|encoded| Command::decode(&bytes(encoded))),
+        commands().map(Ok)
+    );
 }
 
 #[test]
 fn a_snapshot_of_the_first_version_is_read() {
-    assert_eq!(ConsistentStore::decode(&bytes(SNAPSHOT)), Ok(store()), "now {}", hex(&store().encode()));
+    assert_eq!(
+        ConsistentStore::decode(&bytes(SNAPSHOT)),
+        Ok(store()),
+        "now {}",
+        hex(&store().encode())
+    );
     let later = [&[VERSION + 1], &bytes(SNAPSHOT)[1..]].concat();
-    assert_eq!(ConsistentStore::decode(&later), Err(SnapshotError::Version(VERSION + 1)));
+    assert_eq!(
+        ConsistentStore::decode(&later),
+        Err(SnapshotError::Version(VERSION + 1))
+    );
 }

@@ -18,7 +18,10 @@ const FREE_SLOTS_MIN: usize = 1024;
 pub(super) struct Pairs {
     slots: Vec<Option<Pair>>,
     free: Vec<usize>,
-    #[expect(clippy::disallowed_types, reason = "it is never iterated, so its seed affects no result")]
+    #[expect(
+        clippy::disallowed_types,
+        reason = "it is never iterated, so its seed affects no result"
+    )]
     by_hash: std::collections::HashMap<Arc<str>, usize>,
     in_order: BTreeMap<Arc<str>, usize>,
 }
@@ -33,7 +36,10 @@ impl Pairs {
     }
 
     /// Returns the pairs from this bound on, in key order.
-    pub(super) fn starting_at<'a>(&'a self, begin: Bound<&str>) -> impl Iterator<Item = &'a Pair> + use<'a> {
+    pub(super) fn starting_at<'a>(
+        &'a self,
+        begin: Bound<&str>,
+    ) -> impl Iterator<Item = &'a Pair> + use<'a> {
         let slots = self.in_order.range::<str, _>((begin, Bound::Unbounded));
         slots.filter_map(|(_, slot)| self.slots[*slot].as_ref())
     }
@@ -44,7 +50,11 @@ impl Pairs {
 
     /// Stores a pair, and returns the previous pair with its key.
     pub(super) fn insert(&mut self, pair: Pair) -> Option<Pair> {
-        let slot = self.by_hash.get(&pair.key).copied().unwrap_or_else(|| self.allocate(&pair.key));
+        let slot = self
+            .by_hash
+            .get(&pair.key)
+            .copied()
+            .unwrap_or_else(|| self.allocate(&pair.key));
         self.slots[slot].replace(pair)
     }
 
@@ -95,7 +105,15 @@ mod tests {
     fn pair(key: usize, modified: u64) -> Pair {
         let key = key.to_string().into();
         let value = bytes::Bytes::new();
-        Pair { key, value, flags: 0, created: 0, modified, lock_index: 0, holder: None }
+        Pair {
+            key,
+            value,
+            flags: 0,
+            created: 0,
+            modified,
+            lock_index: 0,
+            holder: None,
+        }
     }
 
     proptest! {

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use thane_wire::wire::{Most, wire};
 
-use super::limits::{CHECKS_MAX, DELAYS_MAX, LEASE_MS_MAX, LOCK_DELAY_MS_MIN, NAME_BYTES_MAX, SESSIONS_MAX};
+use super::limits::{
+    CHECKS_MAX, DELAYS_MAX, LEASE_MS_MAX, LOCK_DELAY_MS_MIN, NAME_BYTES_MAX, SESSIONS_MAX,
+};
 use super::{Applied, ConsistentStore, Outcome, Pair, Why};
 
 /// A random session ID, formatted as a UUID.
@@ -104,8 +106,14 @@ impl FromStr for SessionId {
             8 | 13 | 18 | 23 => (byte == b'-').then_some(number),
             _ => Some(number << 4 | u128::from(char::from(byte).to_digit(16)?)),
         };
-        let number = text.bytes().enumerate().try_fold(0, push).ok_or(NoSessionId)?;
-        Ok(Self { bytes: number.to_be_bytes() })
+        let number = text
+            .bytes()
+            .enumerate()
+            .try_fold(0, push)
+            .ok_or(NoSessionId)?;
+        Ok(Self {
+            bytes: number.to_be_bytes(),
+        })
     }
 }
 
@@ -125,7 +133,10 @@ impl ConsistentStore {
     /// The locks that a session holds.
     pub fn locks_of(&self, id: SessionId) -> impl Iterator<Item = &Arc<str>> {
         let begin: (SessionId, Arc<str>) = (id, "".into());
-        self.locks.range(begin..).take_while(move |(holder, _)| *holder == id).map(|(_, key)| key)
+        self.locks
+            .range(begin..)
+            .take_while(move |(holder, _)| *holder == id)
+            .map(|(_, key)| key)
     }
 
     pub(super) fn open(&mut self, id: SessionId, session: &Session, time: u64) -> Applied {
@@ -139,24 +150,52 @@ impl ConsistentStore {
             return Applied::refused(Why::Full);
         }
         let revision = self.revision;
-        let begun = Session { created: revision, renewed: revision, since: time, ..session.clone() };
+        let begun = Session {
+            created: revision,
+            renewed: revision,
+            since: time,
+            ..session.clone()
+        };
         self.sessions.insert(id, begun);
-        Applied { has_new_sessions: true, ..Applied::with(Outcome::Done(Vec::new())) }
+        Applied {
+            has_new_sessions: true,
+            ..Applied::with(Outcome::Done(Vec::new()))
+        }
     }
 
     /// Ends a session and releases its locks.
     pub(super) fn end(&mut self, id: SessionId) -> Applied {
-        let Some(session) = self.sessions.remove(&id) else { return Applied::refused(Why::NoSession(id)) };
+        let Some(session) = self.sessions.remove(&id) else {
+            return Applied::refused(Why::NoSession(id));
+        };
         let changed: Vec<Arc<str>> = self.locks_of(id).cloned().collect();
         for key in &changed {
-            let released = self.pairs.get(key).filter(|_| session.on_end == OnEnd::Release).cloned();
+            let released = self
+                .pairs
+                .get(key)
+                .filter(|_| session.on_end == OnEnd::Release)
+                .cloned();
             let revision = self.revision;
-            self.replace(key, released.map(|pair| Pair { holder: None, modified: revision, ..pair }));
+            self.replace(
+                key,
+                released.map(|pair| Pair {
+                    holder: None,
+                    modified: revision,
+                    ..pair
+                }),
+            );
             if session.lock_delay_ms >= LOCK_DELAY_MS_MIN && self.delays.len() < DELAYS_MAX {
-                let delay = LockDelay { since: revision, lasts_ms: session.lock_delay_ms };
+                let delay = LockDelay {
+                    since: revision,
+                    lasts_ms: session.lock_delay_ms,
+                };
                 self.delays.insert(Arc::clone(key), delay);
             }
         }
-        Applied { outcome: Outcome::Done(Vec::new()), changed, has_new_sessions: true }
+        Applied {
+            outcome: Outcome::Done(Vec::new()),
+            changed,
+            has_new_sessions: true,
+        }
     }
 }

@@ -18,7 +18,9 @@ pub const VERSION: u8 = 1;
 #[non_exhaustive]
 pub enum SnapshotError {
     /// The snapshot was written by a later release.
-    #[error("written by a later version of thane (format version {0}; this version reads {VERSION})")]
+    #[error(
+        "written by a later version of thane (format version {0}; this version reads {VERSION})"
+    )]
     Version(u8),
     /// The snapshot is corrupt.
     #[error(transparent)]
@@ -66,8 +68,14 @@ impl ConsistentStore {
             revision: *revision,
             epochs: epochs.to_list(),
             pairs: pairs.iter().cloned().collect(),
-            sessions: sessions.iter().map(|(id, session)| (*id, session.clone())).collect(),
-            delays: delays.iter().map(|(key, delay)| (key.clone(), *delay)).collect(),
+            sessions: sessions
+                .iter()
+                .map(|(id, session)| (*id, session.clone()))
+                .collect(),
+            delays: delays
+                .iter()
+                .map(|(key, delay)| (key.clone(), *delay))
+                .collect(),
             capacity: *capacity,
             has_outgrown_fixed_limits: *has_outgrown_fixed_limits,
         };
@@ -87,8 +95,15 @@ impl ConsistentStore {
         if version != VERSION {
             return Err(SnapshotError::Version(version));
         }
-        let Contents { revision, epochs, pairs, sessions, delays, capacity, has_outgrown_fixed_limits } =
-            Contents::read(r, "contents")?;
+        let Contents {
+            revision,
+            epochs,
+            pairs,
+            sessions,
+            delays,
+            capacity,
+            has_outgrown_fixed_limits,
+        } = Contents::read(r, "contents")?;
         let mut store = Self {
             revision,
             epochs: epochs.into(),
@@ -99,8 +114,14 @@ impl ConsistentStore {
             ..Self::default()
         };
         for pair in pairs {
-            if pair.holder.is_some_and(|holder| !store.sessions.contains_key(&holder.session)) {
-                return Err(DecodeError::Malformed("a lock is held by a session that does not exist").into());
+            if pair
+                .holder
+                .is_some_and(|holder| !store.sessions.contains_key(&holder.session))
+            {
+                return Err(DecodeError::Malformed(
+                    "a lock is held by a session that does not exist",
+                )
+                .into());
             }
             let key = pair.key.clone();
             store.replace(&key, Some(pair));

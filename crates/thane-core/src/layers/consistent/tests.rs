@@ -29,21 +29,44 @@ impl Replica {
     }
 
     fn open(&mut self, id: SessionId, on_end: OnEnd, lock_delay_ms: u64) {
-        let session = Session { lease_ms: 10_000, on_end, lock_delay_ms, ..Session::default() };
-        assert!(matches!(self.run(&Command::Open { id, session }).outcome, Outcome::Done(_)));
+        let session = Session {
+            lease_ms: 10_000,
+            on_end,
+            lock_delay_ms,
+            ..Session::default()
+        };
+        assert!(matches!(
+            self.run(&Command::Open { id, session }).outcome,
+            Outcome::Done(_)
+        ));
     }
 }
 
 fn put(key: &str, value: &str, expects: Option<u64>) -> Step {
-    Step::Put { key: key.into(), value: Bytes::copy_from_slice(value.as_bytes()), flags: 0, expects }
+    Step::Put {
+        key: key.into(),
+        value: Bytes::copy_from_slice(value.as_bytes()),
+        flags: 0,
+        expects,
+    }
 }
 
 fn acquire(key: &str, session: SessionId) -> Step {
-    Step::Acquire { key: key.into(), value: "holder".into(), flags: 0, session }
+    Step::Acquire {
+        key: key.into(),
+        value: "holder".into(),
+        flags: 0,
+        session,
+    }
 }
 
 fn release(key: &str, session: SessionId) -> Step {
-    Step::Release { key: key.into(), value: "".into(), flags: 0, session }
+    Step::Release {
+        key: key.into(),
+        value: "".into(),
+        flags: 0,
+        session,
+    }
 }
 
 #[test]
@@ -55,12 +78,22 @@ fn a_lock_has_one_holder_and_fences_only_rise() {
     let first = fence(replica.step(acquire("lock", A)).unwrap());
     assert_eq!(replica.step(acquire("lock", B)), Err(Why::Held));
     assert_eq!(replica.step(release("lock", B)), Err(Why::NotHeld));
-    assert_eq!(fence(replica.step(acquire("lock", A)).unwrap()), first, "the session already holds the lock");
-    assert_eq!(replica.step(acquire("other", id(3))), Err(Why::NoSession(id(3))));
+    assert_eq!(
+        fence(replica.step(acquire("lock", A)).unwrap()),
+        first,
+        "the session already holds the lock"
+    );
+    assert_eq!(
+        replica.step(acquire("other", id(3))),
+        Err(Why::NoSession(id(3)))
+    );
     replica.step(release("lock", A)).unwrap();
     let second = fence(replica.step(acquire("lock", B)).unwrap());
     assert!(second > first, "{second}");
-    assert_eq!(replica.0.locks_of(B).map(|it| &**it).collect::<Vec<_>>(), ["lock"]);
+    assert_eq!(
+        replica.0.locks_of(B).map(|it| &**it).collect::<Vec<_>>(),
+        ["lock"]
+    );
     assert_eq!(replica.0.locks_of(A).count(), 0);
 }
 
@@ -72,17 +105,35 @@ fn ending_a_session_releases_its_locks_after_a_delay() {
         replica.open(B, OnEnd::Release, 0);
         replica.step(acquire("lock", A)).unwrap();
         let ended = replica.run(&Command::End(A));
-        assert_eq!((ended.changed, ended.has_new_sessions), (vec!["lock".into()], true));
-        assert_eq!(replica.0.get("lock").map(|it| it.holder), is_there.then_some(None));
+        assert_eq!(
+            (ended.changed, ended.has_new_sessions),
+            (vec!["lock".into()], true)
+        );
+        assert_eq!(
+            replica.0.get("lock").map(|it| it.holder),
+            is_there.then_some(None)
+        );
         assert_eq!(replica.step(acquire("lock", B)), Err(Why::Delayed));
         let since = replica.0.delays().next().unwrap().1.since;
-        replica.run(&Command::EndDelay { key: "lock".into(), since: since - 1 });
+        replica.run(&Command::EndDelay {
+            key: "lock".into(),
+            since: since - 1,
+        });
         assert_eq!(
             replica.step(acquire("lock", B)),
             Err(Why::Delayed),
             "the command refers to an earlier delay"
         );
-        assert_eq!(replica.run(&Command::EndDelay { key: "lock".into(), since }).changed.len(), 1);
+        assert_eq!(
+            replica
+                .run(&Command::EndDelay {
+                    key: "lock".into(),
+                    since
+                })
+                .changed
+                .len(),
+            1
+        );
         assert!(replica.step(acquire("lock", B)).is_ok());
     }
 }
@@ -93,13 +144,26 @@ fn a_session_that_was_renewed_does_not_expire() {
     replica.open(A, OnEnd::Release, 0);
     let renewed = replica.0.session(A).unwrap().renewed;
     replica.run(&Command::Renew(A));
-    replica.run(&Command::Expire { session: A, renewed });
-    let renewed = replica.0.session(A).expect("the session was renewed").renewed;
-    replica.run(&Command::Expire { session: A, renewed });
+    replica.run(&Command::Expire {
+        session: A,
+        renewed,
+    });
+    let renewed = replica
+        .0
+        .session(A)
+        .expect("the session was renewed")
+        .renewed;
+    replica.run(&Command::Expire {
+        session: A,
+        renewed,
+    });
     assert_eq!(replica.0.session(A), None);
     assert_eq!(
         replica.run(&Command::Renew(A)).outcome,
-        Outcome::Refused(vec![Refusal { step: 0, why: Why::NoSession(A) }])
+        Outcome::Refused(vec![Refusal {
+            step: 0,
+            why: Why::NoSession(A)
+        }])
     );
 }
 
@@ -108,13 +172,26 @@ fn compare_and_set_takes_the_revision_of_the_last_change() {
     let mut replica = Replica::default();
     let first = replica.step(put("a", "1", Some(0))).unwrap()[0].modified;
     assert_eq!(replica.step(put("a", "2", Some(0))), Err(Why::Changed));
-    assert_eq!(replica.step(put("b", "2", Some(first))), Err(Why::Changed), "there is no such key");
+    assert_eq!(
+        replica.step(put("b", "2", Some(first))),
+        Err(Why::Changed),
+        "there is no such key"
+    );
     let second = replica.step(put("a", "2", Some(first))).unwrap()[0].clone();
-    assert_eq!((second.created, &replica.0.get("a").unwrap().value[..]), (first, &b"2"[..]));
-    let delete = |expects| Step::Delete { key: "a".into(), expects: Some(expects) };
+    assert_eq!(
+        (second.created, &replica.0.get("a").unwrap().value[..]),
+        (first, &b"2"[..])
+    );
+    let delete = |expects| Step::Delete {
+        key: "a".into(),
+        expects: Some(expects),
+    };
     assert_eq!(replica.step(delete(first)), Err(Why::Changed));
     assert!(replica.step(delete(second.modified)).is_ok());
-    assert!(replica.step(delete(first)).is_ok(), "the session has already ended");
+    assert!(
+        replica.step(delete(first)).is_ok(),
+        "the session has already ended"
+    );
 }
 
 #[test]
@@ -132,18 +209,40 @@ fn a_transaction_does_everything_or_nothing() {
         put("new", "x", None),
         acquire("new", A),
         Step::Get("none".into()),
-        Step::Check { key: "u".into(), is: Check::Missing },
+        Step::Check {
+            key: "u".into(),
+            is: Check::Missing,
+        },
     ];
     let Outcome::Refused(refusals) = replica.run(&Command::Transact(steps.clone())).outcome else {
         panic!("one of its steps must fail")
     };
-    let refused: Vec<_> = refusals.iter().map(|refusal| (refusal.step, refusal.why)).collect();
+    let refused: Vec<_> = refusals
+        .iter()
+        .map(|refusal| (refusal.step, refusal.why))
+        .collect();
     assert_eq!(refused, [(4, Why::Missing), (5, Why::Exists)]);
-    assert_eq!(ConsistentStore { revision: before.revision, ..replica.0.clone() }, before);
+    assert_eq!(
+        ConsistentStore {
+            revision: before.revision,
+            ..replica.0.clone()
+        },
+        before
+    );
     let applied = replica.run(&Command::Transact(steps[..4].to_vec()));
     assert_eq!(applied.changed, ["new", "t/1", "t/2"].map(Arc::from));
-    assert_eq!(replica.0.locks_of(A).map(|it| &**it).collect::<Vec<_>>(), ["new"]);
-    assert_eq!(replica.0.list("", None).map(|it| &*it.key).collect::<Vec<_>>(), ["new", "u"]);
+    assert_eq!(
+        replica.0.locks_of(A).map(|it| &**it).collect::<Vec<_>>(),
+        ["new"]
+    );
+    assert_eq!(
+        replica
+            .0
+            .list("", None)
+            .map(|it| &*it.key)
+            .collect::<Vec<_>>(),
+        ["new", "u"]
+    );
 }
 
 #[test]
@@ -155,12 +254,22 @@ fn what_exceeds_a_limit_is_refused_and_locks_can_still_be_given_up() {
     for key in [String::new(), "k".repeat(limits::KEY_BYTES_MAX + 1)] {
         assert_eq!(replica.step(put(&key, "", None)), Err(Why::Invalid));
     }
-    assert_eq!(replica.step(put("a", &format!("{long}x"), None)), Err(Why::Invalid));
+    assert_eq!(
+        replica.step(put("a", &format!("{long}x"), None)),
+        Err(Why::Invalid)
+    );
     let many = vec![Step::GetTree("".into()); LARGE_STEPS_MAX + 1];
-    assert!(matches!(replica.run(&Command::Transact(many)).outcome, Outcome::Refused(_)));
-    let filled =
-        (0..1000).take_while(|index| replica.step(put(&index.to_string(), &long, None)).is_ok()).count();
-    assert_eq!(filled, BYTES_MAX / (VALUE_BYTES_MAX + limits::PAIR_COST + 3));
+    assert!(matches!(
+        replica.run(&Command::Transact(many)).outcome,
+        Outcome::Refused(_)
+    ));
+    let filled = (0..1000)
+        .take_while(|index| replica.step(put(&index.to_string(), &long, None)).is_ok())
+        .count();
+    assert_eq!(
+        filled,
+        BYTES_MAX / (VALUE_BYTES_MAX + limits::PAIR_COST + 3)
+    );
     assert_eq!(replica.step(put("one more", &long, None)), Err(Why::Full));
     assert!(replica.step(release("lock", A)).is_ok());
     replica.step(Step::DeleteTree("".into())).unwrap();
@@ -176,8 +285,12 @@ fn a_large_transaction_is_applied_only_after_a_leader_has_admitted_it() {
         (LARGE_STEPS_MAX, true, LARGE_STEPS_MAX),
         (LARGE_STEPS_MAX + 1, true, 0),
     ] {
-        let mut command =
-            Command::Transact((0..steps).map(|key| put(&key.to_string(), "", None)).collect()).encode();
+        let mut command = Command::Transact(
+            (0..steps)
+                .map(|key| put(&key.to_string(), "", None))
+                .collect(),
+        )
+        .encode();
         assert_eq!(Command::needs_admission(&command), steps > STEPS_MAX);
         if is_admitted {
             Command::admit(&mut command);
@@ -190,8 +303,13 @@ fn a_large_transaction_is_applied_only_after_a_leader_has_admitted_it() {
 
 #[test]
 fn the_first_encoding_of_an_admitted_transaction_is_still_read() {
-    let encoded = [&b"\x08\xdc\x00\x41"[..], &b"\x06\xa1k".repeat(65)].concat().into();
-    assert_eq!(Command::decode(&encoded), Ok(Command::Transact(vec![Step::Get("k".into()); 65])));
+    let encoded = [&b"\x08\xdc\x00\x41"[..], &b"\x06\xa1k".repeat(65)]
+        .concat()
+        .into();
+    assert_eq!(
+        Command::decode(&encoded),
+        Ok(Command::Transact(vec![Step::Get("k".into()); 65]))
+    );
 }
 
 #[test]
@@ -207,34 +325,70 @@ fn any_step() -> impl Strategy<Value = Step> {
     let key = prop_oneof!["a", "b", "b/1", "b/2"].prop_map(Arc::<str>::from);
     let session = (1_u8..4).prop_map(id);
     let expects = proptest::option::of(0_u64..30);
-    (0..9, key, session, expects, any::<[u8; 2]>()).prop_map(|(kind, key, session, expects, value)| {
-        let (value, flags) = (Bytes::copy_from_slice(&value), u64::from(value[0]));
-        match kind {
-            0 | 1 => Step::Put { key, value, flags, expects: expects.filter(|_| kind == 1) },
-            2 | 3 => Step::Acquire { key, value, flags, session },
-            4 => Step::Release { key, value, flags, session },
-            5 => Step::Delete { key, expects },
-            6 => Step::DeleteTree(key),
-            7 => Step::GetTree(key),
-            _ => Step::Check { key, is: Check::HeldBy(session) },
-        }
-    })
+    (0..9, key, session, expects, any::<[u8; 2]>()).prop_map(
+        |(kind, key, session, expects, value)| {
+            let (value, flags) = (Bytes::copy_from_slice(&value), u64::from(value[0]));
+            match kind {
+                0 | 1 => Step::Put {
+                    key,
+                    value,
+                    flags,
+                    expects: expects.filter(|_| kind == 1),
+                },
+                2 | 3 => Step::Acquire {
+                    key,
+                    value,
+                    flags,
+                    session,
+                },
+                4 => Step::Release {
+                    key,
+                    value,
+                    flags,
+                    session,
+                },
+                5 => Step::Delete { key, expects },
+                6 => Step::DeleteTree(key),
+                7 => Step::GetTree(key),
+                _ => Step::Check {
+                    key,
+                    is: Check::HeldBy(session),
+                },
+            }
+        },
+    )
 }
 
 fn any_command() -> impl Strategy<Value = Command> {
     let steps = proptest::collection::vec(any_step(), 1..4);
-    (0..12, (1_u8..4).prop_map(id), steps, 0_u64..30).prop_map(|(kind, id, steps, revision)| match kind {
-        0 => Command::Lead { epoch: revision },
-        1 | 2 => {
-            let on_end = if revision % 2 == 0 { OnEnd::Release } else { OnEnd::Delete };
-            let session = Session { on_end, lock_delay_ms: 100 * (revision % 3), ..Session::default() };
-            Command::Open { id, session }
+    (0..12, (1_u8..4).prop_map(id), steps, 0_u64..30).prop_map(|(kind, id, steps, revision)| {
+        match kind {
+            0 => Command::Lead { epoch: revision },
+            1 | 2 => {
+                let on_end = if revision % 2 == 0 {
+                    OnEnd::Release
+                } else {
+                    OnEnd::Delete
+                };
+                let session = Session {
+                    on_end,
+                    lock_delay_ms: 100 * (revision % 3),
+                    ..Session::default()
+                };
+                Command::Open { id, session }
+            }
+            3 => Command::Renew(id),
+            4 => Command::End(id),
+            5 => Command::Expire {
+                session: id,
+                renewed: revision,
+            },
+            6 => Command::EndDelay {
+                key: "a".into(),
+                since: revision,
+            },
+            _ => Command::Transact(steps),
         }
-        3 => Command::Renew(id),
-        4 => Command::End(id),
-        5 => Command::Expire { session: id, renewed: revision },
-        6 => Command::EndDelay { key: "a".into(), since: revision },
-        _ => Command::Transact(steps),
     })
 }
 
@@ -285,7 +439,12 @@ proptest! {
 fn ids_of_sessions_are_written_as_uuids() {
     let id: SessionId = "0b7d19a4-5c2e-4f43-9a6f-2F8F3C1F4F0D".parse().unwrap();
     assert_eq!(id.to_string(), "0b7d19a4-5c2e-4f43-9a6f-2f8f3c1f4f0d");
-    for text in ["", "x", "0b7d19a45c2e4f439a6f2f8f3c1f4f0d", "0b7d19a4-5c2e-4f43-9a6f-2f8f3c1f4f0ä"] {
+    for text in [
+        "",
+        "x",
+        "0b7d19a45c2e4f439a6f2f8f3c1f4f0d",
+        "0b7d19a4-5c2e-4f43-9a6f-2f8f3c1f4f0ä",
+    ] {
         assert!(text.parse::<SessionId>().is_err(), "{text}");
     }
 }

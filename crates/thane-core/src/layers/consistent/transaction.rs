@@ -33,9 +33,11 @@ impl ConsistentStore {
             (_, None) => Err(Why::Missing),
             (Check::Modified(revision), Some(pair)) if pair.modified == revision => Ok(()),
             (Check::Modified(_), Some(_)) => Err(Why::Changed),
-            (Check::HeldBy(session), Some(pair)) => {
-                pair.holder.filter(|holder| holder.session == session).map(drop).ok_or(Why::NotHeld)
-            }
+            (Check::HeldBy(session), Some(pair)) => pair
+                .holder
+                .filter(|holder| holder.session == session)
+                .map(drop)
+                .ok_or(Why::NotHeld),
         }
     }
 
@@ -47,20 +49,36 @@ impl ConsistentStore {
         let results = Vec::with_capacity(1);
         let changed = Vec::with_capacity(steps.len());
         let undo = Vec::with_capacity(steps.len());
-        let mut transaction =
-            Transaction { store: self, revision, time, changed, undo, results, exceeds_fixed_limits: false };
+        let mut transaction = Transaction {
+            store: self,
+            revision,
+            time,
+            changed,
+            undo,
+            results,
+            exceeds_fixed_limits: false,
+        };
         let mut refusals = Vec::new();
         for (at, step) in steps.into_iter().enumerate() {
             if let Err(why) = transaction.run(step) {
                 refusals.push(Refusal { step: at, why });
             }
         }
-        let Transaction { mut changed, undo, results, exceeds_fixed_limits, .. } = transaction;
+        let Transaction {
+            mut changed,
+            undo,
+            results,
+            exceeds_fixed_limits,
+            ..
+        } = transaction;
         if refusals.is_empty() {
             self.has_outgrown_fixed_limits |= exceeds_fixed_limits;
             changed.sort_unstable();
             changed.dedup();
-            return Applied { changed, ..Applied::with(Outcome::Done(results)) };
+            return Applied {
+                changed,
+                ..Applied::with(Outcome::Done(results))
+            };
         }
         for (key, former) in changed.iter().zip(undo).rev() {
             self.replace(key, former);
@@ -72,15 +90,27 @@ impl ConsistentStore {
 impl Transaction<'_> {
     fn run(&mut self, step: Step) -> Result<(), Why> {
         match step {
-            Step::Put { key, value, flags, expects } => {
+            Step::Put {
+                key,
+                value,
+                flags,
+                expects,
+            } => {
                 let former = self.store.pairs.get(&key);
-                if expects.is_some_and(|expected| expected != former.map_or(0, |former| former.modified)) {
+                if expects
+                    .is_some_and(|expected| expected != former.map_or(0, |former| former.modified))
+                {
                     return Err(Why::Changed);
                 }
                 self.write(self.updated(former, key, value, flags, Purpose::Data)?);
                 Ok(())
             }
-            Step::Acquire { key, value, flags, session } => {
+            Step::Acquire {
+                key,
+                value,
+                flags,
+                session,
+            } => {
                 if self.store.delays.contains_key(&key) {
                     return Err(Why::Delayed);
                 }
@@ -88,11 +118,19 @@ impl Transaction<'_> {
                     return Err(Why::NoSession(session));
                 }
                 let former = self.store.pairs.get(&key);
-                let (count, holder) = former.map_or((0, None), |pair| (pair.lock_index, pair.holder));
+                let (count, holder) =
+                    former.map_or((0, None), |pair| (pair.lock_index, pair.holder));
                 let (lock_index, holder) = match holder {
                     Some(holder) if holder.session == session => (count, holder),
                     Some(_) => return Err(Why::Held),
-                    None => (count + 1, Holder { session, fence: self.revision, since: self.time }),
+                    None => (
+                        count + 1,
+                        Holder {
+                            session,
+                            fence: self.revision,
+                            since: self.time,
+                        },
+                    ),
                 };
                 self.write(Pair {
                     lock_index,
@@ -101,15 +139,26 @@ impl Transaction<'_> {
                 });
                 Ok(())
             }
-            Step::Release { key, value, flags, session } => {
+            Step::Release {
+                key,
+                value,
+                flags,
+                session,
+            } => {
                 let former = self.store.pairs.get(&key);
-                let held = former.filter(|pair| pair.holder.is_some_and(|holder| holder.session == session));
+                let held = former
+                    .filter(|pair| pair.holder.is_some_and(|holder| holder.session == session));
                 held.ok_or(Why::NotHeld)?;
-                self.write(Pair { holder: None, ..self.updated(former, key, value, flags, Purpose::Lock)? });
+                self.write(Pair {
+                    holder: None,
+                    ..self.updated(former, key, value, flags, Purpose::Lock)?
+                });
                 Ok(())
             }
             Step::Delete { key, expects } => {
-                let Some(former) = self.store.pairs.get(&key) else { return Ok(()) };
+                let Some(former) = self.store.pairs.get(&key) else {
+                    return Ok(());
+                };
                 if expects.is_some_and(|expected| expected != former.modified) {
                     return Err(Why::Changed);
                 }
@@ -117,8 +166,11 @@ impl Transaction<'_> {
                 Ok(())
             }
             Step::DeleteTree(prefix) => {
-                let keys: Vec<Arc<str>> =
-                    self.store.list(&prefix, None).map(|pair| Arc::clone(&pair.key)).collect();
+                let keys: Vec<Arc<str>> = self
+                    .store
+                    .list(&prefix, None)
+                    .map(|pair| Arc::clone(&pair.key))
+                    .collect();
                 for key in keys {
                     self.replace(key, None);
                 }
@@ -154,7 +206,11 @@ impl Transaction<'_> {
         let freed = former.map_or(0, Pair::bytes);
         let added = key.len() + value.len() + PAIR_COST;
         // A write that does not grow the store always succeeds, so that locks can be released when it is full.
-        if added > freed && !self.store.has_room(&key, added, self.store.bytes - freed + added, purpose) {
+        if added > freed
+            && !self
+                .store
+                .has_room(&key, added, self.store.bytes - freed + added, purpose)
+        {
             return Err(Why::Full);
         }
         Ok(Pair {
@@ -169,7 +225,11 @@ impl Transaction<'_> {
     }
 
     fn write(&mut self, pair: Pair) {
-        self.results.push(Pair { key: Arc::clone(&pair.key), value: Bytes::new(), ..pair });
+        self.results.push(Pair {
+            key: Arc::clone(&pair.key),
+            value: Bytes::new(),
+            ..pair
+        });
         let key = Arc::clone(&pair.key);
         self.replace(Arc::clone(&key), Some(pair));
         self.exceeds_fixed_limits |= self.store.exceeds_fixed_limits(&key);

@@ -60,7 +60,9 @@ impl AntiEntropy {
 
     /// How long other replicas have differed although nothing was written.
     pub(super) fn differs(&self, now: Time) -> Duration {
-        self.differs.map(|since| now.since(since.max(self.last_news))).unwrap_or_default()
+        self.differs
+            .map(|since| now.since(since.max(self.last_news)))
+            .unwrap_or_default()
     }
 }
 
@@ -127,7 +129,11 @@ impl Replica {
         if self.keys_to_copy() > 0 {
             self.comparisons.schedule.skip();
         } else if self.comparisons.schedule.is_due(cx.now()) {
-            let asked = if self.anti_entropy.is_complete { cx.choose(1) } else { cx.choose_near(1) };
+            let asked = if self.anti_entropy.is_complete {
+                cx.choose(1)
+            } else {
+                cx.choose_near(1)
+            };
             match asked.first() {
                 Some(other) => self.send_digests(cx, contents, other),
                 None => self.comparisons.schedule.stop(),
@@ -136,7 +142,12 @@ impl Replica {
         self.comparisons.schedule.schedule(cx);
     }
 
-    pub(super) fn send_digests(&mut self, cx: &mut LayerContext<'_>, contents: &Contents, to: &str) {
+    pub(super) fn send_digests(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &Contents,
+        to: &str,
+    ) {
         self.identity.compares();
         let mut question = Message::of(cx, &Part::Compare(self.digests(contents)));
         if let Some(sample) = self.identity.sample(cx) {
@@ -147,7 +158,11 @@ impl Replica {
     }
 
     pub(super) fn peer<'a>(&mut self, name: &'a str, parts: &[Part]) -> Peer<'a> {
-        Peer { name, state: self.judge.sender_state(name, parts), branches: reported_branches(parts) }
+        Peer {
+            name,
+            state: self.judge.sender_state(name, parts),
+            branches: reported_branches(parts),
+        }
     }
 
     pub(super) fn handle_compare(
@@ -246,7 +261,12 @@ impl Replica {
 
     /// Replaces the session of a peer that is far ahead with this replica's own session, because only the side that opens
     /// a session can copy in bulk. Returns false if that was tried before, since this member may be unable to connect.
-    pub(super) fn takes_over(&mut self, cx: &mut LayerContext<'_>, contents: &Contents, peer: &str) -> bool {
+    pub(super) fn takes_over(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &Contents,
+        peer: &str,
+    ) -> bool {
         let has_tried = std::mem::replace(&mut self.anti_entropy.has_taken_over, true);
         if has_tried && self.keys_to_copy() == 0 {
             return false;
@@ -271,13 +291,23 @@ impl Replica {
             || contents.len() == 0
             || self.anti_entropy.is_new()
             || self.anti_entropy.without_vector >= WITHOUT_VECTOR_MAX;
-        self.anti_entropy.without_vector =
-            if wants_vector { 0 } else { self.anti_entropy.without_vector + 1 };
+        self.anti_entropy.without_vector = if wants_vector {
+            0
+        } else {
+            self.anti_entropy.without_vector + 1
+        };
         let mut first = Message::by(&cx.own_name());
         if wants_vector {
             first.push(&Part::VersionVectorHashes(self.seen.short_sums()));
         }
         first.push(&Part::KeyCount(contents.len() as u64));
-        self.open(cx, contents, with, first, [Step::Look(HashRange::ALL)].into(), Purpose::All);
+        self.open(
+            cx,
+            contents,
+            with,
+            first,
+            [Step::Look(HashRange::ALL)].into(),
+            Purpose::All,
+        );
     }
 }

@@ -139,12 +139,19 @@ pub fn version(writes: &Bytes) -> Option<u64> {
 fn save_writes(contents: &Contents, key: Key<'_>, value: Option<&Bytes>) -> Bytes {
     let mut writes = Vec::new();
     for write in key.writes().iter() {
-        let has_value = write.what.kind() == Some(Kind::Register) && value == Some(&write.what.value());
-        let what = if has_value { Payload::register(&[]) } else { write.what.clone() };
+        let has_value =
+            write.what.kind() == Some(Kind::Register) && value == Some(&write.what.value());
+        let what = if has_value {
+            Payload::register(&[])
+        } else {
+            write.what.clone()
+        };
         writes.push(SavedWrite {
             write: Write::new(write.dot, write.time, write.until, what),
             lineage: write.lineage.clone(),
-            expires: contents.local_expiry(key.name, write.dot).unwrap_or_default(),
+            expires: contents
+                .local_expiry(key.name, write.dot)
+                .unwrap_or_default(),
             has_value,
         });
     }
@@ -156,11 +163,17 @@ impl View {
     #[doc(hidden)]
     pub fn saved_writes(&self, key: &str, value: &Value) -> Bytes {
         let contents = self.read();
-        contents.find(key).map(|key| save_writes(&contents, key, value.bytes())).unwrap_or_default()
+        contents
+            .find(key)
+            .map(|key| save_writes(&contents, key, value.bytes()))
+            .unwrap_or_default()
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "it is an argument of `map_err`"
+)]
 fn damaged(error: DecodeError) -> Error {
     Error::invalid(format!("the backup's history is damaged: {error}"))
 }
@@ -181,13 +194,20 @@ impl Command for BackupCommand {
                 Self::Begin { history } => replica.begin_restore(cx, contents, &history)?,
                 Self::Merge { now, keys } => {
                     replica.set_clock(cx.now(), now);
-                    keys.iter().try_for_each(|key| replica.merge_saved(cx, contents, key))?;
+                    keys.iter()
+                        .try_for_each(|key| replica.merge_saved(cx, contents, key))?;
                 }
                 Self::Finish => replica.finish_restore(cx),
             }
             let has_changed = replica.persistence.journal.backlog() > 0;
-            let number = replica.persistence.journal.commit_and_report(cx, has_changed);
-            Ok(BackupAnswer { history: Bytes::new(), number })
+            let number = replica
+                .persistence
+                .journal
+                .commit_and_report(cx, has_changed);
+            Ok(BackupAnswer {
+                history: Bytes::new(),
+                number,
+            })
         })
     }
 }
@@ -206,13 +226,18 @@ impl Replica {
             branches = self.legacy.horizons.branches();
         } else {
             // A restore would otherwise report the live writes of other keys as deleted.
-            let others = contents.from(Bound::Unbounded).filter(|key| !key.name.starts_with(prefix));
+            let others = contents
+                .from(Bound::Unbounded)
+                .filter(|key| !key.name.starts_with(prefix));
             for dot in others.flat_map(Key::dots) {
                 seen.remove(dot.writer, &(dot.number..dot.number + 1));
             }
         }
         History {
-            seen: seen.ranges().map(|(first, end)| DotRange { first, end }).collect(),
+            seen: seen
+                .ranges()
+                .map(|(first, end)| DotRange { first, end })
+                .collect(),
             resets,
             branches,
         }
@@ -224,12 +249,21 @@ impl Replica {
         contents: &mut Contents,
         history: &Bytes,
     ) -> Result<(), Error> {
-        let History { seen, resets, branches } = wire::decode(history).map_err(damaged)?;
-        self.restoring = Restoring { branches, ..Restoring::default() };
+        let History {
+            seen,
+            resets,
+            branches,
+        } = wire::decode(history).map_err(damaged)?;
+        self.restoring = Restoring {
+            branches,
+            ..Restoring::default()
+        };
         for DotRange { first, end } in seen {
             self.restoring.seen.add(first.writer, first.number..end);
         }
-        let mut resets = resets.iter().filter(|saved| Reset::parse(&saved.key).is_some());
+        let mut resets = resets
+            .iter()
+            .filter(|saved| Reset::parse(&saved.key).is_some());
         resets.try_for_each(|saved| self.merge_saved(cx, contents, saved))
     }
 
@@ -247,16 +281,37 @@ impl Replica {
         let mut replaced = contents.dots(&saved.key);
         replaced.retain(|dot| self.restoring.seen.has(*dot) && !saved_dots.contains(dot));
 
-        for SavedWrite { write, lineage, expires, has_value } in writes {
+        for SavedWrite {
+            write,
+            lineage,
+            expires,
+            has_value,
+        } in writes
+        {
             let dot = write.dot;
             let left = Duration::from_millis(expires.saturating_sub(self.clock(cx.now())));
             // This process knows its own writes best, and must never find its next dots taken.
             if dot.writer == self.identity.author.writer || write.until > 0 && left.is_zero() {
                 continue;
             }
-            let what = if has_value { Payload::register(&saved.value) } else { write.what };
-            let write = Write { what, lineage, ..write };
-            if self.add(cx, contents, &saved.key, write, self.restoring.seen.has(dot), Some(left)) {
+            let what = if has_value {
+                Payload::register(&saved.value)
+            } else {
+                write.what
+            };
+            let write = Write {
+                what,
+                lineage,
+                ..write
+            };
+            if self.add(
+                cx,
+                contents,
+                &saved.key,
+                write,
+                self.restoring.seen.has(dot),
+                Some(left),
+            ) {
                 self.judge.has_own_data = true;
                 self.comparisons.schedule.missed_by_gossip(cx, 1);
             } else {
@@ -270,15 +325,24 @@ impl Replica {
     }
 
     fn finish_restore(&mut self, cx: &mut LayerContext<'_>) {
-        let Restoring { seen, branches, is_incomplete } = std::mem::take(&mut self.restoring);
+        let Restoring {
+            seen,
+            branches,
+            is_incomplete,
+        } = std::mem::take(&mut self.restoring);
         self.has_news(cx);
         if is_incomplete {
             return;
         }
-        let ranges: Vec<_> =
-            seen.ranges().filter(|(first, _)| first.writer != self.identity.author.writer).collect();
+        let ranges: Vec<_> = seen
+            .ranges()
+            .filter(|(first, _)| first.writer != self.identity.author.writer)
+            .collect();
         for ranges in ranges.chunk_by(|(one, _), (next, _)| one.writer == next.writer) {
-            let numbers: IntervalSet = ranges.iter().map(|(first, end)| first.number..*end).collect();
+            let numbers: IntervalSet = ranges
+                .iter()
+                .map(|(first, end)| first.number..*end)
+                .collect();
             self.mark_all_seen(ranges[0].0.writer, &numbers);
         }
         self.adopt_horizons(&branches);

@@ -204,33 +204,54 @@ mod tests {
             Action::PutField("size".to_owned(), "9".into()),
             Action::RemoveField("size".to_owned()),
         ];
-        let edits = actions.into_iter().zip(0_u64..).map(|(action, number)| Edit {
-            key: format!("key {number}"),
-            action,
-            expects: number.is_multiple_of(2).then_some(number),
-            lasts: (number > 2).then(|| Duration::from_millis(number - 3)),
-        });
+        let edits = actions
+            .into_iter()
+            .zip(0_u64..)
+            .map(|(action, number)| Edit {
+                key: format!("key {number}"),
+                action,
+                expects: number.is_multiple_of(2).then_some(number),
+                lasts: (number > 2).then(|| Duration::from_millis(number - 3)),
+            });
         for command in [
             KvCommand::Begin { epoch: 1 },
-            KvCommand::Restore { rows: vec![("key".into(), "value".into())] },
+            KvCommand::Restore {
+                rows: vec![("key".into(), "value".into())],
+            },
             KvCommand::Keep,
-            KvCommand::Write { now: 5, edits: edits.collect() },
+            KvCommand::Write {
+                now: 5,
+                edits: edits.collect(),
+            },
             KvCommand::Status,
         ] {
             let bytes = command.encode();
             assert_eq!(KvCommand::decode(&bytes), Ok(command));
             assert!(KvCommand::decode(&bytes.slice(..bytes.len() - 1)).is_err());
         }
-        let status = Status { keys: 1, bytes: 2, to_come: 3, is_kept: true, ..Status::default() };
+        let status = Status {
+            keys: 1,
+            bytes: 2,
+            to_come: 3,
+            is_kept: true,
+            ..Status::default()
+        };
         for answer in [
             KvAnswer::Done,
-            KvAnswer::Written { number: 3, sums: vec![-1, 5] },
+            KvAnswer::Written {
+                number: 3,
+                sums: vec![-1, 5],
+            },
             KvAnswer::Differs { edit: 4 },
             KvAnswer::Status(status),
         ] {
             assert_eq!(KvAnswer::decode(&wire::encode(&answer)), Ok(answer));
         }
-        let kept = OnDisk { number: 1, failed: 2, reason: "full".to_owned() };
+        let kept = OnDisk {
+            number: 1,
+            failed: 2,
+            reason: "full".to_owned(),
+        };
         assert_eq!(OnDisk::decode(&kept.encode()), Ok(kept));
     }
 }

@@ -102,11 +102,18 @@ impl Contents {
 
     /// See [`Key::writes_around`].
     pub(crate) fn writes_around(&self, key: &str, writer: u64) -> Cow<'_, [Write]> {
-        self.keys.find(key).map(|key| key.writes_around(writer)).unwrap_or_default()
+        self.keys
+            .find(key)
+            .map(|key| key.writes_around(writer))
+            .unwrap_or_default()
     }
 
     pub(crate) fn dots(&self, key: &str) -> Vec<Dot> {
-        self.keys.find(key).into_iter().flat_map(Key::dots).collect()
+        self.keys
+            .find(key)
+            .into_iter()
+            .flat_map(Key::dots)
+            .collect()
     }
 
     pub(crate) fn write(&self, key: &str, dot: Dot) -> Option<Write> {
@@ -114,7 +121,10 @@ impl Contents {
     }
 
     pub(crate) fn entry(&self, key: &str) -> Option<Entry> {
-        self.keys.find(key).filter(|_| !key.starts_with(RESETS_PREFIX)).map(|key| self.shown(key))
+        self.keys
+            .find(key)
+            .filter(|_| !key.starts_with(RESETS_PREFIX))
+            .map(|key| self.shown(key))
     }
 
     /// A key as applications see it. Its expiry time is on this member's clock.
@@ -133,17 +143,25 @@ impl Contents {
     }
 
     /// Iterates over the keys in order, beginning at `start`.
-    pub(crate) fn from<'a>(&'a self, start: Bound<&str>) -> impl Iterator<Item = Key<'a>> + use<'a> {
+    pub(crate) fn from<'a>(
+        &'a self,
+        start: Bound<&str>,
+    ) -> impl Iterator<Item = Key<'a>> + use<'a> {
         self.keys.from(start)
     }
 
     /// Like [`Self::from`], but skips the resets.
-    pub(crate) fn visible<'a>(&'a self, start: Bound<&str>) -> impl Iterator<Item = Key<'a>> + use<'a> {
+    pub(crate) fn visible<'a>(
+        &'a self,
+        start: Bound<&str>,
+    ) -> impl Iterator<Item = Key<'a>> + use<'a> {
         let second_start = match start {
             Bound::Included(key) | Bound::Excluded(key) if key >= AFTER_RESETS => start,
             _ => Bound::Included(AFTER_RESETS),
         };
-        self.from(start).take_while(|key| key.name < RESETS_PREFIX).chain(self.from(second_start))
+        self.from(start)
+            .take_while(|key| key.name < RESETS_PREFIX)
+            .chain(self.from(second_start))
     }
 
     // ---- changes ----
@@ -183,7 +201,11 @@ impl Contents {
         }
         self.recount(share);
         if self.sums.is_coarse(self.keys.len()) {
-            self.sums.refine(self.keys.from(Bound::Unbounded).map(|key| (key.hash(), key.digest())));
+            self.sums.refine(
+                self.keys
+                    .from(Bound::Unbounded)
+                    .map(|key| (key.hash(), key.digest())),
+            );
         }
     }
 
@@ -199,7 +221,8 @@ impl Contents {
             let at = writes.partition_point(|other| (other.what.place(), other.age()) < place);
             let before = clashes_at(writes, at);
             writes.insert(at, write);
-            self.clashes = self.clashes + clashes_at(writes, at) + clashes_at(writes, at + 1) - before;
+            self.clashes =
+                self.clashes + clashes_at(writes, at) + clashes_at(writes, at + 1) - before;
         });
     }
 
@@ -213,7 +236,9 @@ impl Contents {
             self.bytes -= cost(key, &write);
             // Writes to one slot are sorted by age, and the newest is visible.
             let is_hidden = write.what.kind() != Some(Kind::Counter)
-                && writes.get(at).is_some_and(|next| next.what.place() == write.what.place());
+                && writes
+                    .get(at)
+                    .is_some_and(|next| next.what.place() == write.what.place());
             Some((write, is_hidden))
         })
     }
@@ -245,7 +270,9 @@ impl Contents {
             return None;
         }
         let writes = self.loose(key);
-        let same = writes.iter().filter(|write| write.what.place() == what.place());
+        let same = writes
+            .iter()
+            .filter(|write| write.what.place() == what.place());
         (same.clone().count() > CONFLICTS_MAX)
             .then(|| same.map(Write::age).min().map(|(_, dot)| dot))
             .flatten()
@@ -272,7 +299,10 @@ impl Contents {
             let at = self.ends.get(&(key.id, write.dot))?;
             Some(milliseconds(at.since(self.now)).max(1))
         };
-        writes.iter().map(|write| left(write).unwrap_or_default()).collect()
+        writes
+            .iter()
+            .map(|write| left(write).unwrap_or_default())
+            .collect()
     }
 
     /// When a lease expires, in milliseconds since 1970 on this member's clock.
@@ -292,8 +322,14 @@ impl Contents {
 
     /// Returns up to `most` expired leases.
     pub(crate) fn ended(&self, now: Time, most: usize) -> Vec<(Arc<str>, Dot)> {
-        let ended = self.ending.iter().take_while(|(at, ..)| *at <= now).take(most);
-        ended.map(|(_, id, dot)| (self.keys.key(*id).name.into(), *dot)).collect()
+        let ended = self
+            .ending
+            .iter()
+            .take_while(|(at, ..)| *at <= now)
+            .take(most);
+        ended
+            .map(|(_, id, dot)| (self.keys.key(*id).name.into(), *dot))
+            .collect()
     }
 
     // ---- anti-entropy ----
@@ -345,8 +381,13 @@ mod tests {
         .zip(1..)
         .map(|(what, number)| write(number, what))
         .collect();
-        let reckoned =
-            |contents: &Contents| contents.loose("key").windows(2).filter(|pair| clash(pair)).count();
+        let reckoned = |contents: &Contents| {
+            contents
+                .loose("key")
+                .windows(2)
+                .filter(|pair| clash(pair))
+                .count()
+        };
         for turn in 0..20 {
             let mut order: Vec<_> = (0..writes.len()).collect();
             order.sort_by_key(|at| mix(turn << 8 | *at as u64));
@@ -357,10 +398,16 @@ mod tests {
             assert_eq!(contents.clashes(), 6);
             order.sort_by_key(|at| mix(!turn << 8 | *at as u64));
             for at in &order {
-                assert_eq!(contents.remove("key", writes[*at].dot).as_ref(), Some(&writes[*at]));
+                assert_eq!(
+                    contents.remove("key", writes[*at].dot).as_ref(),
+                    Some(&writes[*at])
+                );
                 assert_eq!(contents.clashes(), reckoned(&contents));
             }
-            assert_eq!((contents.len(), contents.bytes(), contents.digest()), (0, 0, 0));
+            assert_eq!(
+                (contents.len(), contents.bytes(), contents.digest()),
+                (0, 0, 0)
+            );
             assert_eq!(contents.within(0..=u64::MAX).count(), 0);
         }
     }
@@ -373,14 +420,23 @@ mod tests {
             assert_eq!(contents.surplus("key", &Payload::register(b"")), None);
         }
         contents.add("key", write(99, Payload::register(b"")));
-        assert_eq!(contents.surplus("key", &Payload::register(b"")), Some(Dot { writer: 1, number: 1 }));
+        assert_eq!(
+            contents.surplus("key", &Payload::register(b"")),
+            Some(Dot {
+                writer: 1,
+                number: 1
+            })
+        );
     }
 
     #[test]
     fn stored_and_computed_range_hashes_are_equal() {
         let mut contents = Contents::default();
         for number in 1..3000 {
-            contents.add(&format!("key {number}"), write(number, Payload::register(b"")));
+            contents.add(
+                &format!("key {number}"),
+                write(number, Payload::register(b"")),
+            );
         }
         let kept = contents.sums(HashRange::ALL);
         assert!(contents.sums.within(HashRange::ALL).is_some());
@@ -388,7 +444,9 @@ mod tests {
         assert_eq!(contents.sums(HashRange::ALL), kept);
         assert_eq!(contents.within(HashRange::ALL.part(5).hashes()).count(), {
             let hashes = HashRange::ALL.part(5).hashes();
-            (1..3000).filter(|number| hashes.contains(&hash_of(&format!("key {number}")))).count()
+            (1..3000)
+                .filter(|number| hashes.contains(&hash_of(&format!("key {number}"))))
+                .count()
         });
     }
 
@@ -397,14 +455,37 @@ mod tests {
         let mut contents = Contents::default();
         let at = |seconds| Time::from_start(std::time::Duration::from_secs(seconds));
         for until in [30, 10, 20] {
-            contents.add("key", Write { until, ..write(until, Payload::element(&until.to_string())) });
-            contents.end_at("key", Dot { writer: 1, number: until }, at(until));
+            contents.add(
+                "key",
+                Write {
+                    until,
+                    ..write(until, Payload::element(&until.to_string()))
+                },
+            );
+            contents.end_at(
+                "key",
+                Dot {
+                    writer: 1,
+                    number: until,
+                },
+                at(until),
+            );
         }
         assert_eq!(
-            (contents.next_end(), contents.ended(at(20), 9).len(), contents.ended(at(20), 1).len()),
+            (
+                contents.next_end(),
+                contents.ended(at(20), 9).len(),
+                contents.ended(at(20), 1).len()
+            ),
             (Some(at(10)), 2, 1)
         );
-        contents.remove("key", Dot { writer: 1, number: 10 });
+        contents.remove(
+            "key",
+            Dot {
+                writer: 1,
+                number: 10,
+            },
+        );
         assert_eq!(contents.next_end(), Some(at(20)));
         contents.now = at(5);
         contents.epoch = 7;

@@ -69,13 +69,23 @@ impl Reset {
     pub(super) fn parse(key: &str) -> Option<Self> {
         let mut fields = key.strip_prefix(RESETS_PREFIX)?.split('/');
         let mut next = || u64::from_str_radix(fields.next()?, 16).ok();
-        Some(Self { counter: next()?, writer: next()?, part: next()?, number: next()? })
+        Some(Self {
+            counter: next()?,
+            writer: next()?,
+            part: next()?,
+            number: next()?,
+        })
     }
 
     /// The reset that deletes this subtotal of a counter.
     pub(super) fn of(key: &str, subtotal: &Write) -> Self {
         let Dot { writer, number } = subtotal.dot;
-        Self { counter: hash_of(key), writer, part: part_id(subtotal), number }
+        Self {
+            counter: hash_of(key),
+            writer,
+            part: part_id(subtotal),
+            number,
+        }
     }
 
     pub(super) fn key(self) -> String {
@@ -91,9 +101,14 @@ impl Reset {
 
 impl Contents {
     /// Iterates over the resets whose first fields are these, in the order of their remaining fields.
-    pub(super) fn resets(&self, fields: &[u64]) -> impl Iterator<Item = (Reset, Key<'_>)> + use<'_> {
+    pub(super) fn resets(
+        &self,
+        fields: &[u64],
+    ) -> impl Iterator<Item = (Reset, Key<'_>)> + use<'_> {
         let prefix = reset_prefix(fields);
-        let keys = self.from(Bound::Included(&prefix)).take_while(move |key| key.name.starts_with(&prefix));
+        let keys = self
+            .from(Bound::Included(&prefix))
+            .take_while(move |key| key.name.starts_with(&prefix));
         keys.filter_map(|key| Some((Reset::parse(key.name)?, key)))
     }
 
@@ -102,29 +117,37 @@ impl Contents {
         if !self.has_resets() || !is_resettable(write) {
             return None;
         }
-        let (reset, key) = self.resets(&[counter, write.dot.writer, part_id(write)]).last()?;
+        let (reset, key) = self
+            .resets(&[counter, write.dot.writer, part_id(write)])
+            .last()?;
         Some((reset, key.summary().first()?.what.count()))
     }
 
     /// Whether a reset has deleted this subtotal or a later one.
     pub(super) fn is_reset(&self, key: &str, write: &Write) -> bool {
-        self.reset_of(hash_of(key), write).is_some_and(|(reset, _)| write.dot.number <= reset.number)
+        self.reset_of(hash_of(key), write)
+            .is_some_and(|(reset, _)| write.dot.number <= reset.number)
     }
 
     /// Returns the value of a key's counter.
     pub(super) fn total(&self, key: Key<'_>) -> i64 {
-        let total = self.sum(key.name, &key.loose()) + key.counter().map_or(0, |counter| counter.total);
+        let total =
+            self.sum(key.name, &key.loose()) + key.counter().map_or(0, |counter| counter.total);
         total.clamp(i64::MIN.into(), i64::MAX.into()) as i64
     }
 
     /// Returns what these writes of a key add to its counter. The subtotals of a part must be adjacent.
     pub(super) fn sum(&self, key: &str, writes: &[Write]) -> i128 {
         let counter = hash_of(key);
-        let has_resets = !writes.is_empty() && self.has_resets() && self.resets(&[counter]).next().is_some();
+        let has_resets =
+            !writes.is_empty() && self.has_resets() && self.resets(&[counter]).next().is_some();
         let mut total = 0;
         for peers in writes.chunk_by(|one, next| part_id(one) == part_id(next)) {
             // A subtotal can arrive before the removal of an earlier one.
-            for write in peers.iter().filter(|write| is_subtotal(write) && !is_continued(write, peers)) {
+            for write in peers
+                .iter()
+                .filter(|write| is_subtotal(write) && !is_continued(write, peers))
+            {
                 let reset = has_resets.then(|| self.reset_of(counter, write)).flatten();
                 let deleted = reset.map_or(0, |(_, amount)| amount);
                 total += i128::from(write.what.count()) - i128::from(deleted);
@@ -137,7 +160,9 @@ impl Contents {
 /// Whether one of these writes, which all have the same part ID, is a later subtotal of the same writer.
 fn is_continued(write: &Write, peers: &[Write]) -> bool {
     peers.iter().any(|other| {
-        other.lineage.continued_at > 0 && other.dot.writer == write.dot.writer && other.dot > write.dot
+        other.lineage.continued_at > 0
+            && other.dot.writer == write.dot.writer
+            && other.dot > write.dot
     })
 }
 
@@ -152,8 +177,11 @@ pub(super) struct OwnParts {
 impl Replica {
     /// The part that this process adds to when it counts.
     pub(super) fn own_part<'a>(&self, present: &'a [Write]) -> Option<&'a Write> {
-        let own = present.iter().filter(|write| write.dot.writer == self.identity.author.writer);
-        own.filter(|write| is_subtotal(write)).max_by_key(|write| write.dot)
+        let own = present
+            .iter()
+            .filter(|write| write.dot.writer == self.identity.author.writer);
+        own.filter(|write| is_subtotal(write))
+            .max_by_key(|write| write.dot)
     }
 
     /// Makes the timestamp of a new subtotal identify its part. `previous` is the subtotal that it replaces.
@@ -165,7 +193,9 @@ impl Replica {
             write.lineage.continued_at = write.time;
             write.time = part_id(previous) << VARYING_BITS | mix(write.time) >> (64 - VARYING_BITS);
         } else {
-            write.time = write.time.max((self.own_parts.last_ended + 1) << VARYING_BITS);
+            write.time = write
+                .time
+                .max((self.own_parts.last_ended + 1) << VARYING_BITS);
         }
     }
 
@@ -200,10 +230,14 @@ impl Replica {
         if reset.writer == self.identity.author.writer {
             self.own_parts.to_review.insert(reset.counter);
         }
-        let Some(counter) = contents.with_hash(reset.counter) else { return };
+        let Some(counter) = contents.with_hash(reset.counter) else {
+            return;
+        };
         let key = counter.name.to_owned();
         let writes = counter.writes_around(reset.writer);
-        let deleted = writes.iter().filter(|write| reset.is_of(write) && write.dot.number <= reset.number);
+        let deleted = writes
+            .iter()
+            .filter(|write| reset.is_of(write) && write.dot.number <= reset.number);
         for dot in deleted.map(|write| write.dot).collect::<Vec<_>>() {
             self.discard(contents, &key, dot);
         }
@@ -220,11 +254,20 @@ impl Replica {
     }
 
     /// Deletes the resets of the parts that this process no longer has.
-    pub(super) fn delete_needless_resets(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
+    pub(super) fn delete_needless_resets(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+    ) {
         for counter in std::mem::take(&mut self.own_parts.to_review) {
             let writer = self.identity.author.writer;
-            let mut resets: Vec<_> = contents.resets(&[counter, writer]).map(|(reset, _)| reset).collect();
-            if let Some(key) = contents.with_hash(counter).filter(|_| !self.has_bug(PlantedBug::EarlyCleanup))
+            let mut resets: Vec<_> = contents
+                .resets(&[counter, writer])
+                .map(|(reset, _)| reset)
+                .collect();
+            if let Some(key) = contents
+                .with_hash(counter)
+                .filter(|_| !self.has_bug(PlantedBug::EarlyCleanup))
             {
                 let parts = key.writes_around(writer);
                 resets.retain(|reset| !parts.iter().any(|part| reset.is_of(part)));
@@ -241,17 +284,30 @@ mod tests {
     use super::*;
 
     fn subtotal(writer: u64, number: u64, sum: i64) -> Write {
-        let mut write =
-            Write::new(Dot { writer, number }, (7 << VARYING_BITS) + 9 - number, 0, Payload::counter(sum));
+        let mut write = Write::new(
+            Dot { writer, number },
+            (7 << VARYING_BITS) + 9 - number,
+            0,
+            Payload::counter(sum),
+        );
         write.lineage.continued_at = number - 1;
         write
     }
 
     #[test]
     fn the_key_of_a_reset_keeps_its_first_format() {
-        let key = ".thane/resets/0000000000000001/0000000000000002/0000000000000003/000000000000001f";
-        let reset = Reset { counter: 1, writer: 2, part: 3, number: 31 };
-        assert_eq!((Reset::parse(key), reset.key().as_str()), (Some(reset), key));
+        let key =
+            ".thane/resets/0000000000000001/0000000000000002/0000000000000003/000000000000001f";
+        let reset = Reset {
+            counter: 1,
+            writer: 2,
+            part: 3,
+            number: 31,
+        };
+        assert_eq!(
+            (Reset::parse(key), reset.key().as_str()),
+            (Some(reset), key)
+        );
         assert_eq!(Reset::parse(".thane/resets/1/2/x/4"), None);
     }
 
@@ -264,14 +320,26 @@ mod tests {
         assert_eq!(contents.total(contents.find("hits").unwrap()), 350);
 
         for (number, amount) in [(3, 30), (2, 20)] {
-            let reset = Reset { counter: hash_of("hits"), writer: 1, part: 7, number };
+            let reset = Reset {
+                counter: hash_of("hits"),
+                writer: 1,
+                part: 7,
+                number,
+            };
             contents.add(&reset.key(), subtotal(9, number, amount));
         }
         assert_eq!(contents.total(contents.find("hits").unwrap()), 320);
         assert!(
-            contents.is_reset("hits", &subtotal(1, 3, 30)) && !contents.is_reset("hits", &subtotal(1, 4, 40))
+            contents.is_reset("hits", &subtotal(1, 3, 30))
+                && !contents.is_reset("hits", &subtotal(1, 4, 40))
         );
-        assert_eq!(contents.visible(Bound::Unbounded).map(|key| key.name).collect::<Vec<_>>(), ["hits"]);
+        assert_eq!(
+            contents
+                .visible(Bound::Unbounded)
+                .map(|key| key.name)
+                .collect::<Vec<_>>(),
+            ["hits"]
+        );
         assert_eq!(contents.visible_len(), 1);
     }
 }

@@ -84,7 +84,9 @@ impl Entry {
         ends: impl Fn(&Write) -> Option<u64>,
     ) -> Self {
         let newest = writes.iter().max_by_key(|write| write.age());
-        let kind = newest.and_then(|write| write.what.kind()).unwrap_or(Kind::Register);
+        let kind = newest
+            .and_then(|write| write.what.kind())
+            .unwrap_or(Kind::Register);
         let (value, mut others) = read(kind, writes, &total);
         for other in [Kind::Register, Kind::Counter, Kind::Set, Kind::Map] {
             if other != kind && writes.iter().any(|write| write.what.kind() == Some(other)) {
@@ -98,24 +100,44 @@ impl Entry {
             value,
             others,
             version: version_of(writes.iter().map(|write| write.dot)),
-            time: writes.iter().map(Write::written_at).max().unwrap_or_default() / 1000,
-            ends: writes.iter().map(ends).reduce(|one, other| Some(one?.max(other?))).flatten(),
+            time: writes
+                .iter()
+                .map(Write::written_at)
+                .max()
+                .unwrap_or_default()
+                / 1000,
+            ends: writes
+                .iter()
+                .map(ends)
+                .reduce(|one, other| Some(one?.max(other?)))
+                .flatten(),
         }
     }
 }
 
 /// Merges the writes of one kind into a value. Also returns the concurrent values that lost.
 fn read(kind: Kind, writes: &[Write], total: impl Fn() -> i64) -> (Value, Vec<Value>) {
-    let mut same: Vec<_> = writes.iter().filter(|write| write.what.kind() == Some(kind)).collect();
+    let mut same: Vec<_> = writes
+        .iter()
+        .filter(|write| write.what.kind() == Some(kind))
+        .collect();
     match kind {
         Kind::Counter => (Value::Counter(total()), Vec::new()),
-        Kind::Set => {
-            (Value::Set(same.iter().map(|write| write.what.name().to_owned()).collect()), Vec::new())
-        }
+        Kind::Set => (
+            Value::Set(
+                same.iter()
+                    .map(|write| write.what.name().to_owned())
+                    .collect(),
+            ),
+            Vec::new(),
+        ),
         Kind::Register => {
             same.sort_by_key(|write| std::cmp::Reverse(write.age()));
             let mut values = same.iter().map(|write| Value::Register(write.what.value()));
-            (values.next().unwrap_or(Value::Register(Bytes::new())), values.collect())
+            (
+                values.next().unwrap_or(Value::Register(Bytes::new())),
+                values.collect(),
+            )
         }
         Kind::Map => {
             // Ordered by age within each field: the last writer wins.
@@ -135,7 +157,10 @@ fn read(kind: Kind, writes: &[Write], total: impl Fn() -> i64) -> (Value, Vec<Va
                     others[rank - 1].insert(name, value);
                 }
             }
-            (Value::Map(map), others.into_iter().map(Value::Map).collect())
+            (
+                Value::Map(map),
+                others.into_iter().map(Value::Map).collect(),
+            )
         }
     }
 }
@@ -158,24 +183,46 @@ mod tests {
     #[test]
     fn the_newest_value_wins_and_the_others_are_listed_as_siblings() {
         let register = |text: &'static str| Value::Register(Bytes::from_static(text.as_bytes()));
-        let found =
-            entry(&[Payload::register(b"old"), Payload::register(b"new"), Payload::register(b"newest")]);
+        let found = entry(&[
+            Payload::register(b"old"),
+            Payload::register(b"new"),
+            Payload::register(b"newest"),
+        ]);
         assert_eq!(
             (found.value, found.others, found.time),
-            (register("newest"), vec![register("new"), register("old")], 3)
+            (
+                register("newest"),
+                vec![register("new"), register("old")],
+                3
+            )
         );
-        let found = entry(&[Payload::register(b"text"), Payload::counter(3), Payload::counter(-5)]);
-        assert_eq!((found.value, found.others), (Value::Counter(-2), vec![register("text")]));
+        let found = entry(&[
+            Payload::register(b"text"),
+            Payload::counter(3),
+            Payload::counter(-5),
+        ]);
+        assert_eq!(
+            (found.value, found.others),
+            (Value::Counter(-2), vec![register("text")])
+        );
     }
 
     #[test]
     fn sets_and_maps_are_put_together() {
-        let found = entry(&[Payload::element("b"), Payload::element("a"), Payload::element("b")]);
+        let found = entry(&[
+            Payload::element("b"),
+            Payload::element("a"),
+            Payload::element("b"),
+        ]);
         assert_eq!(
             (found.value, found.others),
             (Value::Set(["a".to_owned(), "b".to_owned()].into()), vec![])
         );
-        let found = entry(&[Payload::field("x", b"1"), Payload::field("y", b"2"), Payload::field("x", b"3")]);
+        let found = entry(&[
+            Payload::field("x", b"1"),
+            Payload::field("y", b"2"),
+            Payload::field("x", b"3"),
+        ]);
         let map = |fields: &[(&str, &'static str)]| {
             Value::Map(
                 fields
@@ -184,6 +231,9 @@ mod tests {
                     .collect(),
             )
         };
-        assert_eq!((found.value, found.others), (map(&[("x", "3"), ("y", "2")]), vec![map(&[("x", "1")])]));
+        assert_eq!(
+            (found.value, found.others),
+            (map(&[("x", "3"), ("y", "2")]), vec![map(&[("x", "1")])])
+        );
     }
 }

@@ -38,7 +38,9 @@ impl Command for KvCommand {
             // More rows may follow. The index is built once, after the last row.
             kv.replica.execute(cx, &mut kv.view.change(), self)
         } else {
-            kv.with(cx, |replica, cx, contents| replica.execute(cx, contents, self))
+            kv.with(cx, |replica, cx, contents| {
+                replica.execute(cx, contents, self)
+            })
         }
     }
 }
@@ -81,7 +83,8 @@ impl Replica {
             writers: self.seen.writers() as u64,
             watches: contents.watches.len() as u64,
             spreading: self.rumors.len() as u64,
-            is_complete: self.anti_entropy.is_complete(cx) && self.judge.verdict() != Verdict::Loading,
+            is_complete: self.anti_entropy.is_complete(cx)
+                && self.judge.verdict() != Verdict::Loading,
             to_come: self.keys_to_copy(),
             differs: self.anti_entropy.differs(cx.now()).as_secs(),
             is_kept: self.persistence.journal.is_healthy(),
@@ -102,17 +105,19 @@ impl Replica {
             )));
         }
         for (at, edit) in (0..).zip(&edits) {
-            if edit
-                .expects
-                .is_some_and(|expected| expected != contents.find(&edit.key).map_or(0, Key::version))
-            {
+            if edit.expects.is_some_and(|expected| {
+                expected != contents.find(&edit.key).map_or(0, Key::version)
+            }) {
                 return Ok(KvAnswer::Differs { edit: at });
             }
         }
         self.check(cx, contents, &edits)?;
         let mut sums = Vec::new();
         let mut has_changed = false;
-        for Edit { key, action, lasts, .. } in edits {
+        for Edit {
+            key, action, lasts, ..
+        } in edits
+        {
             if let Some(change) = self.change(cx, contents, &key, action, lasts, &mut sums) {
                 self.write(cx, contents, change);
                 has_changed = true;
@@ -123,7 +128,12 @@ impl Replica {
     }
 
     /// Checks an edit regardless of the store's contents, and returns the size of its key, name and value.
-    fn check_form(&self, key: &str, action: &Action, lasts: Option<Duration>) -> Result<usize, Error> {
+    fn check_form(
+        &self,
+        key: &str,
+        action: &Action,
+        lasts: Option<Duration>,
+    ) -> Result<usize, Error> {
         let value_bytes_max = self.scope.terms().value_bytes_max;
         if lasts.is_some_and(|lasts| lasts < LASTS_MIN) {
             return Err(Error::invalid(format!(
@@ -140,7 +150,10 @@ impl Replica {
                 "{key:?} is reserved for deleted counters; choose a key that does not begin with {RESETS_PREFIX:?}"
             )));
         }
-        if self.scope == Scope::Fleet && key.starts_with(DIRECTORY_PREFIX) && *action != Action::Delete {
+        if self.scope == Scope::Fleet
+            && key.starts_with(DIRECTORY_PREFIX)
+            && *action != Action::Delete
+        {
             return Err(Error::invalid(format!(
                 "{key:?} is reserved for the directory of cells; choose a key that does not begin with {DIRECTORY_PREFIX:?}"
             )));
@@ -167,17 +180,36 @@ impl Replica {
     }
 
     /// Checks that the edits can be applied in sequence.
-    fn check(&self, cx: &LayerContext<'_>, contents: &Contents, edits: &[Edit]) -> Result<(), Error> {
-        let Terms { name: store, keys_max, bytes_max, .. } = self.scope.terms();
+    fn check(
+        &self,
+        cx: &LayerContext<'_>,
+        contents: &Contents,
+        edits: &[Edit],
+    ) -> Result<(), Error> {
+        let Terms {
+            name: store,
+            keys_max,
+            bytes_max,
+            ..
+        } = self.scope.terms();
         // The kind and the number of parts of each key, after the edits so far.
         let mut keys = BTreeMap::new();
         let mut count = contents.visible_len();
         let mut bytes = contents.bytes();
-        for Edit { key, action, lasts, .. } in edits {
+        for Edit {
+            key, action, lasts, ..
+        } in edits
+        {
             let size = self.check_form(key, action, *lasts)?;
             let before = keys.entry(key).or_insert_with(|| {
-                let Some(key) = contents.find(key) else { return (None, 0) };
-                let kind = key.summary().iter().max_by_key(|it| it.age()).and_then(|it| it.what.kind());
+                let Some(key) = contents.find(key) else {
+                    return (None, 0);
+                };
+                let kind = key
+                    .summary()
+                    .iter()
+                    .max_by_key(|it| it.age())
+                    .and_then(|it| it.what.kind());
                 (kind, limited_parts(cx, key))
             });
             let needed = match action {
@@ -208,7 +240,11 @@ impl Replica {
             if adds {
                 count += usize::from(before.0.is_none());
                 bytes += size as u64 + WRITE_COST;
-                let parts_max = if needed == Some(Kind::Counter) { COUNTER_PARTS_MAX } else { PARTS_MAX };
+                let parts_max = if needed == Some(Kind::Counter) {
+                    COUNTER_PARTS_MAX
+                } else {
+                    PARTS_MAX
+                };
                 if needed.is_some()
                     && before.1 >= parts_max
                     && !has_place(contents, key, action, self.identity.author.writer)
@@ -262,7 +298,9 @@ impl Replica {
     ) -> Option<Change> {
         let present = &*contents.writes_around(key, self.identity.author.writer);
         let at_place = |what: &Payload| -> Vec<Dot> {
-            let same = present.iter().filter(|write: &&Write| write.what.place() == what.place());
+            let same = present
+                .iter()
+                .filter(|write: &&Write| write.what.place() == what.place());
             same.map(|write| write.dot).collect()
         };
         let put_in_place = |what: Payload| {
@@ -279,7 +317,10 @@ impl Replica {
                 let sum = before.saturating_add(by);
                 let total = contents.find(key).map_or(0, |key| contents.total(key));
                 sums.push(total.saturating_add(sum.saturating_sub(before)));
-                (Some(Payload::counter(sum)), ours.map(|write| write.dot).into_iter().collect())
+                (
+                    Some(Payload::counter(sum)),
+                    ours.map(|write| write.dot).into_iter().collect(),
+                )
             }
             Action::Insert(text) => put_in_place(Payload::element(&text)),
             Action::Remove(text) => (None, at_place(&Payload::element(&text))),
@@ -300,7 +341,12 @@ impl Replica {
             }
             write
         });
-        Some(Change { key: Arc::from(key), write, replaces, prints: Vec::new() })
+        Some(Change {
+            key: Arc::from(key),
+            write,
+            replaces,
+            prints: Vec::new(),
+        })
     }
 
     /// Allocates the dot for a new write. Each process is a separate writer, so no dot repeats even if the disk is
@@ -310,22 +356,32 @@ impl Replica {
             let day = self.clock(cx.now()) / DAY;
             let random = u64::from(cx.random()) << 32 | u64::from(cx.random());
             // Clones of one memory image draw the same random number, but are unlikely to do so at the same time.
-            let chance =
-                mix(random ^ mix(milliseconds(cx.now().since_start()) ^ self.clock(cx.now()) << 20)) >> 16;
+            let chance = mix(
+                random ^ mix(milliseconds(cx.now().since_start()) ^ self.clock(cx.now()) << 20)
+            ) >> 16;
             self.identity.author.writer = day.min((FOLD_PREFIX >> 48) - 1) << 48 | chance;
         }
         self.judge.has_own_data = true;
         let author = &mut self.identity.author;
         author.last += 1;
-        Dot { writer: author.writer, number: author.last }
+        Dot {
+            writer: author.writer,
+            number: author.last,
+        }
     }
 }
 
 /// The number of a key's writes that count toward its limit. Earlier releases compare all of them in one message.
 fn limited_parts(cx: &LayerContext<'_>, key: Key<'_>) -> usize {
     let is_upgraded = key.len() >= COUNTER_PARTS_MAX
-        && cx.entries().all(|entry| entry.abilities.has(Capabilities::KEEPS_WRITERS));
-    if is_upgraded { key.loose().len() } else { key.len() }
+        && cx
+            .entries()
+            .all(|entry| entry.abilities.has(Capabilities::KEEPS_WRITERS));
+    if is_upgraded {
+        key.loose().len()
+    } else {
+        key.len()
+    }
 }
 
 /// Whether the slot that the action writes to exists.

@@ -14,7 +14,10 @@ use crate::util::drawn::{Drawn, hash_of};
 
 impl Drawn {
     fn dot(&mut self) -> Dot {
-        Dot { writer: self.number(), number: 1 + self.below(1 << 55) }
+        Dot {
+            writer: self.number(),
+            number: 1 + self.below(1 << 55),
+        }
     }
 
     fn payload(&mut self) -> Payload {
@@ -27,26 +30,49 @@ impl Drawn {
     }
 
     fn write(&mut self) -> Write {
-        Write::new(self.dot(), self.below(1 << 57), self.number(), self.payload())
+        Write::new(
+            self.dot(),
+            self.below(1 << 57),
+            self.number(),
+            self.payload(),
+        )
     }
 
     fn change(&mut self) -> Change {
         let replaces = self.list(Self::dot);
         let has_prints = !replaces.is_empty() && self.flag();
-        let prints = replaces.iter().filter(|_| has_prints).map(|_| self.number() as u32).collect();
-        Change { key: self.name(), write: self.option(Self::write), replaces, prints }
+        let prints = replaces
+            .iter()
+            .filter(|_| has_prints)
+            .map(|_| self.number() as u32)
+            .collect();
+        Change {
+            key: self.name(),
+            write: self.option(Self::write),
+            replaces,
+            prints,
+        }
     }
 
     fn change_id(&mut self) -> ChangeId {
-        ChangeId { dot: self.dot(), deletes: self.flag() }
+        ChangeId {
+            dot: self.dot(),
+            deletes: self.flag(),
+        }
     }
 
     fn digests(&mut self) -> Digests {
-        Digests { contents: self.number(), seen: self.number() }
+        Digests {
+            contents: self.number(),
+            seen: self.number(),
+        }
     }
 
     fn refs(&mut self) -> Vec<WriteRef> {
-        self.list(|drawn| WriteRef { hash: drawn.number(), dot: drawn.dot() })
+        self.list(|drawn| WriteRef {
+            hash: drawn.number(),
+            dot: drawn.dot(),
+        })
     }
 
     fn prints(&mut self) -> Vec<(u64, u64)> {
@@ -63,24 +89,50 @@ impl Drawn {
 
     fn store_part(&mut self) -> Part {
         match self.below(19) {
-            0 => Part::Change { hops: self.number() as u32, change: self.change() },
+            0 => Part::Change {
+                hops: self.number() as u32,
+                change: self.change(),
+            },
             1 => {
                 let id = self.change_id();
                 let hash = self.option(Self::number);
-                Part::Notice { hops: self.number() as u32, id, hash }
+                Part::Notice {
+                    hops: self.number() as u32,
+                    id,
+                    hash,
+                }
             }
             2 => Part::Ask(self.change_id()),
             3 => Part::Compare(self.digests()),
             4 => Part::Same,
             5 => Part::Differ(self.digests()),
-            6 => Part::Fingerprints { writer: self.number(), prints: self.prints() },
-            7 => Part::Known { writer: self.number(), prints: self.prints() },
+            6 => Part::Fingerprints {
+                writer: self.number(),
+                prints: self.prints(),
+            },
+            7 => Part::Known {
+                writer: self.number(),
+                prints: self.prints(),
+            },
             8 => Part::VersionVectorHashes(self.sums()),
             9 => Part::VersionVector(self.list(|drawn| (drawn.number(), drawn.intervals()))),
-            10 => Part::Hashes { span: self.span(), sums: self.sums() },
-            11 => Part::Dots { span: self.span(), refs: self.refs() },
-            12 => Part::Copy { from: self.number(), until: self.number() },
-            13 => Part::Left { from: self.number(), until: self.number(), keys: self.number() },
+            10 => Part::Hashes {
+                span: self.span(),
+                sums: self.sums(),
+            },
+            11 => Part::Dots {
+                span: self.span(),
+                refs: self.refs(),
+            },
+            12 => Part::Copy {
+                from: self.number(),
+                until: self.number(),
+            },
+            13 => Part::Left {
+                from: self.number(),
+                until: self.number(),
+                keys: self.number(),
+            },
             14 => Part::Later(self.span()),
             15 => Part::Want(self.refs()),
             16 => Part::Offer(self.refs()),
@@ -88,7 +140,11 @@ impl Drawn {
             _ => {
                 let key = self.name();
                 let writes = self.list(Self::write);
-                Part::Writes { key, writes, left: self.list(Self::number) }
+                Part::Writes {
+                    key,
+                    writes,
+                    left: self.list(Self::number),
+                }
             }
         }
     }
@@ -105,7 +161,12 @@ impl Drawn {
         };
         let expects = self.option(Self::number);
         let lasts = self.option(Self::number);
-        Edit { key: self.text(), action, expects, lasts: lasts.map(Duration::from_millis) }
+        Edit {
+            key: self.text(),
+            action,
+            expects,
+            lasts: lasts.map(Duration::from_millis),
+        }
     }
 }
 
@@ -119,18 +180,39 @@ fn messages_keep_their_bytes() {
         }
         message.into_bytes().into()
     };
-    let hash = hash_of(draw, write, |bytes| Message::read(bytes).map(|(by, parts)| (by.to_owned(), parts)));
+    let hash = hash_of(draw, write, |bytes| {
+        Message::read(bytes).map(|(by, parts)| (by.to_owned(), parts))
+    });
     assert_eq!(hash, 0xd242_f025_ce37_5bbd);
 }
 
 #[test]
 fn later_parts_keep_their_bytes() {
-    let dot = Dot { writer: 1, number: 2 };
+    let dot = Dot {
+        writer: 1,
+        number: 2,
+    };
     let stamp = Stamp { branch: 5, time: 6 };
-    let write = Write { stamp, period: Period { bits: 9 }, ..Write::new(dot, 3, 4, Payload::register(b"")) };
-    let lineage = Lineage { continued_at: 7, ancestors: vec![Ancestor { dot, print: 8 }] };
-    let descendant = Write { lineage, ..Write::new(dot, 3, 4, Payload::register(b"")) };
-    let branches = vec![(5, Branch { complete: 7, age: 8 })];
+    let write = Write {
+        stamp,
+        period: Period { bits: 9 },
+        ..Write::new(dot, 3, 4, Payload::register(b""))
+    };
+    let lineage = Lineage {
+        continued_at: 7,
+        ancestors: vec![Ancestor { dot, print: 8 }],
+    };
+    let descendant = Write {
+        lineage,
+        ..Write::new(dot, 3, 4, Payload::register(b""))
+    };
+    let branches = vec![(
+        5,
+        Branch {
+            complete: 7,
+            age: 8,
+        },
+    )];
     for (part, bytes) in [
         (Part::Timeline { now: stamp, branches }, &b"\x93\x15\x92\x05\x06\x92\x05\x92\x07\x08"[..]),
         (
@@ -157,15 +239,32 @@ fn later_parts_keep_their_bytes() {
 #[test]
 fn commands_keep_their_bytes() {
     let draw = |drawn: &mut Drawn| match drawn.below(5) {
-        0 => KvCommand::Begin { epoch: drawn.number() },
-        1 => KvCommand::Restore { rows: drawn.list(|drawn| (drawn.bytes(), drawn.bytes())) },
+        0 => KvCommand::Begin {
+            epoch: drawn.number(),
+        },
+        1 => KvCommand::Restore {
+            rows: drawn.list(|drawn| (drawn.bytes(), drawn.bytes())),
+        },
         2 => KvCommand::Keep,
         3 => KvCommand::Status,
-        _ => KvCommand::Write { now: drawn.number(), edits: drawn.list(Drawn::edit) },
+        _ => KvCommand::Write {
+            now: drawn.number(),
+            edits: drawn.list(Drawn::edit),
+        },
     };
-    assert_eq!(hash_of(draw, KvCommand::encode, KvCommand::decode), 0x7c0b_23de_d732_db93);
-    let draw =
-        |drawn: &mut Drawn| OnDisk { number: drawn.number(), failed: drawn.number(), reason: drawn.text() };
-    let hash = hash_of(draw, |on_disk| on_disk.encode().into(), |bytes| OnDisk::decode(bytes));
+    assert_eq!(
+        hash_of(draw, KvCommand::encode, KvCommand::decode),
+        0x7c0b_23de_d732_db93
+    );
+    let draw = |drawn: &mut Drawn| OnDisk {
+        number: drawn.number(),
+        failed: drawn.number(),
+        reason: drawn.text(),
+    };
+    let hash = hash_of(
+        draw,
+        |on_disk| on_disk.encode().into(),
+        |bytes| OnDisk::decode(bytes),
+    );
     assert_eq!(hash, 0x8c0e_818b_c8fc_308c);
 }

@@ -34,12 +34,19 @@ impl HashRange {
 
     /// The smallest range that contains this hash.
     pub(crate) fn around(hash: u64) -> Self {
-        Self { level: LEVELS, start: hash >> (64 - BITS * u32::from(LEVELS)) }
+        Self {
+            level: LEVELS,
+            start: hash >> (64 - BITS * u32::from(LEVELS)),
+        }
     }
 
     pub(crate) fn hashes(self) -> RangeInclusive<u64> {
         let bits = BITS * u32::from(self.level);
-        let first = if bits == 0 { 0 } else { self.start << (64 - bits) };
+        let first = if bits == 0 {
+            0
+        } else {
+            self.start << (64 - bits)
+        };
         first..=first | u64::MAX >> bits
     }
 
@@ -49,7 +56,10 @@ impl HashRange {
 
     /// A child range.
     pub(crate) fn part(self, at: usize) -> Self {
-        Self { level: self.level + 1, start: self.start << BITS | at as u64 }
+        Self {
+            level: self.level + 1,
+            start: self.start << BITS | at as u64,
+        }
     }
 
     /// The index of the child range that contains a hash.
@@ -100,7 +110,9 @@ impl HashTree {
     /// The hashes of the child ranges, if they are stored.
     pub(crate) fn within(&self, span: HashRange) -> Option<&[u64]> {
         let at = (span.start as usize) << BITS;
-        self.levels.get(usize::from(span.level))?.get(at..at + PARTS)
+        self.levels
+            .get(usize::from(span.level))?
+            .get(at..at + PARTS)
     }
 }
 
@@ -127,8 +139,14 @@ mod tests {
 
     #[test]
     fn range_hashes_are_the_sums_of_their_key_hashes() {
-        let keys =
-            || (0..5000_u64).map(|key| (crate::util::digest::mix(key), crate::util::digest::mix(!key)));
+        let keys = || {
+            (0..5000_u64).map(|key| {
+                (
+                    crate::util::digest::mix(key),
+                    crate::util::digest::mix(!key),
+                )
+            })
+        };
         let mut sums = HashTree::default();
         keys().for_each(|(hash, number)| sums.add(hash, number));
         assert!(sums.is_coarse(5000) && sums.within(HashRange::ALL).is_none());
@@ -139,9 +157,14 @@ mod tests {
         let within = sums.within(HashRange::ALL).unwrap();
         for (at, sum) in within.iter().enumerate() {
             let hashes = HashRange::ALL.part(at).hashes();
-            let expected = keys().filter(|(hash, _)| hashes.contains(hash)).map(|(_, number)| number);
+            let expected = keys()
+                .filter(|(hash, _)| hashes.contains(hash))
+                .map(|(_, number)| number);
             assert_eq!(*sum, expected.fold(0, u64::wrapping_add));
         }
-        assert_eq!(within.iter().copied().fold(0, u64::wrapping_add), sums.all());
+        assert_eq!(
+            within.iter().copied().fold(0, u64::wrapping_add),
+            sums.all()
+        );
     }
 }

@@ -103,7 +103,12 @@ impl Fingerprints {
     }
 
     fn of(&self, writer: u64) -> Vec<(u64, u64)> {
-        let all = self.all.range(Dot { writer, number: 0 }..=Dot { writer, number: u64::MAX });
+        let all = self.all.range(
+            Dot { writer, number: 0 }..=Dot {
+                writer,
+                number: u64::MAX,
+            },
+        );
         all.map(|(dot, print)| (dot.number, *print)).collect()
     }
 }
@@ -143,17 +148,29 @@ impl Author {
     /// Records that these writes were replaced or deleted.
     fn replaced(&mut self, dots: &[Dot]) {
         for dot in dots.iter().filter(|dot| dot.writer == self.writer) {
-            let replaced = self.recent.get_mut(&dot.number).and_then(|own| own.write.take());
+            let replaced = self
+                .recent
+                .get_mut(&dot.number)
+                .and_then(|own| own.write.take());
             self.bytes -= replaced.map_or(0, |write| write.what.len());
         }
     }
 
-    fn wrote(&mut self, replaced: &[Write], Change { key, write, replaces, .. }: &Change) {
+    fn wrote(
+        &mut self,
+        replaced: &[Write],
+        Change {
+            key,
+            write,
+            replaces,
+            ..
+        }: &Change,
+    ) {
         self.replaced(replaces);
         let Some(write) = write else { return };
-        let continued = replaced
-            .iter()
-            .find(|earlier| earlier.what.kind() == Some(Kind::Counter) && earlier.dot.writer == self.writer);
+        let continued = replaced.iter().find(|earlier| {
+            earlier.what.kind() == Some(Kind::Counter) && earlier.dot.writer == self.writer
+        });
         let own = OwnWrite {
             key: Arc::clone(key),
             print: print_of(hash_of(key), write),
@@ -169,7 +186,10 @@ impl Author {
     fn drop_before(&mut self, number: u64) {
         while (self.recent.len() > OWN_MAX
             || self.bytes > OWN_BYTES_MAX
-            || self.recent.first_key_value().is_some_and(|(first, _)| *first < number))
+            || self
+                .recent
+                .first_key_value()
+                .is_some_and(|(first, _)| *first < number))
             && let Some((_, oldest)) = self.recent.pop_first()
         {
             self.bytes -= oldest.write.map_or(0, |write| write.what.len());
@@ -179,15 +199,20 @@ impl Author {
     /// Whether a dot has this writer's ID but is not one of its writes. `print` is the known fingerprint, with a mask
     /// of the bits to compare.
     fn is_foreign(&self, dot: Dot, print: Option<(u64, u64)>) -> bool {
-        let differs =
-            |(print, known)| self.recent.get(&dot.number).is_some_and(|own| (own.print ^ print) & known != 0);
+        let differs = |(print, known)| {
+            self.recent
+                .get(&dot.number)
+                .is_some_and(|own| (own.print ^ print) & known != 0)
+        };
         dot.writer == self.writer && (dot.number > self.last || print.is_some_and(differs))
     }
 
     /// Returns the sequence numbers in a message part that another process has used under this writer ID.
     fn foreign_in(&self, part: &Part) -> Vec<u64> {
         let refs = |refs: &[WriteRef]| {
-            let foreign = refs.iter().filter(|write| self.is_foreign(write.dot, Some((write.hash, KEY))));
+            let foreign = refs
+                .iter()
+                .filter(|write| self.is_foreign(write.dot, Some((write.hash, KEY))));
             foreign.map(|it| it.dot.number).collect()
         };
         let write = |key: &str, write: &Write| {
@@ -195,23 +220,33 @@ impl Author {
             let print = is_ours.then(|| (print_of(hash_of(key), write), u64::MAX));
             let mut ancestors = write.lineage.ancestors.iter().map(|ancestor| ancestor.dot);
             let unused = ancestors.find(|dot| self.is_foreign(*dot, None));
-            self.is_foreign(write.dot, print).then_some(write.dot).or(unused).map(|dot| dot.number)
+            self.is_foreign(write.dot, print)
+                .then_some(write.dot)
+                .or(unused)
+                .map(|dot| dot.number)
         };
         match part {
             Part::Change { change, .. } => {
                 let replaced = change.replaced().filter(|(dot, print)| {
                     self.is_foreign(*dot, (*print != 0).then_some((u64::from(*print), !KEY)))
                 });
-                let written = change.write.iter().filter_map(|written| write(&change.key, written));
+                let written = change
+                    .write
+                    .iter()
+                    .filter_map(|written| write(&change.key, written));
                 written.chain(replaced.map(|(dot, _)| dot.number)).collect()
             }
-            Part::Writes { key, writes, .. } => {
-                writes.iter().filter_map(|written| write(key, written)).collect()
-            }
+            Part::Writes { key, writes, .. } => writes
+                .iter()
+                .filter_map(|written| write(key, written))
+                .collect(),
             Part::Notice { id, .. } if self.is_foreign(id.dot, None) => vec![id.dot.number],
             Part::PackedWrites { key, subtotals } => {
-                let ours = subtotals.iter().filter(|subtotal| subtotal.dot.writer == self.writer);
-                ours.filter_map(|subtotal| write(key, &subtotal.into())).collect()
+                let ours = subtotals
+                    .iter()
+                    .filter(|subtotal| subtotal.dot.writer == self.writer);
+                ours.filter_map(|subtotal| write(key, &subtotal.into()))
+                    .collect()
             }
             Part::Dots { refs: it, .. }
             | Part::SliceDots { refs: it, .. }
@@ -220,16 +255,25 @@ impl Author {
             | Part::Want(it) => refs(it),
             Part::PackedEntries(entries) => {
                 let ours = entries.iter().filter(|entry| entry.writer == self.writer);
-                ours.map(|entry| entry.end - 1).filter(|highest| *highest > self.last).collect()
+                ours.map(|entry| entry.end - 1)
+                    .filter(|highest| *highest > self.last)
+                    .collect()
             }
             Part::VersionVector(writers) => {
                 let ours = writers.iter().filter(|(writer, _)| *writer == self.writer);
-                ours.map(|(_, seen)| seen.end() - 1).filter(|highest| *highest > self.last).collect()
+                ours.map(|(_, seen)| seen.end() - 1)
+                    .filter(|highest| *highest > self.last)
+                    .collect()
             }
             Part::Known { writer, prints } => {
-                let dot = |number| Dot { writer: *writer, number };
+                let dot = |number| Dot {
+                    writer: *writer,
+                    number,
+                };
                 let print = |print| (print != UNKNOWN).then_some((print, u64::MAX));
-                let foreign = prints.iter().filter(|(at, theirs)| self.is_foreign(dot(*at), print(*theirs)));
+                let foreign = prints
+                    .iter()
+                    .filter(|(at, theirs)| self.is_foreign(dot(*at), print(*theirs)));
                 foreign.map(|(number, _)| *number).collect()
             }
             _ => Vec::new(),
@@ -280,31 +324,56 @@ pub(super) struct Identity {
 impl Identity {
     /// Whether a dot is ambiguous: it may identify several writes, and the reuse is not resolved yet.
     pub(super) fn is_reused(&self, dot: Dot) -> bool {
-        self.reused.as_ref().is_some_and(|ReusedWriter { author, .. }| {
-            dot.writer == author.writer && dot.number > author.shared && dot.number <= author.last
-        })
+        self.reused
+            .as_ref()
+            .is_some_and(|ReusedWriter { author, .. }| {
+                dot.writer == author.writer
+                    && dot.number > author.shared
+                    && dot.number <= author.last
+            })
     }
 
     /// Whether to fetch a peer's write even though its dot was deleted here. If the dot was reused, the peer's write
     /// may be a different write.
     pub(super) fn may_be_another(&self, dot: Dot) -> bool {
-        let Author { writer, shared, recent, .. } = &self.author;
-        let is_replaced = || recent.get(&dot.number).is_some_and(|own| own.write.is_none());
+        let Author {
+            writer,
+            shared,
+            recent,
+            ..
+        } = &self.author;
+        let is_replaced = || {
+            recent
+                .get(&dot.number)
+                .is_some_and(|own| own.write.is_none())
+        };
         !self.is_blind && dot.writer == *writer && dot.number > *shared && is_replaced()
     }
 
     /// Whether to accept a report that a write was deleted. The first report is ignored for a local write that peers
     /// may have confused with a different write.
     pub(super) fn accepts_end_of(&mut self, dot: Dot) -> bool {
-        let Author { writer, shared, recent, accused, .. } = &mut self.author;
+        let Author {
+            writer,
+            shared,
+            recent,
+            accused,
+            ..
+        } = &mut self.author;
         let is_ours = dot.writer == *writer && dot.number > *shared;
-        let is_here = || recent.get(&dot.number).is_some_and(|own| own.write.is_some());
+        let is_here = || {
+            recent
+                .get(&dot.number)
+                .is_some_and(|own| own.write.is_some())
+        };
         self.is_blind || !is_ours || !is_here() || !accused.insert(dot.number)
     }
 
     /// Whether this writer id was used twice, and that is not resolved yet.
     pub(super) fn is_reused_writer(&self, writer: u64) -> bool {
-        self.reused.as_ref().is_some_and(|reused| reused.author.writer == writer)
+        self.reused
+            .as_ref()
+            .is_some_and(|reused| reused.author.writer == writer)
     }
 
     pub(super) fn took(&mut self, hash: u64, write: &Write) {
@@ -332,13 +401,24 @@ impl Identity {
 
     /// Records that another member replaced local writes, which therefore need not be repeated.
     pub(super) fn replaced(&mut self, change: &Change) {
-        let authors = [Some(&mut self.author), self.reused.as_mut().map(|reused| &mut reused.author)];
+        let authors = [
+            Some(&mut self.author),
+            self.reused.as_mut().map(|reused| &mut reused.author),
+        ];
         for author in authors.into_iter().flatten() {
             let is_ours = |(dot, print): &(Dot, u32)| {
-                let own = author.recent.get(&dot.number).filter(|_| dot.writer == author.writer);
-                *print != 0 && own.is_some_and(|own| own.key == change.key && short(own.print) == *print)
+                let own = author
+                    .recent
+                    .get(&dot.number)
+                    .filter(|_| dot.writer == author.writer);
+                *print != 0
+                    && own.is_some_and(|own| own.key == change.key && short(own.print) == *print)
             };
-            let ours: Vec<_> = change.replaced().filter(is_ours).map(|(dot, _)| dot).collect();
+            let ours: Vec<_> = change
+                .replaced()
+                .filter(is_ours)
+                .map(|(dot, _)| dot)
+                .collect();
             author.replaced(&ours);
         }
     }
@@ -355,26 +435,54 @@ impl Identity {
 
     /// Returns a sample of local fingerprints for another replica to check: the latest, and some chosen at random.
     pub(super) fn sample(&self, cx: &mut LayerContext<'_>) -> Option<Part> {
-        let Author { writer, recent, accused, .. } = &self.author;
+        let Author {
+            writer,
+            recent,
+            accused,
+            ..
+        } = &self.author;
         let first = *recent.first_key_value()?.0;
         let last = *recent.last_key_value()?.0;
         let mut numbers: BTreeSet<_> = recent.keys().rev().take(SAMPLE / 2).copied().collect();
         numbers.extend(accused.iter().take(SAMPLE));
-        numbers.extend((0..SAMPLE / 2).map(|_| first + u64::from(cx.random()) % (last - first + 1)));
-        let prints = numbers.iter().filter_map(|number| Some((*number, recent.get(number)?.print)));
-        Some(Part::Fingerprints { writer: *writer, prints: prints.collect() })
+        numbers
+            .extend((0..SAMPLE / 2).map(|_| first + u64::from(cx.random()) % (last - first + 1)));
+        let prints = numbers
+            .iter()
+            .filter_map(|number| Some((*number, recent.get(number)?.print)));
+        Some(Part::Fingerprints {
+            writer: *writer,
+            prints: prints.collect(),
+        })
     }
 
     /// Returns this replica's fingerprints where they differ from `prints`, plus the writer's highest known sequence
     /// number if it is beyond those in `prints`.
     pub(super) fn objection(&self, writer: u64, prints: &[(u64, u64)]) -> Option<Part> {
         let known = |number| Some((number, *self.prints.all.get(&Dot { writer, number })?));
-        let mut others: Vec<_> =
-            prints.iter().filter_map(|theirs| known(theirs.0).filter(|known| known != theirs)).collect();
+        let mut others: Vec<_> = prints
+            .iter()
+            .filter_map(|theirs| known(theirs.0).filter(|known| known != theirs))
+            .collect();
         let highest = prints.last().map_or(0, |(number, _)| *number);
-        let beyond = Dot { writer, number: highest.saturating_add(1) }..=Dot { writer, number: u64::MAX };
-        others.extend(self.prints.all.range(beyond).next_back().map(|(dot, print)| (dot.number, *print)));
-        (!self.is_blind && !others.is_empty()).then_some(Part::Known { writer, prints: others })
+        let beyond = Dot {
+            writer,
+            number: highest.saturating_add(1),
+        }..=Dot {
+            writer,
+            number: u64::MAX,
+        };
+        others.extend(
+            self.prints
+                .all
+                .range(beyond)
+                .next_back()
+                .map(|(dot, print)| (dot.number, *print)),
+        );
+        (!self.is_blind && !others.is_empty()).then_some(Part::Known {
+            writer,
+            prints: others,
+        })
     }
 
     /// Returns all known fingerprints of a writer. `highest` is its highest number in the version vector.
@@ -421,12 +529,19 @@ pub(super) fn keeps_writers(cx: &LayerContext<'_>) -> bool {
 
 fn has_part(contents: &Contents, key: &str, writer: u64) -> bool {
     let writes = contents.writes_around(key, writer);
-    writes.iter().any(|write| write.dot.writer == writer && write.what.kind() == Some(Kind::Counter))
+    writes
+        .iter()
+        .any(|write| write.dot.writer == writer && write.what.kind() == Some(Kind::Counter))
 }
 
 impl Replica {
     /// Applies a local change.
-    pub(super) fn write(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, mut change: Change) {
+    pub(super) fn write(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        mut change: Change,
+    ) {
         let mut replaced = Vec::new();
         change.prints.resize(change.replaces.len(), 0);
         for (dot, print) in change.replaces.iter().zip(&mut change.prints) {
@@ -439,11 +554,18 @@ impl Replica {
             reused.author.replaced(&change.replaces);
         }
         self.identity.author.wrote(&replaced, &change);
-        let is_count = change.write.as_ref().is_some_and(|write| write.what.kind() == Some(Kind::Counter));
+        let is_count = change
+            .write
+            .as_ref()
+            .is_some_and(|write| write.what.kind() == Some(Kind::Counter));
         if is_count || change.key.starts_with(RESETS_PREFIX) || !keeps_writers(cx) {
             return self.apply(cx, contents, &change, None);
         }
-        if let Some(write) = change.write.as_mut().filter(|_| !self.has_bug(PlantedBug::NoLineage)) {
+        if let Some(write) = change
+            .write
+            .as_mut()
+            .filter(|_| !self.has_bug(PlantedBug::NoLineage))
+        {
             write.lineage.ancestors = ancestors(&change.key, &replaced);
         }
         self.apply(cx, contents, &change, None);
@@ -462,11 +584,16 @@ impl Replica {
         contents: &mut Contents,
         parts: &[Part],
     ) {
-        let Identity { author, is_blind, .. } = &self.identity;
+        let Identity {
+            author, is_blind, ..
+        } = &self.identity;
         if author.writer == 0 || *is_blind {
             return;
         }
-        let foreign: BTreeSet<_> = parts.iter().flat_map(|part| author.foreign_in(part)).collect();
+        let foreign: BTreeSet<_> = parts
+            .iter()
+            .flat_map(|part| author.foreign_in(part))
+            .collect();
         if foreign.is_empty() {
             return;
         }
@@ -479,16 +606,29 @@ impl Replica {
         });
         let mut author = std::mem::take(&mut self.identity.author);
         // Equal digests prove little here, since they cover dots and not contents.
-        author.shared = author.shared.min(foreign.first().map_or(0, |first| first - 1));
-        self.identity.reused =
-            Some(ReusedWriter { author, foreign, known: BTreeSet::new(), heard: BTreeSet::new(), asked: 0 });
+        author.shared = author
+            .shared
+            .min(foreign.first().map_or(0, |first| first - 1));
+        self.identity.reused = Some(ReusedWriter {
+            author,
+            foreign,
+            known: BTreeSet::new(),
+            heard: BTreeSet::new(),
+            asked: 0,
+        });
         // The number of timers is far below the limit.
         _ = cx.set_timer(timer::IDENTITY, Duration::ZERO);
     }
 
     /// Requests the fingerprints that random members know for the reused ID.
-    pub(super) fn ask_for_fingerprints(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
-        let Some(reused) = &mut self.identity.reused else { return };
+    pub(super) fn ask_for_fingerprints(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+    ) {
+        let Some(reused) = &mut self.identity.reused else {
+            return;
+        };
         if reused.asked >= ASKED_MAX {
             self.rewrite_reused(cx, contents);
             return;
@@ -497,8 +637,21 @@ impl Replica {
         let witnesses = cx.choose(WITNESSES);
         reused.asked += u32::from(!witnesses.is_empty());
         for other in &witnesses {
-            let first = Message::of(cx, &Part::Fingerprints { writer, prints: Vec::new() });
-            self.open(cx, contents, other, first, VecDeque::new(), Purpose::Identity);
+            let first = Message::of(
+                cx,
+                &Part::Fingerprints {
+                    writer,
+                    prints: Vec::new(),
+                },
+            );
+            self.open(
+                cx,
+                contents,
+                other,
+                first,
+                VecDeque::new(),
+                Purpose::Identity,
+            );
         }
         _ = cx.set_timer(timer::IDENTITY, ROUND_INTERVAL);
     }
@@ -514,8 +667,14 @@ impl Replica {
         // A single member may have missed the other process's writes, and know only this process's writes.
         let enough = WITNESSES.min(cx.members().len().saturating_sub(1));
         for part in parts {
-            let Part::Known { writer, prints } = part else { continue };
-            let Some(reused) = self.identity.reused.as_mut().filter(|reused| reused.author.writer == *writer)
+            let Part::Known { writer, prints } = part else {
+                continue;
+            };
+            let Some(reused) = self
+                .identity
+                .reused
+                .as_mut()
+                .filter(|reused| reused.author.writer == *writer)
             else {
                 continue;
             };
@@ -529,10 +688,21 @@ impl Replica {
 
     /// Repeats, under the new ID, the writes made since the histories diverged.
     fn rewrite_reused(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
-        let Some(ReusedWriter { author, mut foreign, known, .. }) = self.identity.reused.take() else {
+        let Some(ReusedWriter {
+            author,
+            mut foreign,
+            known,
+            ..
+        }) = self.identity.reused.take()
+        else {
             return;
         };
-        let Author { writer, last, shared, .. } = author;
+        let Author {
+            writer,
+            last,
+            shared,
+            ..
+        } = author;
         let is_ours = |number: u64, own: &OwnWrite| known.contains(&(number, own.print));
         let is_foreign = |(number, print): &(u64, u64)| match author.recent.get(number) {
             _ if *number > last => true,
@@ -540,22 +710,50 @@ impl Replica {
             Some(own) => own.print != *print,
             None => false,
         };
-        foreign.extend(known.iter().filter(|entry| is_foreign(entry)).map(|(number, _)| *number));
-        let (Some(first), Some(end)) = (foreign.first().copied(), foreign.last().copied()) else { return };
+        foreign.extend(
+            known
+                .iter()
+                .filter(|entry| is_foreign(entry))
+                .map(|(number, _)| *number),
+        );
+        let (Some(first), Some(end)) = (foreign.first().copied(), foreign.last().copied()) else {
+            return;
+        };
         // Both histories contain everything up to the last write on which they agree.
-        let agreed = author.recent.range(..first).rev().find(|(number, own)| is_ours(**number, own));
-        let parted = agreed.map_or(0, |(at, _)| *at).max(if shared < first { shared } else { 0 });
-        let since: Vec<_> = author.recent.range(parted + 1..).map(|(at, own)| (*at, own)).collect();
+        let agreed = author
+            .recent
+            .range(..first)
+            .rev()
+            .find(|(number, own)| is_ours(**number, own));
+        let parted = agreed
+            .map_or(0, |(at, _)| *at)
+            .max(if shared < first { shared } else { 0 });
+        let since: Vec<_> = author
+            .recent
+            .range(parted + 1..)
+            .map(|(at, own)| (*at, own))
+            .collect();
         let was_there: Vec<_> = since
             .iter()
-            .map(|(number, own)| contents.has(&own.key, Dot { writer, number: *number }))
+            .map(|(number, own)| {
+                contents.has(
+                    &own.key,
+                    Dot {
+                        writer,
+                        number: *number,
+                    },
+                )
+            })
             .collect();
         // These numbers were used by both processes. Replicas that missed the other process's write may have
         // accepted ours, while the rest would report ours as deleted.
         let is_taken = |number: u64| number <= end;
         // Forget these dots, so that other replicas can send their writes.
         for (number, own) in since.iter().filter(|(number, _)| is_taken(*number)) {
-            let dot = Dot { writer, number: *number };
+            let dot = Dot {
+                writer,
+                number: *number,
+            };
             if contents.remove(&own.key, dot).is_some() {
                 self.persistence.write_changed(&own.key, dot);
             }
@@ -563,8 +761,17 @@ impl Replica {
         self.seen.forget(writer, parted + 1..end.min(last) + 1);
         self.persistence.writer_changed(writer);
         let given_up = since.iter().filter(|(number, _)| is_taken(*number));
-        self.identity.given_up =
-            given_up.map(|(number, own)| (Dot { writer, number: *number }, short(own.print))).collect();
+        self.identity.given_up = given_up
+            .map(|(number, own)| {
+                (
+                    Dot {
+                        writer,
+                        number: *number,
+                    },
+                    short(own.print),
+                )
+            })
+            .collect();
         self.identity.same = 0;
         for ((number, own), was_there) in since.into_iter().zip(was_there) {
             let Some(write) = &own.write else { continue };
@@ -573,7 +780,11 @@ impl Replica {
             let is_taken = is_taken(number);
             // This write was removed because another write with this dot was replaced or deleted.
             let is_displaced = foreign.contains(&number) && write.until == 0;
-            let is_lost = if is_taken { was_there || is_displaced } else { is_counter && was_there };
+            let is_lost = if is_taken {
+                was_there || is_displaced
+            } else {
+                is_counter && was_there
+            };
             if !is_lost {
                 continue;
             }
@@ -583,11 +794,22 @@ impl Replica {
             if let Some((number, sum)) = author.base(number, parted) {
                 replaces.push(Dot { writer, number });
                 if sum != 0 {
-                    self.identity.twice.insert(Arc::clone(&own.key), (writer, sum));
+                    self.identity
+                        .twice
+                        .insert(Arc::clone(&own.key), (writer, sum));
                 }
             }
-            let write = Write { dot: self.next_dot(cx), lineage: Lineage::default(), ..write.clone() };
-            let change = Change { key: Arc::clone(&own.key), write: Some(write), replaces, prints };
+            let write = Write {
+                dot: self.next_dot(cx),
+                lineage: Lineage::default(),
+                ..write.clone()
+            };
+            let change = Change {
+                key: Arc::clone(&own.key),
+                write: Some(write),
+                replaces,
+                prints,
+            };
             self.write(cx, contents, change);
         }
         // Running sessions have skipped the reused dots.
@@ -602,13 +824,20 @@ impl Replica {
             return;
         }
         let twice = std::mem::take(&mut self.identity.twice);
-        let (found, open) =
-            twice.into_iter().partition(|(key, (writer, _))| has_part(contents, key, *writer));
+        let (found, open) = twice
+            .into_iter()
+            .partition(|(key, (writer, _))| has_part(contents, key, *writer));
         self.identity.twice = open;
         for (key, (_, sum)) in found {
             // If the counter was deleted meanwhile, there is nothing to correct.
             if has_part(contents, &key, self.identity.author.writer) {
-                self.perform(cx, contents, &key, Action::Count(sum.saturating_neg()), None);
+                self.perform(
+                    cx,
+                    contents,
+                    &key,
+                    Action::Count(sum.saturating_neg()),
+                    None,
+                );
             }
         }
     }

@@ -66,14 +66,20 @@ impl<'a> Key<'a> {
 
     /// The number of writes.
     pub(crate) fn len(self) -> usize {
-        let loose = if self.packed.is_empty() { self.unpacked().len() } else { 1 };
+        let loose = if self.packed.is_empty() {
+            self.unpacked().len()
+        } else {
+            1
+        };
         loose + self.subtotals().map_or(0, PackedTable::len)
     }
 
     /// The sum of the digests of the key's dots.
     pub(crate) fn digest(self) -> u64 {
         let packed = self.subtotals().map_or(0, PackedTable::digest);
-        self.loose_dots().map(Dot::digest).fold(packed, u64::wrapping_add)
+        self.loose_dots()
+            .map(Dot::digest)
+            .fold(packed, u64::wrapping_add)
     }
 
     pub(super) fn counter(self) -> Option<&'a PackedCounter> {
@@ -86,7 +92,11 @@ impl<'a> Key<'a> {
 
     /// The writes outside the packed counter, ordered by slot and then by age.
     pub(crate) fn loose(self) -> Cow<'a, [Write]> {
-        if self.packed.is_empty() { Cow::Borrowed(self.unpacked()) } else { Cow::Owned(vec![self.unpack()]) }
+        if self.packed.is_empty() {
+            Cow::Borrowed(self.unpacked())
+        } else {
+            Cow::Owned(vec![self.unpack()])
+        }
     }
 
     fn loose_and(self, subtotals: impl IntoIterator<Item = Subtotal>) -> Cow<'a, [Write]> {
@@ -104,41 +114,70 @@ impl<'a> Key<'a> {
 
     /// The loose writes, and the packed subtotals of one writer.
     pub(crate) fn writes_around(self, writer: u64) -> Cow<'a, [Write]> {
-        self.loose_and(self.subtotals().into_iter().flat_map(|subtotals| subtotals.get(writer)))
+        self.loose_and(
+            self.subtotals()
+                .into_iter()
+                .flat_map(|subtotals| subtotals.get(writer)),
+        )
     }
 
     /// The loose writes, and a subtotal that stands for the packed counter. The newest of them has the key's type.
     pub(crate) fn summary(self) -> Cow<'a, [Write]> {
-        let Some(subtotals) = self.subtotals() else { return self.loose() };
-        if self.loose().iter().all(|write| write.what.kind() == Some(Kind::Counter)) {
+        let Some(subtotals) = self.subtotals() else {
+            return self.loose();
+        };
+        if self
+            .loose()
+            .iter()
+            .all(|write| write.what.kind() == Some(Kind::Counter))
+        {
             return self.loose_and(subtotals.iter().next());
         }
-        self.loose_and(subtotals.iter().max_by_key(|subtotal| (subtotal.time, subtotal.dot)))
+        self.loose_and(
+            subtotals
+                .iter()
+                .max_by_key(|subtotal| (subtotal.time, subtotal.dot)),
+        )
     }
 
     /// Whether there are loose writes, none of which belongs to a counter.
     pub(super) fn is_mixed(self) -> bool {
         let loose = self.loose();
-        !loose.is_empty() && loose.iter().all(|write| write.what.kind() != Some(Kind::Counter))
+        !loose.is_empty()
+            && loose
+                .iter()
+                .all(|write| write.what.kind() != Some(Kind::Counter))
     }
 
     /// Unlike [`Self::loose`], this copies no value.
     pub(super) fn loose_dots(self) -> impl Iterator<Item = Dot> + use<'a> {
         let packed = (!self.packed.is_empty()).then(|| {
             let ([writer, number], _) = unpack_numbers(self.packed);
-            Dot { writer: self.table.interner.value(writer as u32), number }
+            Dot {
+                writer: self.table.interner.value(writer as u32),
+                number,
+            }
         });
-        packed.into_iter().chain(self.unpacked().iter().map(|write| write.dot))
+        packed
+            .into_iter()
+            .chain(self.unpacked().iter().map(|write| write.dot))
     }
 
     pub(crate) fn dots(self) -> impl Iterator<Item = Dot> + use<'a> {
         self.dots_of(0..=u64::MAX)
     }
 
-    pub(super) fn dots_of(self, writers: RangeInclusive<u64>) -> impl Iterator<Item = Dot> + use<'a> {
+    pub(super) fn dots_of(
+        self,
+        writers: RangeInclusive<u64>,
+    ) -> impl Iterator<Item = Dot> + use<'a> {
         // The iterator of a table is large, and most keys have none.
-        let packed = self.subtotals().map(|subtotals| Box::new(subtotals.range(writers.clone())));
-        let loose = self.loose_dots().filter(move |dot| writers.contains(&dot.writer));
+        let packed = self
+            .subtotals()
+            .map(|subtotals| Box::new(subtotals.range(writers.clone())));
+        let loose = self
+            .loose_dots()
+            .filter(move |dot| writers.contains(&dot.writer));
         loose.chain(packed.into_iter().flatten().map(|subtotal| subtotal.dot))
     }
 
@@ -148,7 +187,10 @@ impl<'a> Key<'a> {
 
     pub(crate) fn write(self, dot: Dot) -> Option<Write> {
         let loose = if self.packed.is_empty() {
-            self.unpacked().iter().find(|write| write.dot == dot).cloned()
+            self.unpacked()
+                .iter()
+                .find(|write| write.dot == dot)
+                .cloned()
         } else {
             Some(self.unpack()).filter(|write| write.dot == dot)
         };
@@ -156,26 +198,51 @@ impl<'a> Key<'a> {
     }
 
     pub(super) fn subtotal(self, dot: Dot) -> Option<Subtotal> {
-        self.subtotals()?.get(dot.writer).find(|subtotal| subtotal.dot == dot)
+        self.subtotals()?
+            .get(dot.writer)
+            .find(|subtotal| subtotal.dot == dot)
     }
 
     fn unpacked(self) -> &'a [Write] {
-        if self.packed.is_empty() { &self.table.unpacked[&self.id] } else { &[] }
+        if self.packed.is_empty() {
+            &self.table.unpacked[&self.id]
+        } else {
+            &[]
+        }
     }
 
     fn unpack(self) -> Write {
-        let ([writer, number, time, until, branch, stamp, period, lineage_bytes], rest) =
-            unpack_numbers(self.packed);
+        let (
+            [
+                writer,
+                number,
+                time,
+                until,
+                branch,
+                stamp,
+                period,
+                lineage_bytes,
+            ],
+            rest,
+        ) = unpack_numbers(self.packed);
         let (lineage, value) = rest.split_at(lineage_bytes as usize);
-        let lineage =
-            (!lineage.is_empty()).then(|| Lineage::read(&mut Reader::new(lineage), "lineage").expect(INTACT));
+        let lineage = (!lineage.is_empty())
+            .then(|| Lineage::read(&mut Reader::new(lineage), "lineage").expect(INTACT));
         Write {
-            dot: Dot { writer: self.table.interner.value(writer as u32), number },
+            dot: Dot {
+                writer: self.table.interner.value(writer as u32),
+                number,
+            },
             time,
             until,
             lineage: lineage.unwrap_or_default(),
-            stamp: Stamp { branch: self.table.interner.value(branch as u32), time: stamp },
-            period: Period { bits: period as u32 },
+            stamp: Stamp {
+                branch: self.table.interner.value(branch as u32),
+                time: stamp,
+            },
+            period: Period {
+                bits: period as u32,
+            },
             what: Payload::from_encoded(value),
         }
     }
@@ -188,15 +255,26 @@ impl KeyTable {
 
     pub(super) fn key(&self, id: KeyId) -> Key<'_> {
         let mut r = Reader::new(self.records.get(id));
-        Key { name: r.str("name").expect(INTACT), id, packed: r.rest(), table: self }
+        Key {
+            name: r.str("name").expect(INTACT),
+            id,
+            packed: r.rest(),
+            table: self,
+        }
     }
 
     pub(super) fn find(&self, name: &str) -> Option<Key<'_>> {
-        self.by_hash.tagged(upper_half(hash_of(name))).map(|id| self.key(id)).find(|key| key.name == name)
+        self.by_hash
+            .tagged(upper_half(hash_of(name)))
+            .map(|id| self.key(id))
+            .find(|key| key.name == name)
     }
 
     /// Iterates over the keys in the order of their names, beginning at `start`.
-    pub(super) fn from<'a>(&'a self, start: Bound<&str>) -> impl Iterator<Item = Key<'a>> + use<'a> {
+    pub(super) fn from<'a>(
+        &'a self,
+        start: Bound<&str>,
+    ) -> impl Iterator<Item = Key<'a>> + use<'a> {
         let is_before = |id| match start {
             Bound::Included(start) => name(&self.records, id) < start.as_bytes(),
             Bound::Excluded(start) => name(&self.records, id) <= start.as_bytes(),
@@ -208,7 +286,9 @@ impl KeyTable {
     /// Iterates over the keys in a range of hashes, in the order of their hashes.
     pub(super) fn within(&self, hashes: RangeInclusive<u64>) -> impl Iterator<Item = Key<'_>> {
         let (first, last) = hashes.into_inner();
-        let entries = self.by_hash.from(|entry| precedes(&self.records, entry, first, ""));
+        let entries = self
+            .by_hash
+            .from(|entry| precedes(&self.records, entry, first, ""));
         let entries = entries.take_while(move |(upper, id)| {
             *upper < upper_half(last) || *upper == upper_half(last) && self.key(*id).hash() <= last
         });
@@ -221,8 +301,11 @@ impl KeyTable {
         let id = self.records.insert(&record);
         let hash = hash_of(key);
         self.unpacked.extend(unpacked.map(|writes| (id, writes)));
-        self.by_name.insert(id, |other| name(&self.records, other) < key.as_bytes());
-        self.by_hash.insert((upper_half(hash), id), |other| precedes(&self.records, other, hash, key));
+        self.by_name
+            .insert(id, |other| name(&self.records, other) < key.as_bytes());
+        self.by_hash.insert((upper_half(hash), id), |other| {
+            precedes(&self.records, other, hash, key)
+        });
         id
     }
 
@@ -238,8 +321,10 @@ impl KeyTable {
         let result = change(&mut writes);
         if writes.is_empty() && !self.counters.contains_key(&id) {
             let hash = hash_of(&key);
-            self.by_name.remove(|other| name(&self.records, other) < key.as_bytes());
-            self.by_hash.remove(|other| precedes(&self.records, other, hash, &key));
+            self.by_name
+                .remove(|other| name(&self.records, other) < key.as_bytes());
+            self.by_hash
+                .remove(|other| precedes(&self.records, other, hash, &key));
             self.records.remove(id);
         } else {
             let (record, unpacked) = self.pack(&key, writes);
@@ -251,16 +336,42 @@ impl KeyTable {
 
     /// Encodes the record of a key. Returns the writes too, unless the record contains them.
     fn pack(&mut self, key: &str, writes: Vec<Write>) -> (Vec<u8>, Option<Vec<Write>>) {
-        let packed = writes.first().filter(|write| writes.len() == 1 && write.what.len() <= PACKED_BYTES_MAX);
-        let mut record = Vec::with_capacity(64 + key.len() + packed.map_or(0, |write| write.what.len()));
+        let packed = writes
+            .first()
+            .filter(|write| writes.len() == 1 && write.what.len() <= PACKED_BYTES_MAX);
+        let mut record =
+            Vec::with_capacity(64 + key.len() + packed.map_or(0, |write| write.what.len()));
         Writer::rpc(&mut record).str(key);
-        let Some(Write { dot, time, until, what, lineage, stamp, period }) = packed else {
+        let Some(Write {
+            dot,
+            time,
+            until,
+            what,
+            lineage,
+            stamp,
+            period,
+        }) = packed
+        else {
             return (record, Some(writes));
         };
-        let [writer, branch] = [dot.writer, stamp.branch].map(|value| self.interner.acquire(value).into());
-        let lineage = if lineage.is_empty() { Vec::new() } else { wire::encode(lineage) };
+        let [writer, branch] =
+            [dot.writer, stamp.branch].map(|value| self.interner.acquire(value).into());
+        let lineage = if lineage.is_empty() {
+            Vec::new()
+        } else {
+            wire::encode(lineage)
+        };
         pack_numbers(
-            [writer, dot.number, *time, *until, branch, stamp.time, period.bits.into(), lineage.len() as u64],
+            [
+                writer,
+                dot.number,
+                *time,
+                *until,
+                branch,
+                stamp.time,
+                period.bits.into(),
+                lineage.len() as u64,
+            ],
             &mut record,
         );
         record.extend_from_slice(&lineage);
@@ -271,7 +382,11 @@ impl KeyTable {
 
 /// Writes a byte that marks the nonzero numbers, followed by those numbers.
 fn pack_numbers(numbers: [u64; 8], record: &mut Vec<u8>) {
-    record.push(numbers.iter().rfold(0, |mask, number| mask << 1 | u8::from(*number != 0)));
+    record.push(
+        numbers
+            .iter()
+            .rfold(0, |mask, number| mask << 1 | u8::from(*number != 0)),
+    );
     for number in numbers.into_iter().filter(|number| *number != 0) {
         varint::write(number, record);
     }
@@ -280,7 +395,13 @@ fn pack_numbers(numbers: [u64; 8], record: &mut Vec<u8>) {
 /// Returns the first `N` packed numbers, and the bytes that follow them.
 fn unpack_numbers<const N: usize>(packed: &[u8]) -> ([u64; N], &[u8]) {
     let (mask, mut rest) = packed.split_first().expect(INTACT);
-    let number = |at| if mask >> at & 1 == 0 { 0 } else { varint::read(&mut rest).expect(INTACT) };
+    let number = |at| {
+        if mask >> at & 1 == 0 {
+            0
+        } else {
+            varint::read(&mut rest).expect(INTACT)
+        }
+    };
     (std::array::from_fn(number), rest)
 }
 
@@ -308,15 +429,30 @@ mod tests {
 
     fn drawn_write(step: u64) -> Write {
         let drawn = mix(step);
-        let value =
-            vec![step as u8; if drawn.is_multiple_of(9) { PACKED_BYTES_MAX } else { step as usize % 40 }];
+        let value = vec![
+            step as u8;
+            if drawn.is_multiple_of(9) {
+                PACKED_BYTES_MAX
+            } else {
+                step as usize % 40
+            }
+        ];
         Write {
-            dot: Dot { writer: mix(step / 50), number: drawn >> (step % 64) },
+            dot: Dot {
+                writer: mix(step / 50),
+                number: drawn >> (step % 64),
+            },
             time: mix(drawn) >> 8,
             until: step % 2 * drawn,
             what: Payload::register(&value),
-            lineage: Lineage { continued_at: step % 3, ancestors: Vec::new() },
-            stamp: Stamp { branch: mix(step / 70), time: step },
+            lineage: Lineage {
+                continued_at: step % 3,
+                ancestors: Vec::new(),
+            },
+            stamp: Stamp {
+                branch: mix(step / 70),
+                time: step,
+            },
             period: Period { bits: drawn as u32 },
         }
     }
@@ -337,24 +473,43 @@ mod tests {
             }
             change(model.entry(name.clone()).or_default());
             model.retain(|other, writes| *other != name || !writes.is_empty());
-            assert_eq!(table.find(&name).map(|key| key.writes().into_owned()).as_ref(), model.get(&name));
+            assert_eq!(
+                table
+                    .find(&name)
+                    .map(|key| key.writes().into_owned())
+                    .as_ref(),
+                model.get(&name)
+            );
         }
         assert_eq!(table.len(), model.len());
         for (key, (name, writes)) in table.from(Bound::Unbounded).zip(&model) {
-            assert_eq!((key.name, &*key.writes()), (name.as_str(), writes.as_slice()));
+            assert_eq!(
+                (key.name, &*key.writes()),
+                (name.as_str(), writes.as_slice())
+            );
             assert!(key.dots().eq(writes.iter().map(|write| write.dot)));
             assert_eq!(key.write(writes[0].dot).as_ref(), writes.first());
             assert_eq!(table.from(Bound::Included(name)).next().unwrap().name, name);
-            assert_ne!(table.from(Bound::Excluded(name)).next().map(|key| key.name), Some(key.name));
+            assert_ne!(
+                table.from(Bound::Excluded(name)).next().map(|key| key.name),
+                Some(key.name)
+            );
         }
     }
 
     #[test]
     fn keys_that_share_half_of_their_hash_stay_in_order() {
         let mut by_upper_half = BTreeMap::new();
-        let collides =
-            |name: String| Some([by_upper_half.insert(upper_half(hash_of(&name)), name.clone())?, name]);
-        let mut names = (0..1 << 20).map(|number| format!("key {number}")).find_map(collides).unwrap();
+        let collides = |name: String| {
+            Some([
+                by_upper_half.insert(upper_half(hash_of(&name)), name.clone())?,
+                name,
+            ])
+        };
+        let mut names = (0..1 << 20)
+            .map(|number| format!("key {number}"))
+            .find_map(collides)
+            .unwrap();
         names.sort_by_key(|name| hash_of(name));
         let [low, high] = [0, 1].map(|at| hash_of(&names[at]));
         for order in [[0, 1], [1, 0]] {
@@ -365,7 +520,9 @@ mod tests {
             assert_eq!(within(low + 1..=u64::MAX), names[1..]);
             assert_eq!(within(0..=high - 1), names[..1]);
             table.update(ids[0], Vec::clear);
-            assert!(table.find(&names[order[0]]).is_none() && table.find(&names[order[1]]).is_some());
+            assert!(
+                table.find(&names[order[0]]).is_none() && table.find(&names[order[1]]).is_some()
+            );
         }
     }
 }

@@ -107,7 +107,9 @@ impl Horizons {
     }
 
     fn covers(&self, stamp: Stamp) -> bool {
-        self.0.get(&stamp.branch).is_some_and(|branch| stamp.time < branch.horizon())
+        self.0
+            .get(&stamp.branch)
+            .is_some_and(|branch| stamp.time < branch.horizon())
     }
 
     /// Returns whether a horizon has moved.
@@ -116,8 +118,8 @@ impl Horizons {
         for (id, branch) in theirs.iter().filter(|(id, _)| *id != 0) {
             if branch.horizon() > self.0.get(id).map_or(0, |ours| ours.horizon()) {
                 self.0.insert(*id, *branch);
-                has_moved |=
-                    self.0.len() <= BRANCHES_MAX || self.0.pop_first().is_some_and(|(first, _)| first != *id);
+                has_moved |= self.0.len() <= BRANCHES_MAX
+                    || self.0.pop_first().is_some_and(|(first, _)| first != *id);
             }
         }
         has_moved
@@ -143,7 +145,10 @@ impl Legacy {
 
     pub(super) fn report(&self, message: &mut Message) {
         if !self.horizons.0.is_empty() {
-            message.push(&Part::Timeline { now: Stamp::PENDING, branches: self.horizons.branches() });
+            message.push(&Part::Timeline {
+                now: Stamp::PENDING,
+                branches: self.horizons.branches(),
+            });
         }
     }
 }
@@ -160,7 +165,8 @@ pub(super) fn reported_branches(parts: &[Part]) -> Branches {
 /// Returns the tag of the branch whose parts a fold contains, or `None` if the write is not a fold.
 fn fold_tag(write: &Write) -> Option<u32> {
     let Dot { writer, number } = write.dot;
-    let is_fold = writer >= FOLD_PREFIX && number >> 32 > 0 && write.what.kind() == Some(Kind::Counter);
+    let is_fold =
+        writer >= FOLD_PREFIX && number >> 32 > 0 && write.what.kind() == Some(Kind::Counter);
     is_fold.then_some(number as u32 >> 18)
 }
 
@@ -194,7 +200,10 @@ impl Replica {
         left: Option<Duration>,
     ) -> Option<WriteRef> {
         // All replicas derive the same dot, so a write is set aside only once.
-        let dot = Dot { writer: mix(write.dot.writer) >> 1, number: write.dot.number };
+        let dot = Dot {
+            writer: mix(write.dot.writer) >> 1,
+            number: write.dot.number,
+        };
         let copy = Write::new(dot, write.time, write.until, write.what.clone());
         let aside = set_aside_key(key);
         if self.add(cx, contents, &aside, copy, false, left) {
@@ -207,7 +216,10 @@ impl Replica {
             });
             self.has_news(cx);
         }
-        self.has_seen(contents, &aside, dot).then(|| WriteRef { hash: hash_of(&aside), dot })
+        self.has_seen(contents, &aside, dot).then(|| WriteRef {
+            hash: hash_of(&aside),
+            dot,
+        })
     }
 
     /// Sets a write aside if the peer that reports its deletion may only have guessed that from its age. Returns whether
@@ -220,18 +232,28 @@ impl Replica {
         write: &Write,
     ) -> bool {
         let may_be_a_guess = self.legacy.reported.covers(write.stamp)
-            && cx.peers().any(|peer| peer.abilities.has(Capabilities::FORGETS));
+            && cx
+                .peers()
+                .any(|peer| peer.abilities.has(Capabilities::FORGETS));
         !may_be_a_guess || self.set_aside(cx, contents, key, write, None).is_some()
     }
 
     /// If `write` is a fold, keeps only the larger of it and the present fold of its branch, because a later fold contains
     /// every earlier one. Returns false if `write` loses.
     pub(super) fn admit_fold(&mut self, contents: &mut Contents, key: &str, write: &Write) -> bool {
-        let Some(tag) = fold_tag(write) else { return true };
+        let Some(tag) = fold_tag(write) else {
+            return true;
+        };
         // The gaps between the numbers of successive folds would accumulate in the version vector.
-        self.mark_all_seen(write.dot.writer, &std::iter::once(1..write.dot.number + 1).collect());
-        let rival =
-            contents.loose(key).iter().find(|other| fold_tag(other) == Some(tag)).map(|rival| rival.dot);
+        self.mark_all_seen(
+            write.dot.writer,
+            &std::iter::once(1..write.dot.number + 1).collect(),
+        );
+        let rival = contents
+            .loose(key)
+            .iter()
+            .find(|other| fold_tag(other) == Some(tag))
+            .map(|rival| rival.dot);
         let Some(rival) = rival else { return true };
         let is_larger = (write.dot.number, write.dot.writer) > (rival.number, rival.writer);
         if is_larger {
@@ -259,7 +281,9 @@ impl Replica {
         self.legacy.reported.merge(&branches);
         let may_be_folded = |Stamp { branch, time }| {
             let due = time.saturating_add(RETENTION - DAY);
-            branches.iter().any(|(id, theirs)| *id == branch && theirs.age > due)
+            branches
+                .iter()
+                .any(|(id, theirs)| *id == branch && theirs.age > due)
         };
         let split: Vec<_> = self
             .legacy
@@ -269,8 +293,12 @@ impl Replica {
             .map(|(dot, _)| *dot)
             .collect();
         for dot in split {
-            let Some((key, base)) = self.legacy.bases.remove(&dot) else { continue };
-            let Some(part) = contents.remove(&key, dot) else { continue };
+            let Some((key, base)) = self.legacy.bases.remove(&dot) else {
+                continue;
+            };
+            let Some(part) = contents.remove(&key, dot) else {
+                continue;
+            };
             self.persistence.key_changed(&key);
             for number in [base.number, dot.number] {
                 self.seen.forget(dot.writer, number..number + 1);
@@ -296,13 +324,21 @@ mod tests {
 
     #[test]
     fn only_branches_that_have_forgotten_something_are_kept() {
-        let branch = |days| Branch { complete: days * DAY, age: days * DAY };
+        let branch = |days| Branch {
+            complete: days * DAY,
+            age: days * DAY,
+        };
         let mut horizons = Horizons::default();
         assert!(!horizons.merge(&[(5, branch(14))]));
         assert!(horizons.merge(&[(5, branch(20))]) && !horizons.merge(&[(5, branch(19))]));
-        let stamps =
-            [(5, 5), (5, 6), (6, 5), (0, 0)].map(|(branch, days)| Stamp { branch, time: days * DAY });
-        assert_eq!(stamps.map(|stamp| horizons.covers(stamp)), [true, false, false, false]);
+        let stamps = [(5, 5), (5, 6), (6, 5), (0, 0)].map(|(branch, days)| Stamp {
+            branch,
+            time: days * DAY,
+        });
+        assert_eq!(
+            stamps.map(|stamp| horizons.covers(stamp)),
+            [true, false, false, false]
+        );
     }
 
     #[test]

@@ -47,9 +47,15 @@ impl Lineage {
 
 /// Returns the ancestors of a write that replaces these writes of a key.
 pub(super) fn ancestors(key: &str, replaced: &[Write]) -> Vec<Ancestor> {
-    let parents =
-        replaced.iter().rev().map(|write| Ancestor { dot: write.dot, print: short_print(key, write) });
-    let earlier = replaced.iter().rev().flat_map(|write| &write.lineage.ancestors).copied();
+    let parents = replaced.iter().rev().map(|write| Ancestor {
+        dot: write.dot,
+        print: short_print(key, write),
+    });
+    let earlier = replaced
+        .iter()
+        .rev()
+        .flat_map(|write| &write.lineage.ancestors)
+        .copied();
     let mut ancestors = Vec::new();
     for ancestor in parents.chain(earlier) {
         if ancestors.len() < ANCESTORS_MAX && !ancestors.contains(&ancestor) {
@@ -64,23 +70,37 @@ impl Contents {
     pub(super) fn has_descendant(&self, key: &str, write: &Write) -> bool {
         let present = self.loose(key);
         let mut ancestors = present.iter().flat_map(|other| &other.lineage.ancestors);
-        ancestors.any(|ancestor| ancestor.dot == write.dot && ancestor.print == short_print(key, write))
+        ancestors
+            .any(|ancestor| ancestor.dot == write.dot && ancestor.print == short_print(key, write))
     }
 }
 
 impl Replica {
     /// Removes the ancestors that are present. The others need no entry in the version vector while their descendant is
     /// live, which spares a bulk copy a gap for each key.
-    pub(super) fn remove_ancestors(&mut self, contents: &mut Contents, key: &str, ancestors: &[Ancestor]) {
+    pub(super) fn remove_ancestors(
+        &mut self,
+        contents: &mut Contents,
+        key: &str,
+        ancestors: &[Ancestor],
+    ) {
         for &Ancestor { dot, print } in ancestors {
-            if contents.write(key, dot).is_some_and(|present| short_print(key, &present) == print) {
+            if contents
+                .write(key, dot)
+                .is_some_and(|present| short_print(key, &present) == print)
+            {
                 self.discard(contents, key, dot);
             }
         }
     }
 
     /// Like [`Self::remove_ancestors`], but for a descendant that is gone, so absent ancestors are marked as seen.
-    pub(super) fn end_ancestors(&mut self, contents: &mut Contents, key: &str, ancestors: &[Ancestor]) {
+    pub(super) fn end_ancestors(
+        &mut self,
+        contents: &mut Contents,
+        key: &str,
+        ancestors: &[Ancestor],
+    ) {
         self.remove_ancestors(contents, key, ancestors);
         for &Ancestor { dot, print } in ancestors {
             if !self.identity.is_given_up(dot, print) {

@@ -64,7 +64,11 @@ pub(crate) enum Part {
     /// A change, and the number of hops that it has traveled.
     Change { hops: u32, change: Change },
     /// The sender has this change. If it is too large for a packet, `hash` is the hash of its key.
-    Notice { hops: u32, id: ChangeId, hash: Option<u64> },
+    Notice {
+        hops: u32,
+        id: ChangeId,
+        hash: Option<u64>,
+    },
     /// Requests a change.
     Ask(ChangeId),
     /// The digests of the sender, to be compared.
@@ -75,9 +79,15 @@ pub(crate) enum Part {
     Differ(Digests),
     /// Fingerprints of the sender's own writes, by number. The receiver reports any that differ from its records. In a
     /// session, the receiver returns all fingerprints that it knows for this writer.
-    Fingerprints { writer: u64, prints: Vec<(u64, u64)> },
+    Fingerprints {
+        writer: u64,
+        prints: Vec<(u64, u64)>,
+    },
     /// Fingerprints of a writer's writes, as the sender knows them.
-    Known { writer: u64, prints: Vec<(u64, u64)> },
+    Known {
+        writer: u64,
+        prints: Vec<(u64, u64)>,
+    },
     /// The sender is loading or stale. `has_own_data` is false if all of its data was copied from other members.
     Behind { has_own_data: bool },
     /// The sender's [horizons](super::legacy). Only Thane 0.1.1 reads `now`.
@@ -98,7 +108,10 @@ pub(crate) enum Part {
     /// The hashes of the child ranges of a range.
     Hashes { span: HashRange, sums: Vec<u64> },
     /// All writes in a range.
-    Dots { span: HashRange, refs: Vec<WriteRef> },
+    Dots {
+        span: HashRange,
+        refs: Vec<WriteRef>,
+    },
     /// Requests all keys between two hashes.
     Copy { from: u64, until: u64 },
     /// The number of keys remaining between two hashes.
@@ -117,7 +130,11 @@ pub(crate) enum Part {
     Dead(Vec<WriteRef>),
     /// Writes of one key. If some are leases, `left` has the remaining time of each in milliseconds, or 0.
     /// Clocks differ between members, but time passes at the same rate.
-    Writes { key: Arc<str>, writes: Vec<Write>, left: Vec<u64> },
+    Writes {
+        key: Arc<str>,
+        writes: Vec<Write>,
+        left: Vec<u64>,
+    },
     // ---- in sessions, for large tables ----
     /// The sender understands the following parts. Earlier releases skip them, and would miss differences.
     Slices,
@@ -129,13 +146,19 @@ pub(crate) enum Part {
     /// Gapless entries of the version vector.
     PackedEntries(PackedRows<Gapless>),
     /// Like [`Part::Hashes`], but divides the smallest range of keys by writer.
-    SliceHashes { span: HashRange, hashes: Vec<RangeHash> },
+    SliceHashes {
+        span: HashRange,
+        hashes: Vec<RangeHash>,
+    },
     /// All writes in a slice.
     SliceDots { slice: Slice, refs: Vec<WriteRef> },
     /// Like [`Part::Later`], but for a slice.
     LaterSlice(Slice),
     /// Like [`Part::Writes`], but for a packed counter.
-    PackedWrites { key: Arc<str>, subtotals: PackedRows<Subtotal> },
+    PackedWrites {
+        key: Arc<str>,
+        subtotals: PackedRows<Subtotal>,
+    },
 }
 
 // Thane 0.1.1 also sends the parts 22 and 24, so those numbers must not be reused.
@@ -185,8 +208,14 @@ wire! {
 impl Part {
     /// Turns packed writes into ordinary ones. Decoding leaves that for later, because it multiplies their size.
     pub(super) fn unpacked(self) -> Self {
-        let Self::PackedWrites { key, subtotals } = self else { return self };
-        Self::Writes { key, writes: subtotals.iter().map(Write::from).collect(), left: Vec::new() }
+        let Self::PackedWrites { key, subtotals } = self else {
+            return self;
+        };
+        Self::Writes {
+            key,
+            writes: subtotals.iter().map(Write::from).collect(),
+            left: Vec::new(),
+        }
     }
 
     fn writes_mut(&mut self) -> &mut [Write] {
@@ -209,7 +238,11 @@ impl MessagePart for Part {
         ("kv_turn", "dropped a malformed store message from a member");
 
     fn as_behind(&self) -> Option<Behind> {
-        if let Self::Behind { has_own_data } = *self { Some(Behind { has_own_data }) } else { None }
+        if let Self::Behind { has_own_data } = *self {
+            Some(Behind { has_own_data })
+        } else {
+            None
+        }
     }
 
     /// Appends the part, followed by the stamps and lineages of its writes.
@@ -221,7 +254,10 @@ impl MessagePart for Part {
             _ => &[],
         };
         if writes.iter().any(|write| write.stamp != Stamp::NONE) {
-            let stamps = writes.iter().map(|write| (write.stamp, write.period)).collect();
+            let stamps = writes
+                .iter()
+                .map(|write| (write.stamp, write.period))
+                .collect();
             wire::write_part(&Self::Stamps(stamps), bytes);
         }
         if writes.iter().any(|write| !write.lineage.is_empty()) {
@@ -238,7 +274,10 @@ impl MessagePart for Part {
             match part {
                 Self::Stamps(stamps) => {
                     // A pending stamp would make Thane 0.1.1 date the write.
-                    for (write, stamp) in writes.zip(stamps).filter(|(_, (stamp, _))| stamp.branch != 0) {
+                    for (write, stamp) in writes
+                        .zip(stamps)
+                        .filter(|(_, (stamp, _))| stamp.branch != 0)
+                    {
                         (write.stamp, write.period) = *stamp;
                     }
                 }
@@ -258,13 +297,22 @@ impl MessagePart for Part {
 impl Change {
     /// The writes that it replaces or deletes, with short fingerprints, or 0 if unknown.
     pub(crate) fn replaced(&self) -> impl Iterator<Item = (Dot, u32)> {
-        self.replaces.iter().copied().zip(self.prints.iter().copied().chain(std::iter::repeat(0)))
+        self.replaces
+            .iter()
+            .copied()
+            .zip(self.prints.iter().copied().chain(std::iter::repeat(0)))
     }
 
     pub(crate) fn id(&self) -> Option<ChangeId> {
         match &self.write {
-            Some(write) => Some(ChangeId { dot: write.dot, deletes: false }),
-            None => Some(ChangeId { dot: *self.replaces.first()?, deletes: true }),
+            Some(write) => Some(ChangeId {
+                dot: write.dot,
+                deletes: false,
+            }),
+            None => Some(ChangeId {
+                dot: *self.replaces.first()?,
+                deletes: true,
+            }),
         }
     }
 }
@@ -277,13 +325,23 @@ impl Wire for Change {
     }
 
     fn write(&self, w: &mut Writer<'_>) {
-        let Self { key, write, replaces, prints } = self;
+        let Self {
+            key,
+            write,
+            replaces,
+            prints,
+        } = self;
         write.write(w.str(key));
         for dot in replaces {
             dot.write(w);
         }
         if !prints.is_empty() {
-            w.bytes(&prints.iter().flat_map(|print| print.to_le_bytes()).collect::<Vec<u8>>());
+            w.bytes(
+                &prints
+                    .iter()
+                    .flat_map(|print| print.to_le_bytes())
+                    .collect::<Vec<u8>>(),
+            );
         }
     }
 
@@ -308,7 +366,12 @@ impl Wire for Change {
                 }
             }
         }
-        Ok(Self { key, write, replaces, prints })
+        Ok(Self {
+            key,
+            write,
+            replaces,
+            prints,
+        })
     }
 }
 
@@ -322,7 +385,11 @@ impl Form<Arc<str>> for Key {
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Arc<str>, DecodeError> {
         let key = r.str(field)?;
-        if is_key(key) { Ok(key.into()) } else { Err(DecodeError::Malformed("invalid key")) }
+        if is_key(key) {
+            Ok(key.into())
+        } else {
+            Err(DecodeError::Malformed("invalid key"))
+        }
     }
 }
 
@@ -331,17 +398,25 @@ struct ShortHashes<const N: usize>;
 
 impl<const N: usize> Form<Vec<u64>> for ShortHashes<N> {
     fn write(sums: &Vec<u64>, w: &mut Writer<'_>) {
-        let bytes = sums.iter().flat_map(|sum| sum.to_le_bytes().into_iter().take(SHORT_BYTES));
+        let bytes = sums
+            .iter()
+            .flat_map(|sum| sum.to_le_bytes().into_iter().take(SHORT_BYTES));
         w.bytes(&bytes.collect::<Vec<u8>>());
     }
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Vec<u64>, DecodeError> {
-        let (sums, rest) = r.bytes(field)?.unwrap_or_default().as_chunks::<SHORT_BYTES>();
+        let (sums, rest) = r
+            .bytes(field)?
+            .unwrap_or_default()
+            .as_chunks::<SHORT_BYTES>();
         if sums.len() != N || !rest.is_empty() {
             return Err(DecodeError::Malformed("there must be a hash for each part"));
         }
-        let number =
-            |sum: &[u8; SHORT_BYTES]| sum.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+        let number = |sum: &[u8; SHORT_BYTES]| {
+            sum.iter()
+                .rev()
+                .fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+        };
         Ok(sums.iter().map(number).collect())
     }
 }
@@ -378,7 +453,10 @@ mod tests {
 
     #[test]
     fn messages_are_read_as_they_are_written() {
-        let dot = Dot { writer: u64::MAX, number: 7 };
+        let dot = Dot {
+            writer: u64::MAX,
+            number: 7,
+        };
         let write = Write::new(dot, 1, 0, Payload::register(b"blue"));
         let id = ChangeId { dot, deletes: true };
         let refs = vec![WriteRef { hash: 9, dot }];
@@ -386,33 +464,79 @@ mod tests {
         let numbers = [1..4, 6..9].into_iter().collect();
         let change = |write, replaces: &[Dot], prints: &[u32]| Part::Change {
             hops: 3,
-            change: Change { key: "key".into(), write, replaces: replaces.to_vec(), prints: prints.to_vec() },
+            change: Change {
+                key: "key".into(),
+                write,
+                replaces: replaces.to_vec(),
+                prints: prints.to_vec(),
+            },
         };
         let parts = vec![
             change(Some(write.clone()), &[], &[]),
             Part::Behind { has_own_data: true },
             change(None, &[dot, dot], &[]),
             change(None, &[dot, dot], &[0, u32::MAX]),
-            Part::Notice { hops: 1, id, hash: None },
-            Part::Notice { hops: 1, id, hash: Some(5) },
+            Part::Notice {
+                hops: 1,
+                id,
+                hash: None,
+            },
+            Part::Notice {
+                hops: 1,
+                id,
+                hash: Some(5),
+            },
             Part::Ask(id),
-            Part::Compare(Digests { contents: 1, seen: u64::MAX }),
+            Part::Compare(Digests {
+                contents: 1,
+                seen: u64::MAX,
+            }),
             Part::Same,
-            Part::Differ(Digests { contents: 3, seen: 4 }),
-            Part::Fingerprints { writer: 5, prints: vec![(1, u64::MAX), (2, 0)] },
-            Part::Known { writer: 5, prints: vec![] },
+            Part::Differ(Digests {
+                contents: 3,
+                seen: 4,
+            }),
+            Part::Fingerprints {
+                writer: 5,
+                prints: vec![(1, u64::MAX), (2, 0)],
+            },
+            Part::Known {
+                writer: 5,
+                prints: vec![],
+            },
             Part::VersionVectorHashes(vec![SHORT; version_vector::PARTS]),
             Part::VersionVector(vec![(3, numbers)]),
-            Part::Hashes { span, sums: (0..hash_tree::PARTS as u64).collect() },
-            Part::Dots { span, refs: refs.clone() },
-            Part::Copy { from: 0, until: u64::MAX },
-            Part::Left { from: 1, until: 2, keys: 3 },
+            Part::Hashes {
+                span,
+                sums: (0..hash_tree::PARTS as u64).collect(),
+            },
+            Part::Dots {
+                span,
+                refs: refs.clone(),
+            },
+            Part::Copy {
+                from: 0,
+                until: u64::MAX,
+            },
+            Part::Left {
+                from: 1,
+                until: 2,
+                keys: 3,
+            },
             Part::Later(span),
             Part::Want(refs.clone()),
             Part::Offer(refs.clone()),
             Part::Dead(refs),
-            Part::Writes { key: "key".into(), writes: vec![write.clone()], left: vec![] },
-            Part::Writes { key: "key".into(), writes: vec![write], left: vec![5000] },
+            Part::Writes {
+                key: "key".into(),
+                writes: vec![write.clone()],
+                left: vec![],
+            },
+            Part::Writes {
+                key: "key".into(),
+                writes: vec![write],
+                left: vec![5000],
+            },
         ];
         let mut message = Message::by("ada");
         for part in &parts {
@@ -432,21 +556,37 @@ mod tests {
     fn a_message_takes_one_long_part_or_many_short_ones() {
         let part = |bytes: usize| Part::Writes {
             key: "key".into(),
-            writes: vec![Write::new(Dot { writer: 1, number: 1 }, 0, 0, Payload::register(&vec![0; bytes]))],
+            writes: vec![Write::new(
+                Dot {
+                    writer: 1,
+                    number: 1,
+                },
+                0,
+                0,
+                Payload::register(&vec![0; bytes]),
+            )],
             left: vec![],
         };
         let mut message = Message::by("ada");
-        assert!(message.try_push(&part(1 << 20)) && message.is_full() && !message.try_push(&part(1)));
+        assert!(
+            message.try_push(&part(1 << 20)) && message.is_full() && !message.try_push(&part(1))
+        );
         let mut message = Message::by("ada");
-        assert!((0..4).all(|_| message.try_push(&part(100_000))) && !message.try_push(&part(200_000)));
+        assert!(
+            (0..4).all(|_| message.try_push(&part(100_000))) && !message.try_push(&part(200_000))
+        );
         assert!(message.into_bytes().len() < TURN_BYTES_MAX);
     }
 
     #[test]
     fn keys_must_be_printable_strings() {
-        for (key, is_good) in
-            [("config/color", true), ("é ü", true), ("", false), ("a\nb", false), ("a\0", false)]
-        {
+        for (key, is_good) in [
+            ("config/color", true),
+            ("é ü", true),
+            ("", false),
+            ("a\nb", false),
+            ("a\0", false),
+        ] {
             assert_eq!(is_key(key), is_good, "{key:?}");
         }
         assert!(is_key(&"k".repeat(KEY_BYTES_MAX)) && !is_key(&"k".repeat(KEY_BYTES_MAX + 1)));

@@ -31,7 +31,8 @@ impl Overflow {
     }
 
     pub(crate) fn has(&self, dot: Dot) -> bool {
-        self.last_below(dot.writer, dot.number + 1).is_some_and(|range| dot.number < range.end)
+        self.last_below(dot.writer, dot.number + 1)
+            .is_some_and(|range| dot.number < range.end)
     }
 
     /// The end of the range that begins with this dot.
@@ -41,7 +42,14 @@ impl Overflow {
 
     /// The ranges of one writer that begin at this dot or later.
     pub(crate) fn from(&self, dot: Dot) -> impl Iterator<Item = Range<u64>> {
-        self.ends.range(dot..=Dot { number: u64::MAX, ..dot }).map(|(first, end)| first.number..*end)
+        self.ends
+            .range(
+                dot..=Dot {
+                    number: u64::MAX,
+                    ..dot
+                },
+            )
+            .map(|(first, end)| first.number..*end)
     }
 
     /// The last range of a writer that begins below `number`.
@@ -51,7 +59,9 @@ impl Overflow {
     }
 
     pub(crate) fn add(&mut self, writer: u64, mut numbers: Range<u64>) {
-        while let Some(other) = self.last_below(writer, numbers.end + 1).filter(|it| it.end >= numbers.start)
+        while let Some(other) = self
+            .last_below(writer, numbers.end + 1)
+            .filter(|it| it.end >= numbers.start)
         {
             if other.start <= numbers.start && numbers.end <= other.end {
                 return;
@@ -63,7 +73,9 @@ impl Overflow {
     }
 
     pub(crate) fn remove(&mut self, writer: u64, numbers: &Range<u64>) {
-        while let Some(other) = self.last_below(writer, numbers.end).filter(|it| it.end > numbers.start)
+        while let Some(other) = self
+            .last_below(writer, numbers.end)
+            .filter(|it| it.end > numbers.start)
             && !numbers.is_empty()
         {
             self.set(writer, other.start..numbers.start);
@@ -75,7 +87,10 @@ impl Overflow {
 
     /// Replaces the range that has the same start. An empty range removes it.
     fn set(&mut self, writer: u64, numbers: Range<u64>) {
-        let first = Dot { writer, number: numbers.start };
+        let first = Dot {
+            writer,
+            number: numbers.start,
+        };
         if numbers.is_empty() {
             self.ends.remove(&first);
         } else {

@@ -32,16 +32,33 @@ impl Subtotal {
     /// Returns `None` if packing would lose anything.
     fn of(write: &Write) -> Option<Self> {
         let Write { dot, time, .. } = *write;
-        let subtotal =
-            Self { dot, time, continued_at: write.lineage.continued_at, amount: write.what.count() };
+        let subtotal = Self {
+            dot,
+            time,
+            continued_at: write.lineage.continued_at,
+            amount: write.what.count(),
+        };
         (dot.writer < FOLD_PREFIX && Write::from(subtotal) == *write).then_some(subtotal)
     }
 }
 
 impl From<Subtotal> for Write {
-    fn from(Subtotal { dot, time, continued_at, amount }: Subtotal) -> Self {
-        let lineage = Lineage { continued_at, ancestors: Vec::new() };
-        Self { lineage, ..Self::new(dot, time, 0, Payload::counter(amount)) }
+    fn from(
+        Subtotal {
+            dot,
+            time,
+            continued_at,
+            amount,
+        }: Subtotal,
+    ) -> Self {
+        let lineage = Lineage {
+            continued_at,
+            ancestors: Vec::new(),
+        };
+        Self {
+            lineage,
+            ..Self::new(dot, time, 0, Payload::counter(amount))
+        }
     }
 }
 
@@ -51,7 +68,8 @@ fn noon(writer: u64) -> u64 {
 }
 
 fn read_time(base: u64, bytes: &mut &[u8]) -> Option<u64> {
-    base.checked_add_signed(varint::read_signed(bytes)?).filter(|time| *time <= TIME_MAX)
+    base.checked_add_signed(varint::read_signed(bytes)?)
+        .filter(|time| *time <= TIME_MAX)
 }
 
 impl Row for Subtotal {
@@ -78,11 +96,24 @@ impl Row for Subtotal {
     }
 
     fn read(writer: u64, bytes: &mut &[u8]) -> Option<Self> {
-        let number = varint::read(bytes).filter(|number| (1..NUMBER_MAX).contains(&(number >> 1)))?;
+        let number =
+            varint::read(bytes).filter(|number| (1..NUMBER_MAX).contains(&(number >> 1)))?;
         let amount = varint::read_signed(bytes)?;
         let time = read_time(noon(writer), bytes)?;
-        let continued_at = if number & 1 == 1 { read_time(time, bytes)? } else { 0 };
-        Some(Self { dot: Dot { writer, number: number >> 1 }, time, continued_at, amount })
+        let continued_at = if number & 1 == 1 {
+            read_time(time, bytes)?
+        } else {
+            0
+        };
+        Some(Self {
+            dot: Dot {
+                writer,
+                number: number >> 1,
+            },
+            time,
+            continued_at,
+            amount,
+        })
     }
 }
 
@@ -116,10 +147,21 @@ impl Contents {
     }
 
     fn share_of(&self, counter: KeyId, writer: u64) -> Option<Share> {
-        let writes: Vec<_> =
-            self.keys.counters.get(&counter)?.subtotals.get(writer).map(Write::from).collect();
+        let writes: Vec<_> = self
+            .keys
+            .counters
+            .get(&counter)?
+            .subtotals
+            .get(writer)
+            .map(Write::from)
+            .collect();
         let key = self.keys.key(counter);
-        Some(Share { counter, writer, amount: self.sum(key.name, &writes), clashes: key.is_mixed().into() })
+        Some(Share {
+            counter,
+            writer,
+            amount: self.sum(key.name, &writes),
+            clashes: key.is_mixed().into(),
+        })
     }
 
     /// Updates what is cached about a counter, after a change that affects one share.
@@ -134,9 +176,17 @@ impl Contents {
 
     /// Adds a write to the key's packed counter. Returns false if there is none, or if the write cannot be packed.
     pub(super) fn add_packed(&mut self, id: KeyId, write: &Write) -> bool {
-        let Some(counter) = self.keys.counters.get(&id) else { return false };
-        let Some(subtotal) = Subtotal::of(write) else { return false };
-        let mut subtotals: Vec<_> = counter.subtotals.get(write.dot.writer).chain([subtotal]).collect();
+        let Some(counter) = self.keys.counters.get(&id) else {
+            return false;
+        };
+        let Some(subtotal) = Subtotal::of(write) else {
+            return false;
+        };
+        let mut subtotals: Vec<_> = counter
+            .subtotals
+            .get(write.dot.writer)
+            .chain([subtotal])
+            .collect();
         subtotals.sort_by_key(|subtotal| subtotal.dot);
         self.set_subtotals(id, write.dot.writer, &subtotals);
         self.bytes += SUBTOTAL_COST;
@@ -145,7 +195,13 @@ impl Contents {
 
     /// Removes a write from the key's packed counter, if it is there.
     pub(super) fn remove_packed(&mut self, id: KeyId, dot: Dot) -> Option<Write> {
-        let mut subtotals: Vec<_> = self.keys.counters.get(&id)?.subtotals.get(dot.writer).collect();
+        let mut subtotals: Vec<_> = self
+            .keys
+            .counters
+            .get(&id)?
+            .subtotals
+            .get(dot.writer)
+            .collect();
         let removed = subtotals.remove(subtotals.iter().position(|subtotal| subtotal.dot == dot)?);
         self.set_subtotals(id, dot.writer, &subtotals);
         self.bytes -= SUBTOTAL_COST;
@@ -156,7 +212,8 @@ impl Contents {
         let key = Arc::<str>::from(self.keys.key(id).name);
         let table = &mut self.keys.counters.entry(id).or_default().subtotals;
         let changed = table.set(writer, subtotals);
-        self.changed_blocks.extend(changed.into_iter().map(|start| (Arc::clone(&key), start)));
+        self.changed_blocks
+            .extend(changed.into_iter().map(|start| (Arc::clone(&key), start)));
         if table.len() == 0 {
             self.keys.counters.remove(&id);
             // This removes the key, unless it has other writes.
@@ -177,7 +234,13 @@ impl Contents {
         let mut writes = key.loose().into_owned();
         writes.retain(|write| Subtotal::of(write).is_some());
         let total = self.sum(&name, &writes);
-        self.keys.counters.insert(id, PackedCounter { subtotals: PackedTable::default(), total });
+        self.keys.counters.insert(
+            id,
+            PackedCounter {
+                subtotals: PackedTable::default(),
+                total,
+            },
+        );
         for write in &writes {
             self.add_packed(id, write);
             self.remove_loose(id, &name, write.dot);
@@ -193,7 +256,9 @@ impl Contents {
         subtotals: &PackedRows<Subtotal>,
     ) -> Result<(), DecodeError> {
         let id = self.find(key).map(|key| key.id);
-        let mut counter = id.and_then(|id| self.keys.counters.remove(&id)).unwrap_or_default();
+        let mut counter = id
+            .and_then(|id| self.keys.counters.remove(&id))
+            .unwrap_or_default();
         let result = counter.subtotals.restore(start, subtotals);
         if result.is_ok() {
             let writes: Vec<_> = subtotals.iter().map(Write::from).collect();
@@ -226,7 +291,13 @@ mod tests {
 
     fn subtotal(writer: u64, number: u64, amount: i64) -> Write {
         let time = noon(writer) + (mix(writer) >> 30 << 10) + number;
-        Subtotal { dot: Dot { writer, number }, time, continued_at: (number - 1) * time / 9, amount }.into()
+        Subtotal {
+            dot: Dot { writer, number },
+            time,
+            continued_at: (number - 1) * time / 9,
+            amount,
+        }
+        .into()
     }
 
     #[test]
@@ -235,9 +306,20 @@ mod tests {
         let subtotals: PackedRows<Subtotal> = wire::decode(&bytes.clone().into()).unwrap();
         let noon = 43_200_000_000;
         let expected = [
-            Subtotal { dot: Dot { writer: 5, number: 1 }, time: noon + 2, continued_at: 0, amount: -1 },
             Subtotal {
-                dot: Dot { writer: 6, number: 3 },
+                dot: Dot {
+                    writer: 5,
+                    number: 1,
+                },
+                time: noon + 2,
+                continued_at: 0,
+                amount: -1,
+            },
+            Subtotal {
+                dot: Dot {
+                    writer: 6,
+                    number: 3,
+                },
                 time: noon - 1,
                 continued_at: noon + 99,
                 amount: 200,
@@ -274,7 +356,12 @@ mod tests {
             if let Some(key) = contents.find("hits").filter(|_| step % 20 == 0) {
                 let mut writes = key.writes().into_owned();
                 writes.sort_by_key(|write| (write.what.place().to_vec(), write.age()));
-                let expected = Entry::new("hits", &writes, || contents.sum("hits", &writes) as i64, |_| None);
+                let expected = Entry::new(
+                    "hits",
+                    &writes,
+                    || contents.sum("hits", &writes) as i64,
+                    |_| None,
+                );
                 assert_eq!(contents.shown(key), expected, "step {step}");
             }
         }
@@ -283,6 +370,14 @@ mod tests {
         for (key, dot) in present {
             contents.remove(&key, dot).unwrap();
         }
-        assert_eq!((contents.len(), contents.bytes(), contents.digest(), contents.clashes()), (0, 0, 0, 0));
+        assert_eq!(
+            (
+                contents.len(),
+                contents.bytes(),
+                contents.digest(),
+                contents.clashes()
+            ),
+            (0, 0, 0, 0)
+        );
     }
 }

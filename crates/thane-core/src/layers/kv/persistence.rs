@@ -36,7 +36,11 @@ const SINGLE_WRITES_MAX: usize = BEHIND + STEPS_MAX;
 const BLOCKS_VERSION: u32 = 2;
 /// Maximum number of writers, or parts of one counter, before the format changes.
 const FIRST_FORMAT_ROWS_MAX: usize = 1 << 15;
-const NOTICES: Notices = Notices { what: "the store", failed: "kv_disk", recovered: "kv_disk_again" };
+const NOTICES: Notices = Notices {
+    what: "the store",
+    failed: "kv_disk",
+    recovered: "kv_disk_again",
+};
 
 /// The first byte of each row's key. Rows are restored in this order, after the version.
 mod row {
@@ -108,7 +112,11 @@ impl Persistence {
 
     pub(super) fn write_changed(&mut self, key: &str, dot: Dot) {
         let piles_up = !self.journal.is_healthy() || self.journal.backlog() > SINGLE_WRITES_MAX;
-        let item = if piles_up { KeyItem::All } else { KeyItem::Write(dot) };
+        let item = if piles_up {
+            KeyItem::All
+        } else {
+            KeyItem::Write(dot)
+        };
         self.journal.changed(|| Item::Key(key.into(), item));
     }
 
@@ -123,12 +131,15 @@ impl Persistence {
 
     /// Marks a restored row as obsolete.
     pub(super) fn is_over(&mut self, key: &str, dot: Dot) {
-        self.journal.restored_outdated(Item::Key(key.into(), KeyItem::All));
-        self.journal.restored_outdated(Item::Seen(SeenItem::Writer(dot.writer)));
+        self.journal
+            .restored_outdated(Item::Key(key.into(), KeyItem::All));
+        self.journal
+            .restored_outdated(Item::Seen(SeenItem::Writer(dot.writer)));
     }
 
     pub(super) fn writer_changed(&mut self, writer: u64) {
-        self.journal.changed(|| Item::Seen(SeenItem::Writer(writer)));
+        self.journal
+            .changed(|| Item::Seen(SeenItem::Writer(writer)));
     }
 
     pub(super) fn is_behind(&self) -> bool {
@@ -150,7 +161,9 @@ fn with_number(prefix: &[u8], number: u64) -> Vec<u8> {
 }
 
 fn read_number(row: &[u8]) -> Result<u64, DecodeError> {
-    row.try_into().map(u64::from_be_bytes).or(Err(DecodeError::Truncated))
+    row.try_into()
+        .map(u64::from_be_bytes)
+        .or(Err(DecodeError::Truncated))
 }
 
 fn with_dot(prefix: &[u8], Dot { writer, number }: Dot) -> Vec<u8> {
@@ -160,7 +173,13 @@ fn with_dot(prefix: &[u8], Dot { writer, number }: Dot) -> Vec<u8> {
 fn split_dot(row: &[u8]) -> Option<(&[u8], Dot)> {
     let (row, number) = row.split_last_chunk()?;
     let (prefix, writer) = row.split_last_chunk()?;
-    Some((prefix, Dot { writer: u64::from_be_bytes(*writer), number: u64::from_be_bytes(*number) }))
+    Some((
+        prefix,
+        Dot {
+            writer: u64::from_be_bytes(*writer),
+            number: u64::from_be_bytes(*number),
+        },
+    ))
 }
 
 fn write_key(key: &str, dot: Dot) -> Vec<u8> {
@@ -168,8 +187,15 @@ fn write_key(key: &str, dot: Dot) -> Vec<u8> {
 }
 
 fn read_write_key(key: &[u8]) -> Option<(&str, Dot)> {
-    let ([key @ .., 0], dot) = split_dot(key)? else { return None };
-    Some((str::from_utf8(key).ok().filter(|key| key.len() <= KEY_BYTES_MAX)?, dot))
+    let ([key @ .., 0], dot) = split_dot(key)? else {
+        return None;
+    };
+    Some((
+        str::from_utf8(key)
+            .ok()
+            .filter(|key| key.len() <= KEY_BYTES_MAX)?,
+        dot,
+    ))
 }
 
 /// Writes the value of a write's row. A lease is followed by its expiry time on this member's clock, because the
@@ -177,13 +203,19 @@ fn read_write_key(key: &[u8]) -> Option<(&str, Dot)> {
 /// fields that they do not know.
 fn write_row(contents: &Contents, legacy: &Legacy, key: &str, write: &Write, w: &mut Writer<'_>) {
     write.write(w);
-    let ends = (write.until > 0).then(|| contents.local_expiry(key, write.dot)).flatten();
+    let ends = (write.until > 0)
+        .then(|| contents.local_expiry(key, write.dot))
+        .flatten();
     let base = legacy.bases.get(&write.dot);
     if write.stamp == Stamp::NONE && base.is_none() && write.lineage.is_empty() {
         ends.inspect(|ends| _ = w.uint(*ends));
         return;
     }
-    let stamp = if base.is_some() { Stamp::PENDING } else { write.stamp };
+    let stamp = if base.is_some() {
+        Stamp::PENDING
+    } else {
+        write.stamp
+    };
     stamp.write(w.uint(ends.unwrap_or(write.until)));
     write.period.write(w);
     if let Some((_, base)) = base {
@@ -196,7 +228,14 @@ fn write_row(contents: &Contents, legacy: &Legacy, key: &str, write: &Write, w: 
 /// Removes a replica's contents.
 pub(crate) fn remove_all() -> Changes {
     let mut changes = Changes::default();
-    for kind in [row::BRANCHES, row::OVERFLOW, row::SEEN_BLOCK, row::COUNTER_BLOCK, row::SEEN, row::WRITE] {
+    for kind in [
+        row::BRANCHES,
+        row::OVERFLOW,
+        row::SEEN_BLOCK,
+        row::COUNTER_BLOCK,
+        row::SEEN,
+        row::WRITE,
+    ] {
         changes.remove_all(&[kind]);
     }
     changes
@@ -206,11 +245,22 @@ pub(crate) fn remove_all() -> Changes {
 pub(crate) fn persisted_values(rows: &[(Bytes, Bytes)]) -> impl Iterator<Item = (&str, Bytes)> {
     rows.iter().filter_map(|(key, value)| {
         let (key, _) = read_write_key(key.strip_prefix(&[row::WRITE])?)?;
-        Some((key, Write::read(&mut Reader::new(value), "write").ok()?.what.value()))
+        Some((
+            key,
+            Write::read(&mut Reader::new(value), "write")
+                .ok()?
+                .what
+                .value(),
+        ))
     })
 }
 
-fn write_block<R: Row>(prefix: &[u8], table: Option<&PackedTable<R>>, start: u64, changes: &mut Changes) {
+fn write_block<R: Row>(
+    prefix: &[u8],
+    table: Option<&PackedTable<R>>,
+    start: u64,
+    changes: &mut Changes,
+) {
     let row = with_number(prefix, start);
     match table.and_then(|table| table.block(start)) {
         Some(rows) => changes.put_with(&row, |w| rows.write(w)),
@@ -240,7 +290,11 @@ impl Source<'_> {
         match item {
             KeyItem::All => {
                 changes.remove_all(&writes_prefix(name));
-                let writes = if blocks.is_some() { key.map(Key::loose) } else { key.map(Key::writes) };
+                let writes = if blocks.is_some() {
+                    key.map(Key::loose)
+                } else {
+                    key.map(Key::writes)
+                };
                 for write in &*writes.unwrap_or_default() {
                     self.put_write(name, write, changes);
                 }
@@ -260,8 +314,9 @@ impl Source<'_> {
     }
 
     fn put_write(&self, key: &str, write: &Write, changes: &mut Changes) {
-        changes
-            .put_with(&write_key(key, write.dot), |w| write_row(self.contents, self.legacy, key, write, w));
+        changes.put_with(&write_key(key, write.dot), |w| {
+            write_row(self.contents, self.legacy, key, write, w)
+        });
     }
 
     fn write_seen(&self, item: SeenItem, changes: &mut Changes) {
@@ -297,14 +352,19 @@ impl Replica {
         if self.persistence.has_blocks() || !self.persistence.journal.is_on() {
             return;
         }
-        let mut changed = contents.changed_blocks.iter().filter_map(|(key, _)| contents.find(key));
+        let mut changed = contents
+            .changed_blocks
+            .iter()
+            .filter_map(|(key, _)| contents.find(key));
         if self.seen.writers() <= FIRST_FORMAT_ROWS_MAX
             && changed.all(|key| key.len() <= FIRST_FORMAT_ROWS_MAX)
         {
             return;
         }
         self.persistence.journal.raise_version(BLOCKS_VERSION);
-        self.persistence.journal.changed(|| Item::Seen(SeenItem::All));
+        self.persistence
+            .journal
+            .changed(|| Item::Seen(SeenItem::All));
         for key in contents.packed_keys() {
             self.persistence.key_changed(key.name);
         }
@@ -323,7 +383,10 @@ impl Replica {
         let counters = counters.map(|(key, start)| Item::Key(key, KeyItem::Block(start)));
         let seen = std::mem::take(&mut self.seen.changed_blocks).into_iter();
         let seen = seen.map(|start| Item::Seen(SeenItem::Block(start)));
-        counters.chain(seen).filter(|_| self.persistence.has_blocks()).collect()
+        counters
+            .chain(seen)
+            .filter(|_| self.persistence.has_blocks())
+            .collect()
     }
 
     /// Starts the next record, unless one is in flight.
@@ -332,33 +395,52 @@ impl Replica {
         for block in self.take_changed_blocks(contents) {
             self.persistence.journal.changed(|| block);
         }
-        let Self { persistence, seen, legacy, .. } = self;
+        let Self {
+            persistence,
+            seen,
+            legacy,
+            ..
+        } = self;
         for first in seen.overflow.take_changed() {
             persistence.journal.changed(|| Item::Overflow(first));
         }
-        let source = Source { contents, seen, legacy, has_blocks: persistence.has_blocks() };
-        persistence.journal.flush_in_groups(cx, Item::shares_record, |item, changes| {
-            match item {
-                Item::Key(key, item) => source.write_key(key, *item, changes),
-                Item::Overflow(first) => {
-                    let row = with_dot(&[row::OVERFLOW], *first);
-                    match seen.overflow.end_of(*first) {
-                        Some(end) => changes.put_with(&row, |w| _ = w.uint(end)),
-                        None => changes.remove_one(&row),
+        let source = Source {
+            contents,
+            seen,
+            legacy,
+            has_blocks: persistence.has_blocks(),
+        };
+        persistence
+            .journal
+            .flush_in_groups(cx, Item::shares_record, |item, changes| {
+                match item {
+                    Item::Key(key, item) => source.write_key(key, *item, changes),
+                    Item::Overflow(first) => {
+                        let row = with_dot(&[row::OVERFLOW], *first);
+                        match seen.overflow.end_of(*first) {
+                            Some(end) => changes.put_with(&row, |w| _ = w.uint(end)),
+                            None => changes.remove_one(&row),
+                        }
+                    }
+                    Item::Seen(item) => source.write_seen(*item, changes),
+                    Item::Branches => {
+                        changes.put_with(&[row::BRANCHES], |w| {
+                            Flat::<2>::write(&legacy.horizons.branches(), w)
+                        });
                     }
                 }
-                Item::Seen(item) => source.write_seen(*item, changes),
-                Item::Branches => {
-                    changes.put_with(&[row::BRANCHES], |w| Flat::<2>::write(&legacy.horizons.branches(), w));
-                }
-            }
-            true
-        });
+                true
+            });
     }
 
     /// Handles the result of writing a record.
     pub(super) fn on_persisted(&mut self, cx: &mut LayerContext<'_>, result: Result<(), Error>) {
-        if self.persistence.journal.written(cx, result, &NOTICES).is_none() {
+        if self
+            .persistence
+            .journal
+            .written(cx, result, &NOTICES)
+            .is_none()
+        {
             cx.counters().kv_disk_failures += 1;
         }
         cx.tell(&self.persistence.journal.progress().encode());
@@ -374,16 +456,18 @@ impl Replica {
         for (key, value) in rows {
             let r = &mut Reader::new(value);
             let restored = match key.split_first() {
-                Some((&VERSION_ROW, _)) => {
-                    self.persistence.journal.restore_version_up_to(BLOCKS_VERSION, value, NOTICES.what)?
-                }
+                Some((&VERSION_ROW, _)) => self.persistence.journal.restore_version_up_to(
+                    BLOCKS_VERSION,
+                    value,
+                    NOTICES.what,
+                )?,
                 Some((&row::BRANCHES, _)) => Flat::<2>::read(r, "branches")
                     .map(|branches: Vec<_>| _ = self.legacy.horizons.merge(&branches)),
                 Some((&row::OVERFLOW, first)) => self.restore_overflow(first, r),
                 Some((&row::SEEN_BLOCK, start)) => self.restore_seen_block(start, r),
-                Some((&row::COUNTER_BLOCK, rest)) => {
-                    self.restore_counter_block(cx.now(), contents, rest, r).inspect_err(|_| self.lose_dots())
-                }
+                Some((&row::COUNTER_BLOCK, rest)) => self
+                    .restore_counter_block(cx.now(), contents, rest, r)
+                    .inspect_err(|_| self.lose_dots()),
                 Some((&row::SEEN, _)) if self.persistence.has_lost_dots => Ok(()),
                 Some((&row::SEEN, writer)) => self.restore_seen(writer, r),
                 Some((&row::WRITE, rest)) => self.restore_write_row(cx.now(), contents, rest, r),
@@ -409,13 +493,16 @@ impl Replica {
         self.legacy.horizons = Horizons::default();
         self.persistence.has_lost_dots = true;
         if self.persistence.has_blocks() {
-            self.persistence.journal.restored_outdated(Item::Seen(SeenItem::All));
+            self.persistence
+                .journal
+                .restored_outdated(Item::Seen(SeenItem::All));
         }
     }
 
     fn restore_seen_block(&mut self, start: &[u8], r: &mut Reader<'_>) -> Result<(), DecodeError> {
         self.persistence.journal.raise_version(BLOCKS_VERSION);
-        self.seen.restore_block(read_number(start)?, &PackedRows::read(r, "entries")?)
+        self.seen
+            .restore_block(read_number(start)?, &PackedRows::read(r, "entries")?)
     }
 
     fn restore_counter_block(
@@ -426,8 +513,12 @@ impl Replica {
         r: &mut Reader<'_>,
     ) -> Result<(), DecodeError> {
         self.persistence.journal.raise_version(BLOCKS_VERSION);
-        let Some(([key @ .., 0], start)) = row.split_last_chunk() else { return Err(DecodeError::Truncated) };
-        let key = str::from_utf8(key).ok().filter(|key| key.len() <= KEY_BYTES_MAX);
+        let Some(([key @ .., 0], start)) = row.split_last_chunk() else {
+            return Err(DecodeError::Truncated);
+        };
+        let key = str::from_utf8(key)
+            .ok()
+            .filter(|key| key.len() <= KEY_BYTES_MAX);
         let key = key.ok_or(DecodeError::Malformed("invalid key"))?;
         let subtotals = PackedRows::read(r, "subtotals")?;
         contents.restore_block(key, u64::from_be_bytes(*start), &subtotals)?;
@@ -440,7 +531,9 @@ impl Replica {
 
     fn restore_overflow(&mut self, first: &[u8], r: &mut Reader<'_>) -> Result<(), DecodeError> {
         match (split_dot(first), r.u64("end")?) {
-            (Some(([], first)), end) if first.number > 0 && first.number < end && end <= NUMBER_MAX => {
+            (Some(([], first)), end)
+                if first.number > 0 && first.number < end && end <= NUMBER_MAX =>
+            {
                 self.seen.overflow.restore(first, end);
                 Ok(())
             }
@@ -454,7 +547,9 @@ impl Replica {
         self.seen.add_all(writer, &numbers);
         // The switch to blocks was interrupted.
         if self.persistence.has_blocks() && !self.seen.with_gaps().contains_key(&writer) {
-            self.persistence.journal.restored_outdated(Item::Seen(SeenItem::All));
+            self.persistence
+                .journal
+                .restored_outdated(Item::Seen(SeenItem::All));
         }
         Ok(())
     }
@@ -468,15 +563,32 @@ impl Replica {
     ) -> Result<(), DecodeError> {
         match (read_write_key(key), Write::read(r, "write")) {
             (Some((key, dot)), Ok(write)) if write.dot == dot => {
-                let ends = if r.is_empty() { None } else { r.u64("expiry").ok() };
-                let stamp =
-                    Stamp::read(r, "stamp").ok().filter(|stamp| stamp.branch != 0).unwrap_or_default();
+                let ends = if r.is_empty() {
+                    None
+                } else {
+                    r.u64("expiry").ok()
+                };
+                let stamp = Stamp::read(r, "stamp")
+                    .ok()
+                    .filter(|stamp| stamp.branch != 0)
+                    .unwrap_or_default();
                 let period = Period::read(r, "period").unwrap_or_default();
                 if let Ok(base) = Base::read(&mut r.clone(), "base") {
                     self.legacy.bases.insert(dot, (key.into(), base));
                 }
                 let lineage = Lineage::read(r, "lineage").unwrap_or_default();
-                self.restore_write(now, contents, key, Write { lineage, stamp, period, ..write }, ends);
+                self.restore_write(
+                    now,
+                    contents,
+                    key,
+                    Write {
+                        lineage,
+                        stamp,
+                        period,
+                        ..write
+                    },
+                    ends,
+                );
                 Ok(())
             }
             (found, write) => {
@@ -488,7 +600,9 @@ impl Replica {
                 } else {
                     self.lose_dots();
                 }
-                write.and(Err(DecodeError::Malformed("its key does not match its row")))
+                write.and(Err(DecodeError::Malformed(
+                    "its key does not match its row",
+                )))
             }
         }
     }
@@ -504,7 +618,10 @@ mod tests {
 
     #[test]
     fn rows_are_found_by_key_and_write() {
-        let dot = Dot { writer: 5, number: u64::MAX };
+        let dot = Dot {
+            writer: 5,
+            number: u64::MAX,
+        };
         for key in ["a", "config/color", "é"] {
             let row = write_key(key, dot);
             assert_eq!(read_write_key(&row[1..]), Some((key, dot)));
@@ -516,8 +633,16 @@ mod tests {
     fn the_first_format_of_an_overflow_row_is_restored() {
         let mut replica = Replica::default();
         let first = b"\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x07";
-        assert!(replica.restore_overflow(first, &mut Reader::new(&[7])).is_err());
-        assert!(replica.restore_overflow(first, &mut Reader::new(&[9])).is_ok());
+        assert!(
+            replica
+                .restore_overflow(first, &mut Reader::new(&[7]))
+                .is_err()
+        );
+        assert!(
+            replica
+                .restore_overflow(first, &mut Reader::new(&[9]))
+                .is_ok()
+        );
         let has = |number| replica.seen.has(Dot { writer: 5, number });
         assert_eq!([6, 7, 8, 9].map(has), [false, true, true, false]);
     }
@@ -525,9 +650,11 @@ mod tests {
     #[test]
     fn the_first_format_of_a_block_of_entries_is_restored() {
         let mut replica = Replica::default();
-        replica.restore_seen_block(&[0; 8], &mut Reader::new(&[0xa4, 5, 3, 2, 2])).unwrap();
-        let seen =
-            [(5, 2), (5, 3), (7, 1), (2, 1)].map(|(writer, number)| replica.seen.has(Dot { writer, number }));
+        replica
+            .restore_seen_block(&[0; 8], &mut Reader::new(&[0xa4, 5, 3, 2, 2]))
+            .unwrap();
+        let seen = [(5, 2), (5, 3), (7, 1), (2, 1)]
+            .map(|(writer, number)| replica.seen.has(Dot { writer, number }));
         assert_eq!(seen, [true, false, true, false]);
         assert!(replica.persistence.has_blocks());
     }
@@ -535,29 +662,55 @@ mod tests {
     #[test]
     fn the_row_of_a_lease_ends_with_its_local_expiry_time() {
         let mut contents = Contents::default();
-        let dot = Dot { writer: 1, number: 2 };
+        let dot = Dot {
+            writer: 1,
+            number: 2,
+        };
         let write = Write::new(dot, 3, 4, Payload::register(b"x"));
         contents.add("key", write.clone());
         contents.end_at("key", dot, Time::from_start(Duration::from_millis(9)));
         contents.epoch = 100;
         let mut row = Vec::new();
-        write_row(&contents, &Legacy::default(), "key", &write, &mut Writer::rpc(&mut row));
-        assert_eq!(row, [&thane_wire::wire::encode(&write)[..], &[109]].concat());
+        write_row(
+            &contents,
+            &Legacy::default(),
+            "key",
+            &write,
+            &mut Writer::rpc(&mut row),
+        );
+        assert_eq!(
+            row,
+            [&thane_wire::wire::encode(&write)[..], &[109]].concat()
+        );
     }
 
     /// Restores a counter's row that ends with these bytes, and checks that it is written back unchanged.
     fn restore_row(ending: &[u8]) -> (Legacy, Write) {
-        let dot = Dot { writer: 1, number: 2 };
-        let row =
-            [&thane_wire::wire::encode(&Write::new(dot, 3, 0, Payload::counter(8)))[..], ending].concat();
+        let dot = Dot {
+            writer: 1,
+            number: 2,
+        };
+        let row = [
+            &thane_wire::wire::encode(&Write::new(dot, 3, 0, Payload::counter(8)))[..],
+            ending,
+        ]
+        .concat();
         let mut replica = Replica::default();
         let mut contents = Contents::default();
         let key = write_key("key", dot);
-        replica.restore_write_row(Time::ZERO, &mut contents, &key[1..], &mut Reader::new(&row)).unwrap();
+        replica
+            .restore_write_row(Time::ZERO, &mut contents, &key[1..], &mut Reader::new(&row))
+            .unwrap();
 
         let write = contents.write("key", dot).unwrap();
         let mut again = Vec::new();
-        write_row(&contents, &replica.legacy, "key", &write, &mut Writer::rpc(&mut again));
+        write_row(
+            &contents,
+            &replica.legacy,
+            "key",
+            &write,
+            &mut Writer::rpc(&mut again),
+        );
         assert_eq!(again, row);
         (replica.legacy, write)
     }
@@ -567,15 +720,31 @@ mod tests {
         let (legacy, write) = restore_row(&[0, 0x92, 0, 1, 0, 0x93, 1, 5, 0x92, 6, 7]);
         assert_eq!(
             legacy.bases[&write.dot].1,
-            Base { number: 1, sum: 5, stamp: Stamp { branch: 6, time: 7 } }
+            Base {
+                number: 1,
+                sum: 5,
+                stamp: Stamp { branch: 6, time: 7 }
+            }
         );
     }
 
     #[test]
     fn the_first_format_of_a_lineage_is_restored() {
         let (_, write) = restore_row(&[0, 0x92, 0, 0, 0, 0x92, 9, 0x91, 0x93, 4, 5, 6]);
-        let ancestors = vec![Ancestor { dot: Dot { writer: 4, number: 5 }, print: 6 }];
-        assert_eq!(write.lineage, Lineage { continued_at: 9, ancestors });
+        let ancestors = vec![Ancestor {
+            dot: Dot {
+                writer: 4,
+                number: 5,
+            },
+            print: 6,
+        }];
+        assert_eq!(
+            write.lineage,
+            Lineage {
+                continued_at: 9,
+                ancestors
+            }
+        );
     }
 
     #[test]

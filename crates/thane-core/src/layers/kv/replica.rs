@@ -112,7 +112,9 @@ impl Replica {
 
     /// The latest timestamp that is plausible by this member's clock.
     fn time_max(&self, now: Time) -> u64 {
-        self.clock(now).saturating_mul(1000).saturating_add(AHEAD_MAX)
+        self.clock(now)
+            .saturating_mul(1000)
+            .saturating_add(AHEAD_MAX)
     }
 
     /// Advances the logical clock to a write's timestamp, unless that comes from a clock that is far ahead.
@@ -125,8 +127,14 @@ impl Replica {
     /// Returns the timestamp for a new write: a hybrid of wall clock and logical clock, later than any plausible one so far.
     pub(super) fn next_time(&mut self, now: Time) -> u64 {
         // This member's own clock may have been ahead, and corrected since.
-        let after = if self.latest < self.time_max(now) { self.latest } else { 0 };
-        self.latest = (after + 1).max(self.clock(now).saturating_mul(1000)).min(TIME_MAX);
+        let after = if self.latest < self.time_max(now) {
+            self.latest
+        } else {
+            0
+        };
+        self.latest = (after + 1)
+            .max(self.clock(now).saturating_mul(1000))
+            .min(TIME_MAX);
         self.latest
     }
 
@@ -135,7 +143,11 @@ impl Replica {
     pub(super) fn lasts(&self, now: Time, write: &Write) -> Duration {
         let whole = write.until.saturating_sub(write.time / 1000);
         // Earlier releases derive the expiry from the wall clock, but the timestamp from the logical clock.
-        Duration::from_millis(if whole > 0 { whole } else { write.until.saturating_sub(self.clock(now)) })
+        Duration::from_millis(if whole > 0 {
+            whole
+        } else {
+            write.until.saturating_sub(self.clock(now))
+        })
     }
 
     /// Sets the timer for the next lease that expires.
@@ -167,11 +179,17 @@ impl Replica {
 
     /// Removes a write that was replaced or deleted. Returns true if this replica did not know that yet.
     pub(super) fn remove(&mut self, contents: &mut Contents, key: &str, dot: Dot) -> bool {
-        self.discard(contents, key, dot).is_some() || !self.seen.is_exhausted() && self.mark_seen(dot)
+        self.discard(contents, key, dot).is_some()
+            || !self.seen.is_exhausted() && self.mark_seen(dot)
     }
 
     /// Like [`Self::remove`], but does nothing if the write is not present. Otherwise, returns the write.
-    pub(super) fn discard(&mut self, contents: &mut Contents, key: &str, dot: Dot) -> Option<Write> {
+    pub(super) fn discard(
+        &mut self,
+        contents: &mut Contents,
+        key: &str,
+        dot: Dot,
+    ) -> Option<Write> {
         let write = contents.remove(key, dot)?;
         self.persistence.write_changed(key, dot);
         self.mark_seen(dot);
@@ -215,7 +233,11 @@ impl Replica {
         if self.has_seen(contents, key, dot) {
             return false;
         }
-        let Terms { keys_max, bytes_max, .. } = self.scope.terms();
+        let Terms {
+            keys_max,
+            bytes_max,
+            ..
+        } = self.scope.terms();
         let is_full = contents.bytes() > 2 * bytes_max || contents.visible_len() > 2 * keys_max;
         let is_own = dot.writer == self.identity.author.writer;
         if (is_full || self.seen.is_exhausted()) && !is_own {
@@ -266,7 +288,12 @@ impl Replica {
 
     fn refuse(&mut self, cx: &mut LayerContext<'_>) {
         cx.counters().kv_refused += 1;
-        let Terms { name, keys_max, bytes_max, .. } = self.scope.terms();
+        let Terms {
+            name,
+            keys_max,
+            bytes_max,
+            ..
+        } = self.scope.terms();
         if !std::mem::replace(&mut self.leaves_out, true) {
             cx.notice(Level::Error, "kv_full", || {
                 format!(
@@ -294,7 +321,8 @@ impl Replica {
         if write.until > 0 {
             // Only the wall clock shows how much time has passed. Even if it is wrong, the lease lasts no longer than
             // its full duration.
-            let left = Duration::from_millis(ends.unwrap_or(write.until).saturating_sub(self.clock(now)));
+            let left =
+                Duration::from_millis(ends.unwrap_or(write.until).saturating_sub(self.clock(now)));
             let left = left.max(self.scope.restored_lease_min(key));
             if left.is_zero() {
                 self.expired_while_down(key, dot);
@@ -317,7 +345,11 @@ impl Replica {
         self.persistence.is_over(key, dot);
         self.legacy.awaited.insert(dot);
         // Members that run earlier releases forget the first ranges of an entry with too many gaps.
-        if self.seen.of(dot.writer).is_some_and(|seen| seen.ranges().len() < GAPS_MAX / 2) {
+        if self
+            .seen
+            .of(dot.writer)
+            .is_some_and(|seen| seen.ranges().len() < GAPS_MAX / 2)
+        {
             self.seen.forget(dot.writer, dot.number..dot.number + 1);
         }
     }
@@ -331,19 +363,32 @@ impl Replica {
         by: Option<(&str, u32)>,
     ) {
         let Some(id) = change.id() else { return };
-        if let Some(write) = change.write.as_ref().filter(|write| self.seen.has(write.dot))
+        if let Some(write) = change
+            .write
+            .as_ref()
+            .filter(|write| self.seen.has(write.dot))
             && !self.identity.took_this(hash_of(&change.key), write)
         {
             // The dot was seen with another write, or the write was deleted before it arrived.
             let Dot { writer, number } = write.dot;
             if let (Some(print), Some((author, 1))) = (self.identity.print(write.dot), by) {
                 // The author has reused a dot. Once the author learns of the reuse, it repeats the change.
-                Message::of(cx, &Part::Known { writer, prints: vec![(number, print)] }).send(cx, author);
+                Message::of(
+                    cx,
+                    &Part::Known {
+                        writer,
+                        prints: vec![(number, print)],
+                    },
+                )
+                .send(cx, author);
             }
             return;
         }
-        contents.watches.is_first_copy =
-            self.anti_entropy.is_new() && change.write.as_ref().is_some_and(|write| self.is_older(write));
+        contents.watches.is_first_copy = self.anti_entropy.is_new()
+            && change
+                .write
+                .as_ref()
+                .is_some_and(|write| self.is_older(write));
         let mut is_news = false;
         self.identity.replaced(change);
         for (dot, print) in change.replaced() {
@@ -353,7 +398,8 @@ impl Replica {
                 None => !self.identity.is_given_up(dot, print),
             };
             if is_meant {
-                self.identity.took_replaced(hash_of(&change.key), dot, print);
+                self.identity
+                    .took_replaced(hash_of(&change.key), dot, print);
                 is_news |= self.remove(contents, &change.key, dot);
             }
         }
@@ -379,7 +425,9 @@ impl Replica {
     fn is_burst(&mut self, cx: &mut LayerContext<'_>) -> bool {
         if self.rumors.len() == HOT_MAX {
             self.rumors.abandon();
-            self.comparisons.schedule.missed_by_gossip(cx, HOT_MAX as u32);
+            self.comparisons
+                .schedule
+                .missed_by_gossip(cx, HOT_MAX as u32);
             self.burst_ends = cx.now() + BURST_LINGER;
         }
         let is_burst = cx.now() < self.burst_ends;
@@ -402,9 +450,18 @@ impl Replica {
         if self.is_burst(cx) {
             return;
         }
-        let size = Part::Change { hops, change: change.clone() }.to_bytes().len();
+        let size = Part::Change {
+            hops,
+            change: change.clone(),
+        }
+        .to_bytes()
+        .len();
         let is_short = size <= WHOLE_MAX.min(cx.room().saturating_sub(PACKET_OVERHEAD));
-        let body = if is_short { News::Whole(change.clone()) } else { News::Announced(hash_of(&change.key)) };
+        let body = if is_short {
+            News::Whole(change.clone())
+        } else {
+            News::Announced(hash_of(&change.key))
+        };
         self.spread(cx, Rumor { id, body, size }, sender, hops);
         self.has_news(cx);
     }
@@ -424,7 +481,11 @@ impl Replica {
         // Each cell's hourly summary causes traffic on every member of the fleet, even when the fleet is idle.
         let is_summary = self.scope == Scope::Fleet
             && matches!(&rumor.body, News::Whole(change) if change.key.starts_with(DIRECTORY_PREFIX));
-        let rule = if is_summary { &PushOffer::BRIEF } else { &PushOffer::THOROUGH };
+        let rule = if is_summary {
+            &PushOffer::BRIEF
+        } else {
+            &PushOffer::THOROUGH
+        };
         self.rumors.begin(cx, rumor, rule, by, hops);
     }
 
@@ -435,36 +496,77 @@ impl Replica {
 
     /// Whether a large write was announced and is being fetched.
     pub(super) fn is_asked_for(&self, dot: Dot) -> bool {
-        self.rumors.is_requested(&ChangeId { dot, deletes: false })
+        self.rumors.is_requested(&ChangeId {
+            dot,
+            deletes: false,
+        })
     }
 
     /// Announces a large write to other members once it has been fetched.
-    pub(super) fn was_fetched(&mut self, cx: &mut LayerContext<'_>, hash: u64, dot: Dot, size: usize) {
-        let id = ChangeId { dot, deletes: false };
+    pub(super) fn was_fetched(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        hash: u64,
+        dot: Dot,
+        size: usize,
+    ) {
+        let id = ChangeId {
+            dot,
+            deletes: false,
+        };
         if let Some(hops) = self.rumors.arrived(&id) {
-            self.spread(cx, Rumor { id, body: News::Announced(hash), size }, None, hops);
+            self.spread(
+                cx,
+                Rumor {
+                    id,
+                    body: News::Announced(hash),
+                    size,
+                },
+                None,
+                hops,
+            );
         }
     }
 
     /// Runs a round of gossip to a few random members.
     pub(super) fn round(&mut self, cx: &mut LayerContext<'_>) {
         let header = Message::by(&cx.own_name()).into_bytes();
-        let copies = self.rumors.round(cx, header, |Rumor { id, body, .. }, turn, hops| {
-            let part = match body {
-                // A deletion is as short as its announcement.
-                News::Whole(change) if id.deletes || matches!(turn, Turn::Send(_)) => {
-                    Part::Change { hops, change: change.clone() }
+        let copies = self
+            .rumors
+            .round(cx, header, |Rumor { id, body, .. }, turn, hops| {
+                let part = match body {
+                    // A deletion is as short as its announcement.
+                    News::Whole(change) if id.deletes || matches!(turn, Turn::Send(_)) => {
+                        Part::Change {
+                            hops,
+                            change: change.clone(),
+                        }
+                    }
+                    News::Whole(_) => Part::Notice {
+                        hops,
+                        id: *id,
+                        hash: None,
+                    },
+                    News::Announced(hash) => Part::Notice {
+                        hops,
+                        id: *id,
+                        hash: Some(*hash),
+                    },
+                };
+                Encoded {
+                    bytes: part.to_bytes(),
+                    is_whole: matches!(part, Part::Change { .. }),
+                    known_by: &[],
                 }
-                News::Whole(_) => Part::Notice { hops, id: *id, hash: None },
-                News::Announced(hash) => Part::Notice { hops, id: *id, hash: Some(*hash) },
-            };
-            Encoded { bytes: part.to_bytes(), is_whole: matches!(part, Part::Change { .. }), known_by: &[] }
-        });
+            });
         cx.counters().kv_changes_sent += copies;
     }
 
     pub(super) fn digests(&self, contents: &Contents) -> Digests {
-        Digests { contents: contents.digest(), seen: self.seen.digest() }
+        Digests {
+            contents: contents.digest(),
+            seen: self.seen.digest(),
+        }
     }
 
     /// Handles a packet.
@@ -474,7 +576,9 @@ impl Replica {
         contents: &mut Contents,
         message: &[u8],
     ) -> Heard {
-        let Ok((by, parts)) = cx.check_sender(Message::read(message)) else { return Heard::Malformed };
+        let Ok((by, parts)) = cx.check_sender(Message::read(message)) else {
+            return Heard::Malformed;
+        };
         self.check_identity(cx, contents, &parts);
         self.read_branches(cx, contents, &parts);
         let peer = self.peer(by, &parts);
@@ -488,7 +592,10 @@ impl Replica {
                 }
                 Part::Ask(id) => {
                     if let Some((News::Whole(change), hops)) = self.rumors.get(&id) {
-                        let part = Part::Change { hops, change: change.clone() };
+                        let part = Part::Change {
+                            hops,
+                            change: change.clone(),
+                        };
                         cx.counters().kv_changes_sent += 1;
                         Message::of(cx, &part).send(cx, by);
                     }
@@ -552,11 +659,23 @@ mod tests {
             ("with a correct clock", 5_000_000, 5_003_000, 3_000),
             ("with a clock that is ahead", 9_000_000, 9_003_000, 3_000),
             ("with a clock that is behind", 1_000, 4_000, 3_000),
-            ("written by an earlier release that had seen a later timestamp", 9_000_000, 5_002_000, 2_000),
+            (
+                "written by an earlier release that had seen a later timestamp",
+                9_000_000,
+                5_002_000,
+                2_000,
+            ),
         ] {
-            let dot = Dot { writer: 1, number: 1 };
+            let dot = Dot {
+                writer: 1,
+                number: 1,
+            };
             let write = Write::new(dot, written_ms * 1000, until, Payload::register(b""));
-            assert_eq!(replica.lasts(now, &write), Duration::from_millis(lasts_ms), "{name}");
+            assert_eq!(
+                replica.lasts(now, &write),
+                Duration::from_millis(lasts_ms),
+                "{name}"
+            );
         }
     }
 }

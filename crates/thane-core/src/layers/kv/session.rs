@@ -26,8 +26,8 @@ use super::messages::{ChangeId, Message, Part, WriteRef};
 use super::replica::{PlantedBug, Replica};
 use super::slices::{FetchedEntries, Slice, Writers};
 use super::steps::{
-    DOTS_MAX, STEPS_MAX, Slicing, Step, copy, copy_in_bulk, descend, find, give_key, offer_successors, refs,
-    write_steps,
+    DOTS_MAX, STEPS_MAX, Slicing, Step, copy, copy_in_bulk, descend, find, give_key,
+    offer_successors, refs, write_steps,
 };
 use super::write::{Dot, Write};
 use crate::api::notice::Level;
@@ -117,10 +117,17 @@ impl Replica {
     ) {
         let with = format!("cell {cell:.64}").into();
         let todo = [Step::Look(HashRange::ALL)].into();
-        let mut session = Session { with, about: Purpose::All, todo, ..Session::default() };
+        let mut session = Session {
+            with,
+            about: Purpose::All,
+            todo,
+            ..Session::default()
+        };
         let mut first = Message::of(cx, &Part::VersionVectorHashes(self.seen.short_sums()));
         session.write_next(cx, contents, &mut first);
-        if self.comparisons.sessions.len() < FETCHES_MAX && cx.answer(stream, &first.into_bytes()).is_ok() {
+        if self.comparisons.sessions.len() < FETCHES_MAX
+            && cx.answer(stream, &first.into_bytes()).is_ok()
+        {
             self.comparisons.sessions.insert(stream, session);
         } else {
             cx.close(stream);
@@ -137,7 +144,10 @@ impl Replica {
         id: ChangeId,
     ) {
         // The first message would list every part, since the peer may not support slices.
-        if contents.with_hash(hash).is_some_and(|key| key.subtotals().is_some()) {
+        if contents
+            .with_hash(hash)
+            .is_some_and(|key| key.subtotals().is_some())
+        {
             return self.compare_soon(cx);
         }
         // Descending to the key finds the writes that this write replaces.
@@ -160,10 +170,16 @@ impl Replica {
         todo: VecDeque<Step>,
         about: Purpose,
     ) {
-        let mut session = Session { with: with.into(), about, todo, ..Session::default() };
+        let mut session = Session {
+            with: with.into(),
+            about,
+            todo,
+            ..Session::default()
+        };
         session.write_next(cx, contents, &mut first);
         self.report_state(&mut first);
-        self.comparisons.open(cx, with, &first.into_bytes(), session);
+        self.comparisons
+            .open(cx, with, &first.into_bytes(), session);
     }
 
     /// Prevents running sessions from merging version vectors, after the replica was rolled back.
@@ -177,7 +193,12 @@ impl Replica {
 
     /// The number of keys that the longest session has left to copy.
     pub(super) fn keys_to_copy(&self) -> u64 {
-        self.comparisons.sessions.values().map(|session| session.to_come).max().unwrap_or_default()
+        self.comparisons
+            .sessions
+            .values()
+            .map(|session| session.to_come)
+            .max()
+            .unwrap_or_default()
     }
 
     /// Handles an event on a session's stream.
@@ -194,7 +215,9 @@ impl Replica {
                 respond(cx, stream, response);
             }
             Some(Incoming::Reply(session, reply)) => {
-                let is_finished = self.handle_reply(cx, contents, stream, session, reply).is_none();
+                let is_finished = self
+                    .handle_reply(cx, contents, stream, session, reply)
+                    .is_none();
                 if is_finished {
                     cx.close(stream);
                 }
@@ -247,14 +270,19 @@ impl Replica {
                     session.todo.push_back(Step::Copy { from, until });
                     session.to_come = keys;
                 }
-                Part::Bulk { after, keys } => (session.bulk_after, session.to_come) = (Some(after), keys),
+                Part::Bulk { after, keys } => {
+                    (session.bulk_after, session.to_come) = (Some(after), keys)
+                }
                 Part::Hashes { span, sums } if !span.is_smallest() => {
                     descend(contents, span, &sums, &mut session.todo);
                 }
                 Part::Writes { key, writes, left } => {
                     let hash = hash_of(&key);
                     for (write, left) in with_left(writes, left) {
-                        let it = WriteRef { hash, dot: write.dot };
+                        let it = WriteRef {
+                            hash,
+                            dot: write.dot,
+                        };
                         session.wanted.remove(&it);
                         let is_covered = session.has_seen(write.dot);
                         self.take_compared(cx, contents, (&key, write, left), is_covered, |step| {
@@ -277,9 +305,15 @@ impl Replica {
                 // that is catching up must send everything now, because only the peer's reply shows whether a write was
                 // deleted.
                 Part::Copy { from, until } if from <= until => {
-                    let most = if self.judge.is_settled() { GIVEN_MAX } else { usize::MAX };
+                    let most = if self.judge.is_settled() {
+                        GIVEN_MAX
+                    } else {
+                        usize::MAX
+                    };
                     let keys = contents.within(from..=until).take(most);
-                    session.todo.extend(keys.flat_map(|key| give_key(key, session.slicing)));
+                    session
+                        .todo
+                        .extend(keys.flat_map(|key| give_key(key, session.slicing)));
                 }
                 other => self.consider(contents, &other, session.slicing, &mut session.todo),
             }
@@ -291,7 +325,8 @@ impl Replica {
         for it in session.release_deletions() {
             self.accept_deletion(cx, contents, it);
         }
-        if session.todo.is_empty() && session.bulk_after.is_none() && session.fetched.is_complete() {
+        if session.todo.is_empty() && session.bulk_after.is_none() && session.fetched.is_complete()
+        {
             self.finish(cx, contents, session);
             return None;
         }
@@ -302,7 +337,8 @@ impl Replica {
             || session.overflow > overflow
             || session.counts_slice_round();
         session.fruitless = if is_further { 0 } else { session.fruitless + 1 };
-        let is_stuck = session.fruitless > FRUITLESS_MAX + u32::from(session.about == Purpose::All) * 10;
+        let is_stuck =
+            session.fruitless > FRUITLESS_MAX + u32::from(session.about == Purpose::All) * 10;
         if is_stuck || session.fetched.len() > 2 * WRITERS_MAX {
             self.comparisons.schedule.extend(cx);
             return None;
@@ -338,12 +374,23 @@ impl Replica {
             return;
         }
         self.anti_entropy.has_taken_over = false;
-        self.judge.compared(&session.with, session.peer_state.unwrap_or(PeerState::Behind));
+        self.judge.compared(
+            &session.with,
+            session.peer_state.unwrap_or(PeerState::Behind),
+        );
         let has_all = !self.leaves_out;
         // The dropped writes may belong to a session that is still running.
-        self.leaves_out &= self.comparisons.sessions.values().any(|other| other.about == Purpose::All);
+        self.leaves_out &= self
+            .comparisons
+            .sessions
+            .values()
+            .any(|other| other.about == Purpose::All);
         if has_all {
-            let gapless = session.fetched.entries.iter().map(|entry| (entry.writer, entry.numbers()));
+            let gapless = session
+                .fetched
+                .entries
+                .iter()
+                .map(|entry| (entry.writer, entry.numbers()));
             for (writer, numbers) in session.seen.into_iter().flatten().chain(gapless) {
                 if !self.identity.is_reused_writer(writer) {
                     self.mark_all_seen(writer, &numbers);
@@ -377,7 +424,11 @@ impl Replica {
         let mut steps = VecDeque::new();
         let mut offers_bulk = false;
         let mut has_copied = false;
-        let slicing = if keeps_writers(cx) { Slicing::of(&parts) } else { Slicing::Unsupported };
+        let slicing = if keeps_writers(cx) {
+            Slicing::of(&parts)
+        } else {
+            Slicing::Unsupported
+        };
         if slicing == Slicing::Supported {
             message.push(&Part::Slices);
         }
@@ -391,7 +442,10 @@ impl Replica {
                     }
                     offers_bulk = is_far_behind(theirs, keys);
                     if offers_bulk {
-                        message.push(&Part::Bulk { after: "".into(), keys });
+                        message.push(&Part::Bulk {
+                            after: "".into(),
+                            keys,
+                        });
                     }
                 }
                 // The bulk copy ends with a request to repeat this comparison.
@@ -429,7 +483,9 @@ impl Replica {
                 Part::Hashes { span, sums } if !span.is_smallest() => {
                     descend(contents, span, &sums, &mut steps);
                 }
-                Part::Copy { from, until } => copy(contents, from, until, slicing, &mut message, &mut steps),
+                Part::Copy { from, until } => {
+                    copy(contents, from, until, slicing, &mut message, &mut steps)
+                }
                 Part::Writes { key, writes, left } => {
                     for (write, left) in with_left(writes, left) {
                         self.take_compared(cx, contents, (&key, write, left), false, |step| {
@@ -453,7 +509,9 @@ impl Replica {
         for step in steps {
             match step {
                 Step::Look(span) => message.push(&Part::Later(span)),
-                Step::LookAtSlice(slice) | Step::SendSlice(slice) => message.push(&Part::LaterSlice(slice)),
+                Step::LookAtSlice(slice) | Step::SendSlice(slice) => {
+                    message.push(&Part::LaterSlice(slice))
+                }
                 Step::Give(it) | Step::Offer(it) => offered.push(it),
                 Step::Want(it) => wanted.push(it),
                 Step::Dead(it) => dead.push(it),
@@ -479,7 +537,10 @@ impl Replica {
         let is_sliced = slicing == Slicing::Supported
             && self.seen.gapless().len() > UNSLICED_ENTRIES_MAX
             && self.seen.short_sums() != theirs;
-        let entries = match is_sliced.then(|| self.seen.entry_hashes(Writers::ALL)).flatten() {
+        let entries = match is_sliced
+            .then(|| self.seen.entry_hashes(Writers::ALL))
+            .flatten()
+        {
             Some(hashes) => {
                 message.push(&hashes);
                 self.seen.others_with_gaps(theirs, WRITERS_PER_REPLY)
@@ -499,25 +560,44 @@ impl Replica {
     // ---- both sides ----
 
     /// Derives the next steps from the writes that the peer has or wants.
-    fn consider(&mut self, contents: &Contents, part: &Part, slicing: Slicing, steps: &mut VecDeque<Step>) {
+    fn consider(
+        &mut self,
+        contents: &Contents,
+        part: &Part,
+        slicing: Slicing,
+        steps: &mut VecDeque<Step>,
+    ) {
         match part {
             Part::Dots { span, refs: theirs } => {
                 let count = contents.within(span.hashes()).take(GIVEN_MAX + 1).count();
                 let lacks_most = count > GIVEN_MAX && theirs.len() <= LISTED_MAX;
                 let is_long = refs(contents, *span).take(DOTS_MAX + 1).count() > DOTS_MAX;
-                let is_sliced = is_long && contents.within(span.hashes()).any(|key| slicing.applies_to(key));
+                let is_sliced = is_long
+                    && contents
+                        .within(span.hashes())
+                        .any(|key| slicing.applies_to(key));
                 if (lacks_most || is_long) && !span.is_smallest() || is_sliced {
                     return steps.push_back(Step::Look(*span));
                 }
                 self.exchange_missing(refs(contents, *span), theirs, steps);
             }
             Part::SliceHashes { span, hashes } if span.is_smallest() => {
-                steps.extend(Slice::differing(contents, *span, hashes).into_iter().map(Step::LookAtSlice));
+                steps.extend(
+                    Slice::differing(contents, *span, hashes)
+                        .into_iter()
+                        .map(Step::LookAtSlice),
+                );
             }
-            Part::SliceDots { slice, refs: theirs } if theirs.is_empty() => {
+            Part::SliceDots {
+                slice,
+                refs: theirs,
+            } if theirs.is_empty() => {
                 steps.push_back(Step::SendSlice(*slice));
             }
-            Part::SliceDots { slice, refs: theirs } => {
+            Part::SliceDots {
+                slice,
+                refs: theirs,
+            } => {
                 let is_long = slice.refs(contents).nth(theirs.len() + GIVEN_MAX).is_some();
                 if is_long && slice.hashes(contents).is_some() {
                     return steps.push_back(Step::LookAtSlice(*slice));
@@ -525,13 +605,16 @@ impl Replica {
                 self.exchange_missing(slice.refs(contents), theirs, steps);
             }
             Part::Offer(theirs) => {
-                let new = theirs.iter().filter(|write| find(contents, **write).is_none());
+                let new = theirs
+                    .iter()
+                    .filter(|write| find(contents, **write).is_none());
                 steps.extend(new.filter_map(|write| self.want(*write)));
             }
             Part::Want(refs) => {
                 // A write that was offered before this machine was rolled back may be neither present nor deleted.
-                let is_gone =
-                    |write: &WriteRef| self.seen.has(write.dot) && !self.identity.is_reused(write.dot);
+                let is_gone = |write: &WriteRef| {
+                    self.seen.has(write.dot) && !self.identity.is_reused(write.dot)
+                };
                 let answer = |write: &WriteRef| match find(contents, *write) {
                     Some(_) => Some(Step::Send(*write)),
                     None => is_gone(write).then_some(Step::Dead(*write)),
@@ -551,7 +634,11 @@ impl Replica {
         let ours: BTreeSet<_> = ours.collect();
         let theirs = theirs.iter().copied().collect();
         steps.extend(ours.difference(&theirs).copied().map(Step::Give));
-        steps.extend(theirs.difference(&ours).filter_map(|write| self.want(*write)));
+        steps.extend(
+            theirs
+                .difference(&ours)
+                .filter_map(|write| self.want(*write)),
+        );
     }
 
     /// Decides how to handle a write that only the peer has: request it, or report that it was deleted. Returns `None`
@@ -561,7 +648,11 @@ impl Replica {
             return None;
         }
         let is_gone = self.seen.has(it.dot) && !self.identity.may_be_another(it.dot);
-        Some(if is_gone { Step::Dead(it) } else { Step::Want(it) })
+        Some(if is_gone {
+            Step::Dead(it)
+        } else {
+            Step::Want(it)
+        })
     }
 
     /// Adds a write that only the peer had, or reports to the peer that the write was deleted.
@@ -582,7 +673,8 @@ impl Replica {
         if is_news {
             cx.counters().kv_changes_caught_up += 1;
             // Gossip does not carry the age of a lease, so receivers would restart an old lease.
-            let is_fresh = left.is_none_or(|left| self.lasts(cx.now(), &write).saturating_sub(left) < FRESH);
+            let is_fresh =
+                left.is_none_or(|left| self.lasts(cx.now(), &write).saturating_sub(left) < FRESH);
             if let Some(import) = self.imports.of(key) {
                 if is_fresh {
                     import.added.push(write);
@@ -603,18 +695,27 @@ impl Replica {
             report(Step::Give(copy));
         }
         if self.seen.has(dot) && !contents.has(key, dot) && !self.identity.is_reused(dot) {
-            report(Step::Dead(WriteRef { hash: hash_of(key), dot }));
+            report(Step::Dead(WriteRef {
+                hash: hash_of(key),
+                dot,
+            }));
         }
     }
 
     /// Handles another replica's report that a write was deleted.
-    fn accept_deletion(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, it: WriteRef) {
+    fn accept_deletion(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        it: WriteRef,
+    ) {
         if self.identity.is_reused(it.dot) || !self.identity.accepts_end_of(it.dot) {
             return;
         }
         contents.watches.is_first_copy = !self.anti_entropy.is_complete;
         // If the write is not present, its dot may belong to a different write.
-        let found = find(contents, it).and_then(|key| Some((Arc::<str>::from(key.name), key.write(it.dot)?)));
+        let found = find(contents, it)
+            .and_then(|key| Some((Arc::<str>::from(key.name), key.write(it.dot)?)));
         if let Some((key, write)) = found
             && self.secure_before_deletion(cx, contents, &key, &write)
         {
@@ -633,8 +734,13 @@ const fn is_far_behind(keys: u64, of_peer: u64) -> bool {
 }
 
 /// Pairs writes with the remaining time of their leases, if the sender has given it.
-fn with_left(writes: Vec<Write>, left: Vec<u64>) -> impl Iterator<Item = (Write, Option<Duration>)> {
-    let left = left.into_iter().map(|left| (left > 0).then(|| Duration::from_millis(left)));
+fn with_left(
+    writes: Vec<Write>,
+    left: Vec<u64>,
+) -> impl Iterator<Item = (Write, Option<Duration>)> {
+    let left = left
+        .into_iter()
+        .map(|left| (left > 0).then(|| Duration::from_millis(left)));
     writes.into_iter().zip(left.chain(std::iter::repeat(None)))
 }
 
@@ -642,13 +748,20 @@ impl Session {
     fn has_seen(&self, dot: Dot) -> bool {
         let numbers = self.seen.as_ref().and_then(|seen| seen.get(&dot.writer));
         numbers.is_some_and(|numbers| numbers.has_all(&(dot.number..dot.number + 1)))
-            || self.fetched.entries.get(dot.writer).any(|entry| dot.number < entry.end)
+            || self
+                .fetched
+                .entries
+                .get(dot.writer)
+                .any(|entry| dot.number < entry.end)
     }
 
     /// Whether the next message deals with slices, whose progress does not show in the digest.
     fn counts_slice_round(&mut self) -> bool {
         let is_slicing = !self.fetched.is_complete()
-            || self.todo.iter().any(|step| matches!(step, Step::LookAtSlice(_) | Step::SendSlice(_)));
+            || self
+                .todo
+                .iter()
+                .any(|step| matches!(step, Step::LookAtSlice(_) | Step::SendSlice(_)));
         self.slice_rounds += u32::from(is_slicing);
         is_slicing && self.slice_rounds < SLICE_ROUNDS_MAX
     }
@@ -672,10 +785,19 @@ impl Session {
         if self.to_report.is_empty() && self.to_remove.is_empty() {
             return BTreeSet::new();
         }
-        let busy: BTreeSet<_> = self.todo.iter().filter_map(|step| step.transfers()).collect();
-        self.todo.extend(self.to_report.extract_if(.., |it| !busy.contains(&it.hash)).map(Step::Dead));
-        let (waiting, released) =
-            std::mem::take(&mut self.to_remove).into_iter().partition(|it| busy.contains(&it.hash));
+        let busy: BTreeSet<_> = self
+            .todo
+            .iter()
+            .filter_map(|step| step.transfers())
+            .collect();
+        self.todo.extend(
+            self.to_report
+                .extract_if(.., |it| !busy.contains(&it.hash))
+                .map(Step::Dead),
+        );
+        let (waiting, released) = std::mem::take(&mut self.to_remove)
+            .into_iter()
+            .partition(|it| busy.contains(&it.hash));
         self.to_remove = waiting;
         released
     }
@@ -683,15 +805,31 @@ impl Session {
     /// Adds a page of the peer's overflow to its version vector. A later page may cover writes that the peer received
     /// during the session, so the last page starts the comparison again.
     fn add_overflow(&mut self, writer: u64, page: &IntervalSet) {
-        let Some(seen) = self.seen.as_mut().and_then(|seen| seen.get_mut(&writer)) else { return };
+        let Some(seen) = self.seen.as_mut().and_then(|seen| seen.get_mut(&writer)) else {
+            return;
+        };
         // Pages ascend, and precede only the entry's own ranges. In any other order, insertion would take quadratic time.
-        let floor = seen.ranges().iter().nth_back(GAPS_MAX + 1).map_or(0, |range| range.end);
-        if page.ranges().first().is_none_or(|first| first.start < floor) || self.overflow >= OVERFLOW_MAX {
+        let floor = seen
+            .ranges()
+            .iter()
+            .nth_back(GAPS_MAX + 1)
+            .map_or(0, |range| range.end);
+        if page
+            .ranges()
+            .first()
+            .is_none_or(|first| first.start < floor)
+            || self.overflow >= OVERFLOW_MAX
+        {
             return self.todo.push_back(Step::Look(HashRange::ALL));
         }
         self.overflow += page.ranges().len();
-        page.ranges().iter().for_each(|range| seen.add(range.clone()));
-        self.todo.push_back(Step::Overflow(Dot { writer, number: page.end() }));
+        page.ranges()
+            .iter()
+            .for_each(|range| seen.add(range.clone()));
+        self.todo.push_back(Step::Overflow(Dot {
+            writer,
+            number: page.end(),
+        }));
     }
 
     /// Writes as many pending steps as fit in one message.
@@ -703,9 +841,14 @@ impl Session {
             return self.fetched.request(message);
         }
         if let Some(after) = self.bulk_after.take() {
-            message.push(&Part::Bulk { after, keys: self.to_come });
+            message.push(&Part::Bulk {
+                after,
+                keys: self.to_come,
+            });
         }
         let wanted = &mut self.wanted;
-        write_steps(contents, &mut self.todo, message, self.slicing, |write| _ = wanted.insert(write));
+        write_steps(contents, &mut self.todo, message, self.slicing, |write| {
+            _ = wanted.insert(write)
+        });
     }
 }

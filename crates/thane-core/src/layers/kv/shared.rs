@@ -53,7 +53,11 @@ impl Scope {
     /// The minimum time that a lease has left after a restart. A clock that has jumped must not empty the directory.
     pub(super) fn restored_lease_min(self, key: &str) -> Duration {
         let is_summary = self == Self::Fleet && key.starts_with(DIRECTORY_PREFIX);
-        if is_summary { RESTORED_SUMMARY_MIN } else { Duration::ZERO }
+        if is_summary {
+            RESTORED_SUMMARY_MIN
+        } else {
+            Duration::ZERO
+        }
     }
 
     pub(super) fn terms(self) -> Terms {
@@ -122,11 +126,22 @@ impl Replica {
     /// A write travels with the writes that it replaces, so that no member sees the key vanish in between.
     pub(super) fn gossip_imports(&mut self, cx: &mut LayerContext<'_>) {
         let imports = self.imports.changes.take().into_iter().flatten();
-        for (key, Import { added, mut removed, .. }) in imports.filter(|(_, import)| !import.is_withheld) {
+        for (
+            key,
+            Import {
+                added, mut removed, ..
+            },
+        ) in imports.filter(|(_, import)| !import.is_withheld)
+        {
             let deletion = added.is_empty().then_some(None);
             for write in added.into_iter().map(Some).chain(deletion) {
                 let replaces = std::mem::take(&mut removed);
-                let change = Change { key: Arc::clone(&key), write, replaces, prints: Vec::new() };
+                let change = Change {
+                    key: Arc::clone(&key),
+                    write,
+                    replaces,
+                    prints: Vec::new(),
+                };
                 // With a hop count of zero, receivers would mistake this member for the author.
                 self.gossip(cx, &change, None, 1);
             }
@@ -154,7 +169,9 @@ impl Kv {
     /// Records that a replica in the given cell has the same contents.
     pub(crate) fn caught_up(&mut self, cx: &mut LayerContext<'_>, cell: &str) {
         self.replica.anti_entropy.complete();
-        self.with(cx, |replica, _, _| replica.judge.compared(cell, PeerState::Current));
+        self.with(cx, |replica, _, _| {
+            replica.judge.compared(cell, PeerState::Current)
+        });
     }
 
     /// Asks another member of the cell for the keys that this replica is missing.
@@ -164,7 +181,11 @@ impl Kv {
 
     /// Whether a session with another cell is running.
     pub(crate) fn is_importing(&self, cx: &LayerContext<'_>) -> bool {
-        self.replica.imports.streams.iter().any(|stream| cx.is_open(*stream))
+        self.replica
+            .imports
+            .streams
+            .iter()
+            .any(|stream| cx.is_open(*stream))
     }
 
     /// Takes over a stream on which another cell is about to open a session.
@@ -177,16 +198,26 @@ impl Kv {
     /// Takes over a stream to another cell, and opens a session on it.
     pub(crate) fn open_session(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, cell: &str) {
         self.accept_session(cx, stream);
-        self.with(cx, |replica, cx, contents| replica.begin_on(cx, contents, stream, cell));
+        self.with(cx, |replica, cx, contents| {
+            replica.begin_on(cx, contents, stream, cell)
+        });
     }
 
     /// Deletes a directory key.
     pub(crate) fn delete(&mut self, cx: &mut LayerContext<'_>, key: &str) {
-        self.with(cx, |replica, cx, contents| replica.perform(cx, contents, key, Action::Delete, None));
+        self.with(cx, |replica, cx, contents| {
+            replica.perform(cx, contents, key, Action::Delete, None)
+        });
     }
 
     /// Writes a directory key, even if the store is full.
-    pub(crate) fn put_lease(&mut self, cx: &mut LayerContext<'_>, key: &str, value: Bytes, lasts: Duration) {
+    pub(crate) fn put_lease(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        key: &str,
+        value: Bytes,
+        lasts: Duration,
+    ) {
         self.with(cx, |replica, cx, contents| {
             replica.perform(cx, contents, key, Action::Put(value), Some(lasts));
         });

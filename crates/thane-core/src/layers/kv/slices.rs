@@ -45,7 +45,10 @@ wire! {
 }
 
 impl Writers {
-    pub(super) const ALL: Self = Self { first: 0, last: u64::MAX };
+    pub(super) const ALL: Self = Self {
+        first: 0,
+        last: u64::MAX,
+    };
 
     fn is_possible(self) -> bool {
         self.first <= self.last
@@ -57,22 +60,48 @@ impl Writers {
 
     /// The writers up to and including `last`, and the remaining ones.
     pub(super) fn split_after(self, last: u64) -> (Self, Option<Self>) {
-        (Self { last, ..self }, (last < self.last).then(|| Self { first: last + 1, ..self }))
+        (
+            Self { last, ..self },
+            (last < self.last).then(|| Self {
+                first: last + 1,
+                ..self
+            }),
+        )
     }
 }
 
-fn hash_ranges(ranges: Vec<RangeInclusive<u64>>, digest: impl Fn(Writers) -> u64) -> Vec<RangeHash> {
-    let ranges = ranges.into_iter().map(|ids| Writers { first: *ids.start(), last: *ids.end() });
-    ranges.map(|writers| RangeHash { writers, hash: digest(writers) & SHORT }).collect()
+fn hash_ranges(
+    ranges: Vec<RangeInclusive<u64>>,
+    digest: impl Fn(Writers) -> u64,
+) -> Vec<RangeHash> {
+    let ranges = ranges.into_iter().map(|ids| Writers {
+        first: *ids.start(),
+        last: *ids.end(),
+    });
+    ranges
+        .map(|writers| RangeHash {
+            writers,
+            hash: digest(writers) & SHORT,
+        })
+        .collect()
 }
 
-fn differing(theirs: &[RangeHash], digest: impl Fn(Writers) -> u64) -> impl Iterator<Item = Writers> {
-    theirs.iter().filter(move |range| digest(range.writers) & SHORT != range.hash).map(|range| range.writers)
+fn differing(
+    theirs: &[RangeHash],
+    digest: impl Fn(Writers) -> u64,
+) -> impl Iterator<Item = Writers> {
+    theirs
+        .iter()
+        .filter(move |range| digest(range.writers) & SHORT != range.hash)
+        .map(|range| range.writers)
 }
 
 impl Slice {
     pub(super) fn whole(key: Key<'_>) -> Self {
-        Self { span: HashRange::around(key.hash()), writers: Writers::ALL }
+        Self {
+            span: HashRange::around(key.hash()),
+            writers: Writers::ALL,
+        }
     }
 
     fn is_possible(self) -> bool {
@@ -82,16 +111,23 @@ impl Slice {
     pub(super) fn refs(self, contents: &Contents) -> impl Iterator<Item = WriteRef> {
         contents.within(self.span.hashes()).flat_map(move |key| {
             let hash = key.hash();
-            key.dots_of(self.writers.ids()).map(move |dot| WriteRef { hash, dot })
+            key.dots_of(self.writers.ids())
+                .map(move |dot| WriteRef { hash, dot })
         })
     }
 
     fn digest(self, contents: &Contents) -> u64 {
         let mut sum = 0_u64;
         for key in contents.within(self.span.hashes()) {
-            let packed = key.subtotals().map_or(0, |subtotals| subtotals.digest_of(self.writers.ids()));
-            let loose = key.loose_dots().filter(|dot| self.writers.ids().contains(&dot.writer));
-            sum = loose.map(Dot::digest).fold(sum.wrapping_add(packed), u64::wrapping_add);
+            let packed = key
+                .subtotals()
+                .map_or(0, |subtotals| subtotals.digest_of(self.writers.ids()));
+            let loose = key
+                .loose_dots()
+                .filter(|dot| self.writers.ids().contains(&dot.writer));
+            sum = loose
+                .map(Dot::digest)
+                .fold(sum.wrapping_add(packed), u64::wrapping_add);
         }
         sum
     }
@@ -101,11 +137,18 @@ impl Slice {
         let mut keys = contents.within(self.span.hashes());
         let ranges = keys.find_map(|key| key.subtotals()?.split(self.writers.ids()))?;
         let hashes = hash_ranges(ranges, |writers| Self { writers, ..self }.digest(contents));
-        Some(Part::SliceHashes { span: self.span, hashes })
+        Some(Part::SliceHashes {
+            span: self.span,
+            hashes,
+        })
     }
 
     /// Returns the slices whose hashes differ from the peer's.
-    pub(super) fn differing(contents: &Contents, span: HashRange, theirs: &[RangeHash]) -> Vec<Self> {
+    pub(super) fn differing(
+        contents: &Contents,
+        span: HashRange,
+        theirs: &[RangeHash],
+    ) -> Vec<Self> {
         let writers = differing(theirs, |writers| Self { span, writers }.digest(contents));
         writers.map(|writers| Self { span, writers }).collect()
     }
@@ -115,7 +158,9 @@ impl VersionVector {
     /// Returns the hashes of smaller ranges, unless this range has only a few gapless entries.
     pub(super) fn entry_hashes(&self, writers: Writers) -> Option<Part> {
         let ranges = self.gapless().split(writers.ids())?;
-        Some(Part::EntryHashes(hash_ranges(ranges, |writers| self.gapless().digest_of(writers.ids()))))
+        Some(Part::EntryHashes(hash_ranges(ranges, |writers| {
+            self.gapless().digest_of(writers.ids())
+        })))
     }
 
     /// Responds to a [`Part::WantEntries`].
@@ -128,7 +173,11 @@ impl VersionVector {
         }
         let (entries, last) = self.gapless().page(writers.ids(), PAGE_ENTRIES_MAX);
         let is_sent = message.try_push(&Part::PackedEntries(entries));
-        let rest = if is_sent { writers.split_after(last).1 } else { Some(writers) };
+        let rest = if is_sent {
+            writers.split_after(last).1
+        } else {
+            Some(writers)
+        };
         if let Some(writers) = rest {
             message.push(&Part::WantEntries { writers, has_some });
         }
@@ -159,12 +208,17 @@ impl FetchedEntries {
     pub(super) fn receive(&mut self, ours: &VersionVector, part: &Part) {
         let ours = ours.gapless();
         let wanted = match part {
-            Part::EntryHashes(theirs) => differing(theirs, |writers| ours.digest_of(writers.ids())).collect(),
+            Part::EntryHashes(theirs) => {
+                differing(theirs, |writers| ours.digest_of(writers.ids())).collect()
+            }
             Part::WantEntries { writers, .. } => vec![*writers],
             _ => Vec::new(),
         };
-        self.wanted
-            .extend(wanted.into_iter().map(|writers| (writers, ours.range(writers.ids()).next().is_some())));
+        self.wanted.extend(
+            wanted
+                .into_iter()
+                .map(|writers| (writers, ours.range(writers.ids()).next().is_some())),
+        );
         if let Part::PackedEntries(entries) = part {
             for entry in entries.iter() {
                 self.entries.set(entry.writer, &[entry]);
@@ -174,7 +228,10 @@ impl FetchedEntries {
 
     pub(super) fn request(&mut self, message: &mut Message) {
         self.wanted.sort_by_key(|(writers, _)| writers.first);
-        for (writers, has_some) in self.wanted.drain(..self.wanted.len().min(Self::REQUESTS_MAX)) {
+        for (writers, has_some) in self
+            .wanted
+            .drain(..self.wanted.len().min(Self::REQUESTS_MAX))
+        {
             message.push(&Part::WantEntries { writers, has_some });
         }
     }

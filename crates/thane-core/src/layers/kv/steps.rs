@@ -30,7 +30,11 @@ pub(super) enum Slicing {
 
 impl Slicing {
     pub(super) fn of(parts: &[Part]) -> Self {
-        if parts.contains(&Part::Slices) { Self::Supported } else { Self::Unsupported }
+        if parts.contains(&Part::Slices) {
+            Self::Supported
+        } else {
+            Self::Unsupported
+        }
     }
 
     /// Whether this key is compared and sent in slices.
@@ -78,15 +82,26 @@ impl Step {
 pub(super) fn offer_successors(contents: &Contents, steps: &mut VecDeque<Step>) {
     let mut successors = BTreeSet::new();
     for step in &*steps {
-        let Step::Dead(WriteRef { hash, dot }) = *step else { continue };
-        let Some(key) = contents.with_hash(hash) else { continue };
+        let Step::Dead(WriteRef { hash, dot }) = *step else {
+            continue;
+        };
+        let Some(key) = contents.with_hash(hash) else {
+            continue;
+        };
         let writes = key.writes_around(dot.writer);
         let may_succeed = |write: &&Write| {
             key.len() <= CONFLICTS_MAX
                 || write.what.kind() == Some(Kind::Counter) && write.dot.writer == dot.writer
-                || write.lineage.ancestors.iter().any(|ancestor| ancestor.dot == dot)
+                || write
+                    .lineage
+                    .ancestors
+                    .iter()
+                    .any(|ancestor| ancestor.dot == dot)
         };
-        successors.extend(writes.iter().filter(may_succeed).map(|write| WriteRef { hash, dot: write.dot }));
+        successors.extend(writes.iter().filter(may_succeed).map(|write| WriteRef {
+            hash,
+            dot: write.dot,
+        }));
     }
     steps.extend(successors.into_iter().map(Step::Offer));
 }
@@ -114,10 +129,19 @@ pub(super) fn find(contents: &Contents, WriteRef { hash, dot }: WriteRef) -> Opt
 }
 
 /// Descends into the parts of a range whose hashes differ from the peer's.
-pub(super) fn descend(contents: &Contents, span: HashRange, theirs: &[u64], steps: &mut VecDeque<Step>) {
+pub(super) fn descend(
+    contents: &Contents,
+    span: HashRange,
+    theirs: &[u64],
+    steps: &mut VecDeque<Step>,
+) {
     let ours = contents.sums(span);
     let differs = |at: &usize| ours[*at] & SHORT != theirs[*at];
-    steps.extend((0..theirs.len()).filter(differs).map(|at| Step::Look(span.part(at))));
+    steps.extend(
+        (0..theirs.len())
+            .filter(differs)
+            .map(|at| Step::Look(span.part(at))),
+    );
 }
 
 /// Writes steps into a message until it is full. `wants` is called for each requested write.
@@ -150,13 +174,19 @@ pub(super) fn write_steps(
             }
             Step::Give(it) | Step::Send(it) => {
                 match find(contents, it).and_then(|key| Some((key, key.write(it.dot)?))) {
-                    Some((_, write)) if matches!(step, Step::Give(_)) && write.what.len() > OFFERED_FROM => {
+                    Some((_, write))
+                        if matches!(step, Step::Give(_)) && write.what.len() > OFFERED_FROM =>
+                    {
                         offered.push(it);
                         continue;
                     }
                     Some((key, write)) => {
                         let writes = vec![write];
-                        Part::Writes { left: contents.left(key, &writes), key: key.name.into(), writes }
+                        Part::Writes {
+                            left: contents.left(key, &writes),
+                            key: key.name.into(),
+                            writes,
+                        }
                     }
                     None => continue,
                 }
@@ -174,18 +204,33 @@ pub(super) fn write_steps(
             Step::LookAtSlice(slice) => look_at_slice(contents, slice),
             Step::Look(span)
                 if span.is_smallest()
-                    && contents.within(span.hashes()).any(|key| slicing.applies_to(key)) =>
+                    && contents
+                        .within(span.hashes())
+                        .any(|key| slicing.applies_to(key)) =>
             {
-                look_at_slice(contents, Slice { span, writers: Writers::ALL })
+                look_at_slice(
+                    contents,
+                    Slice {
+                        span,
+                        writers: Writers::ALL,
+                    },
+                )
             }
             Step::Look(span) => {
                 let sizes = contents.within(span.hashes()).map(Key::len);
-                let (keys, dots) =
-                    sizes.take(LISTED_MAX + 1).fold((0, 0), |(keys, dots), size| (keys + 1, dots + size));
+                let (keys, dots) = sizes
+                    .take(LISTED_MAX + 1)
+                    .fold((0, 0), |(keys, dots), size| (keys + 1, dots + size));
                 match keys {
-                    0 => Part::Copy { from: *span.hashes().start(), until: *span.hashes().end() },
+                    0 => Part::Copy {
+                        from: *span.hashes().start(),
+                        until: *span.hashes().end(),
+                    },
                     _ if keys <= LISTED_MAX && dots <= DOTS_MAX || span.is_smallest() => {
-                        Part::Dots { span, refs: refs(contents, span).collect() }
+                        Part::Dots {
+                            span,
+                            refs: refs(contents, span).collect(),
+                        }
                     }
                     _ => Part::Hashes {
                         span,
@@ -199,9 +244,11 @@ pub(super) fn write_steps(
             break;
         }
     }
-    for (refs, part) in
-        [(wanted, Part::Want as fn(Vec<WriteRef>) -> Part), (offered, Part::Offer), (dead, Part::Dead)]
-    {
+    for (refs, part) in [
+        (wanted, Part::Want as fn(Vec<WriteRef>) -> Part),
+        (offered, Part::Offer),
+        (dead, Part::Dead),
+    ] {
         if !refs.is_empty() {
             message.push(&part(refs));
         }
@@ -209,7 +256,10 @@ pub(super) fn write_steps(
 }
 
 fn look_at_slice(contents: &Contents, slice: Slice) -> Part {
-    slice.hashes(contents).unwrap_or_else(|| Part::SliceDots { slice, refs: slice.refs(contents).collect() })
+    slice.hashes(contents).unwrap_or_else(|| Part::SliceDots {
+        slice,
+        refs: slice.refs(contents).collect(),
+    })
 }
 
 /// Writes about `count` packed writes of a slice into a message, and adds steps for the rest. Returns how many it wrote.
@@ -222,7 +272,10 @@ fn send_slice(
 ) -> usize {
     let keys = || contents.within(slice.span.hashes());
     let pages = keys().filter_map(|key| key.subtotals()?.range(slice.writers.ids()).nth(count));
-    let last = pages.map(|subtotal| subtotal.dot.writer).min().unwrap_or(*slice.writers.ids().end());
+    let last = pages
+        .map(|subtotal| subtotal.dot.writer)
+        .min()
+        .unwrap_or(*slice.writers.ids().end());
     let (writers, rest) = slice.writers.split_after(last);
     if let Some(writers) = rest {
         steps.push_front(Step::SendSlice(Slice { writers, ..slice }));
@@ -230,11 +283,24 @@ fn send_slice(
 
     let mut written = 0;
     for key in keys() {
-        let loose = key.loose_dots().filter(|dot| writers.ids().contains(&dot.writer));
-        steps.extend(loose.map(|dot| Step::Give(WriteRef { hash: key.hash(), dot })));
+        let loose = key
+            .loose_dots()
+            .filter(|dot| writers.ids().contains(&dot.writer));
+        steps.extend(loose.map(|dot| {
+            Step::Give(WriteRef {
+                hash: key.hash(),
+                dot,
+            })
+        }));
         if let Some(subtotals) = key.subtotals() {
-            let subtotals = subtotals.range(writers.ids()).inspect(|_| written += 1).collect();
-            message.push(&Part::PackedWrites { key: key.name.into(), subtotals });
+            let subtotals = subtotals
+                .range(writers.ids())
+                .inspect(|_| written += 1)
+                .collect();
+            message.push(&Part::PackedWrites {
+                key: key.name.into(),
+                subtotals,
+            });
         }
     }
     written
@@ -260,19 +326,36 @@ pub(super) fn copy(
         let hash = key.hash();
         let writes = key.writes();
         // Many small writes can add up to more than the limit.
-        let size = writes.iter().map(|write| write.what.len() + WRITE_BYTES).sum::<usize>();
+        let size = writes
+            .iter()
+            .map(|write| write.what.len() + WRITE_BYTES)
+            .sum::<usize>();
         let is_long = size > TURN_BYTES_MAX;
-        let (long, short): (Vec<&Write>, Vec<&Write>) =
-            writes.iter().partition(|write| is_long || write.what.len() > OFFERED_FROM);
+        let (long, short): (Vec<&Write>, Vec<&Write>) = writes
+            .iter()
+            .partition(|write| is_long || write.what.len() > OFFERED_FROM);
         let short: Vec<_> = short.into_iter().cloned().collect();
-        let short = Part::Writes { left: contents.left(key, &short), key: key.name.into(), writes: short };
+        let short = Part::Writes {
+            left: contents.left(key, &short),
+            key: key.name.into(),
+            writes: short,
+        };
         if message.is_full() || steps.len() > STEPS_MAX || !message.try_push(&short) {
             let share = (until - hash) as f64 / u64::MAX as f64;
             let keys = (contents.len() as f64 * share).ceil() as u64;
-            message.push(&Part::Left { from: hash, until, keys });
+            message.push(&Part::Left {
+                from: hash,
+                until,
+                keys,
+            });
             return;
         }
-        steps.extend(long.into_iter().map(|write| Step::Offer(WriteRef { hash, dot: write.dot })));
+        steps.extend(long.into_iter().map(|write| {
+            Step::Offer(WriteRef {
+                hash,
+                dot: write.dot,
+            })
+        }));
     }
 }
 
@@ -283,14 +366,21 @@ pub(super) fn copy_in_bulk(contents: &Contents, after: &str, keys: u64, message:
     for (count, key) in contents.from(Bound::Excluded(after)).enumerate() {
         let writes = key.loose();
         let is_large = key.subtotals().is_some()
-            || writes.iter().map(|write| write.what.len() + WRITE_BYTES).sum::<usize>() > OFFERED_FROM;
+            || writes
+                .iter()
+                .map(|write| write.what.len() + WRITE_BYTES)
+                .sum::<usize>()
+                > OFFERED_FROM;
         let part = || Part::Writes {
             left: contents.left(key, &writes),
             key: key.name.into(),
             writes: writes.to_vec(),
         };
         if count > STEPS_MAX || message.is_full() || !is_large && !message.try_push(&part()) {
-            return message.push(&Part::Bulk { after: last.into(), keys: keys.saturating_sub(count as u64) });
+            return message.push(&Part::Bulk {
+                after: last.into(),
+                keys: keys.saturating_sub(count as u64),
+            });
         }
         last = key.name;
     }

@@ -100,14 +100,19 @@ impl VersionVector {
     pub(crate) fn has(&self, dot: Dot) -> bool {
         let is_in_entry = match self.with_gaps.get(&dot.writer) {
             Some(seen) => seen.has_all(&(dot.number..dot.number + 1)),
-            None => self.gapless.get(dot.writer).any(|entry| dot.number < entry.end),
+            None => self
+                .gapless
+                .get(dot.writer)
+                .any(|entry| dot.number < entry.end),
         };
         is_in_entry || self.overflow.has(dot)
     }
 
     /// Whether another gap in this writer's entry would overflow.
     pub(crate) fn is_full(&self, writer: u64) -> bool {
-        self.with_gaps.get(&writer).is_some_and(|seen| seen.ranges().len() >= GAPS_MAX)
+        self.with_gaps
+            .get(&writer)
+            .is_some_and(|seen| seen.ranges().len() >= GAPS_MAX)
     }
 
     /// Changes a writer's entry. Returns true if it is different afterward.
@@ -122,7 +127,9 @@ impl VersionVector {
     /// Returns a writer's entry, which must be passed to [`Self::store`] next.
     fn take(&mut self, writer: u64) -> IntervalSet {
         let with_gaps = self.with_gaps.remove(&writer);
-        with_gaps.or_else(|| self.gapless.get(writer).next().map(Gapless::numbers)).unwrap_or_default()
+        with_gaps
+            .or_else(|| self.gapless.get(writer).next().map(Gapless::numbers))
+            .unwrap_or_default()
     }
 
     /// Stores an entry whose hash has changed by `by`. Returns false if the hashes are the same as before, for example
@@ -142,7 +149,8 @@ impl VersionVector {
                 None
             }
         };
-        self.changed_blocks.extend(self.gapless.set(writer, gapless.as_slice()));
+        self.changed_blocks
+            .extend(self.gapless.set(writer, gapless.as_slice()));
         self.add_to_hash(writer, by);
         by != 0
     }
@@ -167,8 +175,13 @@ impl VersionVector {
 
     /// Adds a set of a writer's numbers. Returns true if its entry has changed.
     pub(crate) fn add_all(&mut self, writer: u64, numbers: &IntervalSet) -> bool {
-        let is_new =
-            self.change(writer, |seen| numbers.ranges().iter().cloned().for_each(|range| seen.add(range)));
+        let is_new = self.change(writer, |seen| {
+            numbers
+                .ranges()
+                .iter()
+                .cloned()
+                .for_each(|range| seen.add(range))
+        });
         if self.overflow.len() > 0 {
             for range in self.of(writer).unwrap_or_default().into_owned().ranges() {
                 self.overflow.remove(writer, range);
@@ -194,12 +207,17 @@ impl VersionVector {
     pub(crate) fn forget(&mut self, writer: u64, numbers: Range<u64>) {
         self.overflow.remove(writer, &numbers);
         let numbers = std::iter::once(numbers).collect();
-        self.change(writer, |seen| *seen = seen.without(&numbers).into_iter().collect());
+        self.change(writer, |seen| {
+            *seen = seen.without(&numbers).into_iter().collect()
+        });
     }
 
     pub(crate) fn clear(&mut self) {
         self.overflow.clear();
-        *self = Self { overflow: std::mem::take(&mut self.overflow), ..Self::default() };
+        *self = Self {
+            overflow: std::mem::take(&mut self.overflow),
+            ..Self::default()
+        };
     }
 
     pub(crate) fn writers(&self) -> usize {
@@ -214,7 +232,12 @@ impl VersionVector {
 
     pub(crate) fn of(&self, writer: u64) -> Option<Cow<'_, IntervalSet>> {
         let with_gaps = self.with_gaps.get(&writer).map(Cow::Borrowed);
-        with_gaps.or_else(|| self.gapless.get(writer).next().map(|entry| Cow::Owned(entry.numbers())))
+        with_gaps.or_else(|| {
+            self.gapless
+                .get(writer)
+                .next()
+                .map(|entry| Cow::Owned(entry.numbers()))
+        })
     }
 
     pub(super) fn gapless(&self) -> &PackedTable<Gapless> {
@@ -232,14 +255,20 @@ impl VersionVector {
             all.add(entry.writer, 1..entry.end);
         }
         for (writer, numbers) in self.with_gaps.iter() {
-            numbers.ranges().iter().for_each(|range| all.add(*writer, range.clone()));
+            numbers
+                .ranges()
+                .iter()
+                .for_each(|range| all.add(*writer, range.clone()));
         }
         all
     }
 
     /// The page of a writer's overflow that begins at this dot.
     pub(crate) fn overflow_page(&self, from: Dot) -> Part {
-        Part::Overflow { writer: from.writer, numbers: self.overflow.from(from).take(GAPS_MAX).collect() }
+        Part::Overflow {
+            writer: from.writer,
+            numbers: self.overflow.from(from).take(GAPS_MAX).collect(),
+        }
     }
 
     /// The hashes of the parts, truncated as on the wire.
@@ -269,7 +298,11 @@ impl VersionVector {
         gapless: &PackedTable<Gapless>,
     ) -> Vec<(u64, IntervalSet)> {
         let mut count = [0; PARTS];
-        for writer in gapless.iter().map(|entry| entry.writer).chain(self.with_gaps.keys().copied()) {
+        for writer in gapless
+            .iter()
+            .map(|entry| entry.writer)
+            .chain(self.with_gaps.keys().copied())
+        {
             count[part_of(writer)] += 1;
         }
         let mut taken = [false; PARTS];
@@ -280,8 +313,13 @@ impl VersionVector {
         }
 
         let gapless = gapless.iter().filter(|entry| taken[part_of(entry.writer)]);
-        let mut entries: Vec<_> = gapless.map(|entry| (entry.writer, entry.numbers())).collect();
-        let with_gaps = self.with_gaps.iter().filter(|(writer, _)| taken[part_of(**writer)]);
+        let mut entries: Vec<_> = gapless
+            .map(|entry| (entry.writer, entry.numbers()))
+            .collect();
+        let with_gaps = self
+            .with_gaps
+            .iter()
+            .filter(|(writer, _)| taken[part_of(**writer)]);
         entries.extend(with_gaps.map(|(writer, seen)| (*writer, seen.clone())));
         entries.sort_by_key(|(writer, _)| *writer);
         entries
@@ -327,15 +365,31 @@ mod tests {
     fn dots_overflow_until_the_gaps_are_closed() {
         let mut seen = VersionVector::default();
         for number in 1..=GAPS_MAX as u64 {
-            assert!(seen.add(Dot { writer: 1, number: 2 * number + 1 }));
+            assert!(seen.add(Dot {
+                writer: 1,
+                number: 2 * number + 1
+            }));
         }
         let before = seen.digest();
         let [first, second] = [1, 2].map(|number| Dot { writer: 1, number });
         assert!(seen.add(first) && !seen.add(first));
-        assert!(!seen.add_all(1, &std::iter::once(1..2).collect()), "replicas would compare forever");
+        assert!(
+            !seen.add_all(1, &std::iter::once(1..2).collect()),
+            "replicas would compare forever"
+        );
         assert_eq!(seen.digest(), before);
-        assert!(seen.add(Dot { writer: 1, number: 9999 }));
-        assert!(seen.has(first) && !seen.has(second) && seen.has(Dot { writer: 1, number: 3 }));
+        assert!(seen.add(Dot {
+            writer: 1,
+            number: 9999
+        }));
+        assert!(
+            seen.has(first)
+                && !seen.has(second)
+                && seen.has(Dot {
+                    writer: 1,
+                    number: 3
+                })
+        );
         assert!(seen.add_all(1, &std::iter::once(1..9999).collect()));
         assert_eq!(seen.overflow.len(), 0);
     }

@@ -36,7 +36,9 @@ impl View {
     }
 
     pub(crate) fn change(&self) -> RwLockWriteGuard<'_, Contents> {
-        self.contents.write().unwrap_or_else(PoisonError::into_inner)
+        self.contents
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether this replica is loading, current or stale. `now` is on the node's clock.
@@ -80,7 +82,10 @@ impl View {
     /// The counters that have hundreds of parts, each with its number of parts.
     #[doc(hidden)]
     pub fn large_counters(&self) -> Vec<(String, usize)> {
-        self.read().packed_keys().map(|key| (key.name.to_owned(), key.len())).collect()
+        self.read()
+            .packed_keys()
+            .map(|key| (key.name.to_owned(), key.len()))
+            .collect()
     }
 
     /// The number of resets that deleted counters have left.
@@ -97,7 +102,10 @@ impl View {
             _ => Bound::Included(prefix),
         };
         let contents = self.read();
-        let entries = contents.visible(start).take_while(|key| key.name.starts_with(prefix)).take(most);
+        let entries = contents
+            .visible(start)
+            .take_while(|key| key.name.starts_with(prefix))
+            .take(most);
         entries.map(|key| contents.shown(key)).collect()
     }
 
@@ -121,7 +129,10 @@ impl View {
 
     /// The number of keys with this prefix.
     pub(crate) fn count(&self, prefix: &str) -> usize {
-        self.read().visible(Bound::Included(prefix)).take_while(|key| key.name.starts_with(prefix)).count()
+        self.read()
+            .visible(Bound::Included(prefix))
+            .take_while(|key| key.name.starts_with(prefix))
+            .count()
     }
 
     /// The entry at this index among those with this prefix.
@@ -134,7 +145,10 @@ impl View {
     /// The time until a key expires. Zero if it has no lease.
     pub(crate) fn lease_left(&self, key: &str, now: Time) -> Duration {
         let contents = self.read();
-        let ends = contents.entry(key).and_then(|entry| entry.ends).unwrap_or_default();
+        let ends = contents
+            .entry(key)
+            .and_then(|entry| entry.ends)
+            .unwrap_or_default();
         Duration::from_millis(ends.saturating_sub(contents.epoch)).saturating_sub(now.since_start())
     }
 
@@ -235,7 +249,9 @@ impl Watch {
                 if self.completion == Completion::IfLoaded && !self.is_loaded() {
                     self.completion = Completion::Deferred;
                 }
-                let entries = self.view.list(&self.prefix, self.after.as_deref(), BATCH_MAX);
+                let entries = self
+                    .view
+                    .list(&self.prefix, self.after.as_deref(), BATCH_MAX);
                 self.is_listing = entries.len() == BATCH_MAX;
                 self.after = entries.last().map(|entry| Arc::clone(&entry.key));
                 self.read.extend(entries.into_iter().map(Update::Is));
@@ -266,7 +282,8 @@ impl Watch {
                     return Poll::Pending;
                 }
                 Changed::Keys(keys) => {
-                    let update = |key: Arc<str>| contents.entry(&key).map_or(Update::Gone(key), Update::Is);
+                    let update =
+                        |key: Arc<str>| contents.entry(&key).map_or(Update::Gone(key), Update::Is);
                     self.read.extend(keys.into_iter().map(update));
                 }
             }
@@ -289,7 +306,8 @@ mod tests {
 
     fn put(view: &View, key: &str, number: u64) {
         let what = Payload::register(number.to_string().as_bytes());
-        view.change().add(key, Write::new(Dot { writer: 1, number }, number, 0, what));
+        view.change()
+            .add(key, Write::new(Dot { writer: 1, number }, number, 0, what));
     }
 
     fn next(watch: &mut Watch) -> String {
@@ -316,8 +334,17 @@ mod tests {
         put(&view, "other", 3);
         assert_eq!(next(&mut watch), "nothing");
         put(&view, "config/b", 4);
-        view.change().remove("config/a", Dot { writer: 1, number: 1 });
-        assert_eq!([next(&mut watch), next(&mut watch)], ["config/a is gone", "config/b=b\"4\""]);
+        view.change().remove(
+            "config/a",
+            Dot {
+                writer: 1,
+                number: 1,
+            },
+        );
+        assert_eq!(
+            [next(&mut watch), next(&mut watch)],
+            ["config/a is gone", "config/b=b\"4\""]
+        );
         view.close();
         assert_eq!(next(&mut watch), "None");
         drop(watch);
@@ -330,13 +357,31 @@ mod tests {
         put(&view, "a", 1);
         let mut all = view.watch("").unwrap();
         let mut news = view.watch_changes("").unwrap();
-        assert_eq!([next(&mut all), next(&mut all)], ["a=b\"1\"", "Some(Complete)"]);
+        assert_eq!(
+            [next(&mut all), next(&mut all)],
+            ["a=b\"1\"", "Some(Complete)"]
+        );
         put(&view, "a", 2);
         assert_eq!([next(&mut all), next(&mut news)], ["a=b\"2\"", "a=b\"2\""]);
-        view.change().remove("a", Dot { writer: 1, number: 1 });
+        view.change().remove(
+            "a",
+            Dot {
+                writer: 1,
+                number: 1,
+            },
+        );
         assert_eq!([next(&mut all), next(&mut news)], ["a=b\"2\"", "nothing"]);
-        view.change().remove("a", Dot { writer: 1, number: 2 });
-        assert_eq!([next(&mut all), next(&mut news)], ["a is gone", "a is gone"]);
+        view.change().remove(
+            "a",
+            Dot {
+                writer: 1,
+                number: 2,
+            },
+        );
+        assert_eq!(
+            [next(&mut all), next(&mut news)],
+            ["a is gone", "a is gone"]
+        );
     }
 
     #[test]
@@ -347,11 +392,16 @@ mod tests {
         put(&view, "kez", count + 1);
         let keys: Vec<_> = view.all("key/").map(|entry| entry.key).collect();
         assert!(keys.len() as u64 == count && keys.is_sorted());
-        assert_eq!(view.list("key/", Some("key/00003"), 1)[0].key, "key/00004".into());
+        assert_eq!(
+            view.list("key/", Some("key/00003"), 1)[0].key,
+            "key/00004".into()
+        );
         assert_eq!(view.list("key/", Some("a"), 1)[0].key, "key/00001".into());
         let mut watch = view.watch("key/").unwrap();
-        let told =
-            std::iter::from_fn(|| Some(next(&mut watch)).filter(|update| update != "Some(Complete)")).count();
+        let told = std::iter::from_fn(|| {
+            Some(next(&mut watch)).filter(|update| update != "Some(Complete)")
+        })
+        .count();
         assert_eq!(told as u64, count);
     }
 }

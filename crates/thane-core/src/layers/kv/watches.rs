@@ -52,7 +52,14 @@ impl Watches {
 
     pub(crate) fn add(&mut self, prefix: &str, wanted: Wanted) -> u64 {
         self.next += 1;
-        self.all.insert(self.next, Waiting { prefix: prefix.to_owned(), wanted, ..Waiting::default() });
+        self.all.insert(
+            self.next,
+            Waiting {
+                prefix: prefix.to_owned(),
+                wanted,
+                ..Waiting::default()
+            },
+        );
         self.next
     }
 
@@ -73,8 +80,9 @@ impl Watches {
 
     /// Wakes only the watches that cover the key.
     fn wake(&mut self, key: &str, is_news: bool) {
-        let wants =
-            |watch: &&mut Waiting| key.starts_with(&watch.prefix) && (watch.wanted == Wanted::All || is_news);
+        let wants = |watch: &&mut Waiting| {
+            key.starts_with(&watch.prefix) && (watch.wanted == Wanted::All || is_news)
+        };
         for waiting in self.all.values_mut().filter(wants) {
             if !waiting.has_missed {
                 waiting.changed.insert(key.into());
@@ -91,7 +99,9 @@ impl Watches {
 
     /// Takes up to `most` changed keys.
     pub(crate) fn take(&mut self, watch: u64, most: usize) -> Changed {
-        let Some(waiting) = self.all.get_mut(&watch) else { return Changed::Keys(Vec::new()) };
+        let Some(waiting) = self.all.get_mut(&watch) else {
+            return Changed::Keys(Vec::new());
+        };
         if std::mem::take(&mut waiting.has_missed) {
             return Changed::TooMany;
         }
@@ -112,7 +122,11 @@ impl Watches {
     }
 
     pub(crate) fn wake_all(&mut self) {
-        for waker in self.all.values_mut().filter_map(|waiting| waiting.waker.take()) {
+        for waker in self
+            .all
+            .values_mut()
+            .filter_map(|waiting| waiting.waker.take())
+        {
             waker.wake();
         }
     }

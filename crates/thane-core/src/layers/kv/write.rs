@@ -76,7 +76,9 @@ pub(crate) struct Payload(Arc<[u8]>);
 
 impl fmt::Debug for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("What").field(&Bytes::copy_from_slice(&self.0)).finish()
+        f.debug_tuple("What")
+            .field(&Bytes::copy_from_slice(&self.0))
+            .finish()
     }
 }
 
@@ -107,7 +109,10 @@ impl Payload {
     }
 
     pub(crate) fn field(name: &str, value: &[u8]) -> Self {
-        Self::of(FIELD, &[&(name.len() as u16).to_be_bytes(), name.as_bytes(), value])
+        Self::of(
+            FIELD,
+            &[&(name.len() as u16).to_be_bytes(), name.as_bytes(), value],
+        )
     }
 
     /// `None` for a kind from a later release.
@@ -157,7 +162,10 @@ impl Payload {
     }
 
     pub(crate) fn count(&self) -> i64 {
-        self.0.get(1..9).and_then(|sum| Some(i64::from_be_bytes(sum.try_into().ok()?))).unwrap_or_default()
+        self.0
+            .get(1..9)
+            .and_then(|sum| Some(i64::from_be_bytes(sum.try_into().ok()?)))
+            .unwrap_or_default()
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
@@ -176,7 +184,11 @@ impl Wire for Payload {
         if bytes.len() > FIELD_BYTES_MAX {
             let found = bytes.len() as u64;
             let limit = FIELD_BYTES_MAX as u64;
-            return Err(DecodeError::TooLarge { what: "a store value", found, limit });
+            return Err(DecodeError::TooLarge {
+                what: "a store value",
+                found,
+                limit,
+            });
         }
         let is_text = |name: Option<&[u8]>| name.is_some_and(|bytes| str::from_utf8(bytes).is_ok());
         let what = Self(bytes.into());
@@ -187,7 +199,11 @@ impl Wire for Payload {
             Some(&FIELD) => bytes.len() >= 3 && is_text(bytes.get(3..what.name_ends())),
             Some(_) => true,
         };
-        if is_good { Ok(what) } else { Err(DecodeError::Malformed("a store value is invalid")) }
+        if is_good {
+            Ok(what)
+        } else {
+            Err(DecodeError::Malformed("a store value is invalid"))
+        }
     }
 }
 
@@ -219,7 +235,9 @@ impl Wire for Write {
 
     fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
         if r.array("Write")? != Some(5) {
-            return Err(DecodeError::Malformed("Write has the wrong number of fields"));
+            return Err(DecodeError::Malformed(
+                "Write has the wrong number of fields",
+            ));
         }
         let dot = Dot::read(r, "dot")?;
         let time = r.u64("time")?;
@@ -262,7 +280,15 @@ mod tests {
     use super::*;
 
     fn read(what: &Payload) -> Result<Write, DecodeError> {
-        let write = Write::new(Dot { writer: 7, number: 1 }, 2, 3, what.clone());
+        let write = Write::new(
+            Dot {
+                writer: 7,
+                number: 1,
+            },
+            2,
+            3,
+            what.clone(),
+        );
         let read = wire::decode(&wire::encode(&write).into())?;
         assert_eq!(read, write);
         Ok(read)
@@ -271,14 +297,29 @@ mod tests {
     #[test]
     fn each_value_encodes_its_kind_and_slot() {
         for (what, kind, place, name, value) in [
-            (Payload::register(b"blue"), Kind::Register, &b"\0"[..], "", &b"blue"[..]),
+            (
+                Payload::register(b"blue"),
+                Kind::Register,
+                &b"\0"[..],
+                "",
+                &b"blue"[..],
+            ),
             (Payload::register(b""), Kind::Register, b"\0", "", b""),
             (Payload::element("a"), Kind::Set, b"\x02a", "a", b"a"),
-            (Payload::field("size", b"9"), Kind::Map, b"\x03\0\x04size", "size", b"9"),
+            (
+                Payload::field("size", b"9"),
+                Kind::Map,
+                b"\x03\0\x04size",
+                "size",
+                b"9",
+            ),
             (Payload::field("", b""), Kind::Map, b"\x03\0\0", "", b""),
         ] {
             read(&what).unwrap();
-            assert_eq!((what.kind(), what.place(), what.name()), (Some(kind), place, name));
+            assert_eq!(
+                (what.kind(), what.place(), what.name()),
+                (Some(kind), place, name)
+            );
             assert_eq!(what.value(), value);
         }
         assert_eq!(read(&Payload::counter(-5)).unwrap().what.count(), -5);
@@ -298,6 +339,9 @@ mod tests {
             assert!(read(&Payload(bytes.into())).is_err(), "{bytes:?}");
         }
         // A kind from a later release.
-        assert_eq!(read(&Payload(b"\x09new"[..].into())).unwrap().what.kind(), None);
+        assert_eq!(
+            read(&Payload(b"\x09new"[..].into())).unwrap().what.kind(),
+            None
+        );
     }
 }

@@ -150,23 +150,34 @@ impl Command for OperatorCommand {
     type Layer = Operator;
     type Answer = OperatorAnswer;
 
-    fn execute(self, layer: &mut Operator, cx: &mut LayerContext<'_>) -> Result<OperatorAnswer, Error> {
+    fn execute(
+        self,
+        layer: &mut Operator,
+        cx: &mut LayerContext<'_>,
+    ) -> Result<OperatorAnswer, Error> {
         layer.with(cx, |replica, cx| {
             match self {
                 Self::Trust { keys } => replica.trust(cx, keys),
                 Self::Restore { rows } => {
-                    let restored = replica.persistence.restore(cx, &mut replica.view.write(), &rows);
+                    let restored =
+                        replica
+                            .persistence
+                            .restore(cx, &mut replica.view.write(), &rows);
                     restored.map_err(|error| Error::invalid(error.message()))?;
                 }
                 Self::Keep => replica.persistence.journal.turn_on(),
                 Self::Merge { records } => {
                     let tally = replica.submit(cx, &records, Source::Application);
-                    return Ok(OperatorAnswer::Merged { tally, number: replica.persistence.number() });
+                    return Ok(OperatorAnswer::Merged {
+                        tally,
+                        number: replica.persistence.number(),
+                    });
                 }
                 Self::Serve { request } => {
                     let response = replica.respond(cx, &request);
-                    let invalid =
-                        |error| Error::invalid(format!("invalid request for operator records: {error}"));
+                    let invalid = |error| {
+                        Error::invalid(format!("invalid request for operator records: {error}"))
+                    };
                     return response
                         .map(|response| OperatorAnswer::Response(response.into()))
                         .map_err(invalid);

@@ -25,15 +25,24 @@ pub struct Usage {
 
 impl Usage {
     fn of(record: &Record) -> Self {
-        Self { records: 1, bytes: record.as_bytes().len() as u64 }
+        Self {
+            records: 1,
+            bytes: record.as_bytes().len() as u64,
+        }
     }
 
     fn plus(self, other: Self) -> Self {
-        Self { records: self.records + other.records, bytes: self.bytes + other.bytes }
+        Self {
+            records: self.records + other.records,
+            bytes: self.bytes + other.bytes,
+        }
     }
 
     fn minus(self, other: Self) -> Self {
-        Self { records: self.records - other.records, bytes: self.bytes - other.bytes }
+        Self {
+            records: self.records - other.records,
+            bytes: self.bytes - other.bytes,
+        }
     }
 }
 
@@ -68,7 +77,10 @@ pub struct Status {
 impl Status {
     /// Returns the limits on [`Status::grants`].
     pub fn grants_max(&self) -> Usage {
-        Usage { records: GRANTS_MAX, bytes: GRANT_BYTES_MAX }
+        Usage {
+            records: GRANTS_MAX,
+            bytes: GRANT_BYTES_MAX,
+        }
     }
 }
 
@@ -157,7 +169,11 @@ impl Contents {
     /// Returns what a replica must understand in order to forget the same records.
     pub(super) fn forgetting(&self) -> Forgetting {
         let needed = self.checkpoints.iter().map(|checkpoint| {
-            if checkpoint.is_about_expiry() { Forgetting::ByExpiry } else { Forgetting::ByList }
+            if checkpoint.is_about_expiry() {
+                Forgetting::ByExpiry
+            } else {
+                Forgetting::ByList
+            }
         });
         needed.max().unwrap_or_default()
     }
@@ -171,7 +187,10 @@ impl Contents {
     pub(super) fn begin_history(&mut self) -> bool {
         let begins = self.history.is_none() && !self.checkpoints.is_empty();
         if begins {
-            self.history = Some(Box::new(Self { checkpoints: Vec::new(), ..self.clone() }));
+            self.history = Some(Box::new(Self {
+                checkpoints: Vec::new(),
+                ..self.clone()
+            }));
         }
         begins
     }
@@ -213,12 +232,19 @@ impl Contents {
 
     /// Returns the sum of all shared fingerprints.
     pub(super) fn digest(&self) -> Fingerprint {
-        self.sums.iter().fold(0, |total: u128, sum| total.wrapping_add(*sum)).to_be_bytes()
+        self.sums
+            .iter()
+            .fold(0, |total: u128, sum| total.wrapping_add(*sum))
+            .to_be_bytes()
     }
 
     /// Returns whether a peer with this digest has the same records, with or without the history.
     pub(super) fn has_digest(&self, digest: &Fingerprint) -> bool {
-        self.digest() == *digest || self.history.as_ref().is_some_and(|history| history.digest() == *digest)
+        self.digest() == *digest
+            || self
+                .history
+                .as_ref()
+                .is_some_and(|history| history.digest() == *digest)
     }
 
     /// Replaces the trusted keys. Returns whether they have changed.
@@ -278,7 +304,11 @@ impl Contents {
             Merged::Forgotten
         } else if !record.has_valid_signature() {
             Merged::Rejected(Rejection::Forged)
-        } else if !self.has_room(record, present.filter(|present| self.is_trusted(present)), source) {
+        } else if !self.has_room(
+            record,
+            present.filter(|present| self.is_trusted(present)),
+            source,
+        ) {
             Merged::Rejected(Rejection::Full)
         } else {
             Merged::New
@@ -294,14 +324,18 @@ impl Contents {
     }
 
     fn forgotten_by(&self, record: &Record) -> Option<&Checkpoint> {
-        self.checkpoints.iter().find(|checkpoint| checkpoint.forgets(record, &self.keys))
+        self.checkpoints
+            .iter()
+            .find(|checkpoint| checkpoint.forgets(record, &self.keys))
     }
 
     /// Stores a record without any check, and applies it if it is a checkpoint.
     pub(super) fn insert(&mut self, record: Record) {
         let checkpoint = Checkpoint::of(&record);
         let is_about_identities = directory::KINDS.contains(&record.kind())
-            || checkpoint.as_ref().is_some_and(Checkpoint::is_about_identities);
+            || checkpoint
+                .as_ref()
+                .is_some_and(Checkpoint::is_about_identities);
         self.store(record);
         if let Some(checkpoint) = checkpoint {
             self.apply(&checkpoint);
@@ -313,7 +347,9 @@ impl Contents {
 
     /// Drops the records that a checkpoint forgets.
     fn apply(&mut self, checkpoint: &Checkpoint) {
-        let forgotten = self.records().filter(|record| checkpoint.forgets(record, &self.keys));
+        let forgotten = self
+            .records()
+            .filter(|record| checkpoint.forgets(record, &self.keys));
         let forgotten: Vec<_> = forgotten.cloned().collect();
         self.removals += u64::from(!forgotten.is_empty());
         for record in forgotten {
@@ -321,7 +357,10 @@ impl Contents {
             self.unindex(&record);
             self.dropped.push((record, checkpoint.horizon()));
         }
-        self.checkpoints = self.of_kind(kind::CHECKPOINT).filter_map(Checkpoint::of).collect();
+        self.checkpoints = self
+            .of_kind(kind::CHECKPOINT)
+            .filter_map(Checkpoint::of)
+            .collect();
     }
 
     pub(super) fn store(&mut self, record: Record) {
@@ -349,8 +388,15 @@ impl Contents {
     }
 
     fn has_room(&self, record: &Record, replaced: Option<&Record>, source: Source) -> bool {
-        let freed = replaced.filter(|it| is_grant(it)).map(Usage::of).unwrap_or_default();
-        let factor = if source == Source::Peer { PEER_FACTOR } else { 1 };
+        let freed = replaced
+            .filter(|it| is_grant(it))
+            .map(Usage::of)
+            .unwrap_or_default();
+        let factor = if source == Source::Peer {
+            PEER_FACTOR
+        } else {
+            1
+        };
         let used = self.status.grants;
         let after = used.plus(Usage::of(record)).minus(freed);
         !is_grant(record)
@@ -376,7 +422,12 @@ impl Contents {
     }
 
     /// Adds a shared record to the sums and totals, or subtracts it.
-    fn account(&mut self, record: &Record, sum: fn(u128, u128) -> u128, total: fn(Usage, Usage) -> Usage) {
+    fn account(
+        &mut self,
+        record: &Record,
+        sum: fn(u128, u128) -> u128,
+        total: fn(Usage, Usage) -> Usage,
+    ) {
         let fingerprint = record.fingerprint();
         let bucket = &mut self.sums[usize::from(fingerprint[0])];
         *bucket = sum(*bucket, u128::from_be_bytes(fingerprint));

@@ -37,7 +37,11 @@ impl Forgotten {
     }
 
     pub(super) fn report(self, cx: &mut LayerContext<'_>) {
-        let Self { obsolete, overruled, named } = self;
+        let Self {
+            obsolete,
+            overruled,
+            named,
+        } = self;
         if obsolete > 0 {
             cx.notice(Level::Info, "operator_forgot", || {
                 format!("forgot {obsolete} old operator records, which a checkpoint replaces")

@@ -52,11 +52,16 @@ impl Wire for Forgetting {
     }
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
-        Ok(match [Last::<Plain>::read(r, field)?, Last::<Plain>::read(r, field)?] {
-            [true, true] => Self::ByExpiry,
-            [true, false] => Self::ByList,
-            [false, _] => Self::Never,
-        })
+        Ok(
+            match [
+                Last::<Plain>::read(r, field)?,
+                Last::<Plain>::read(r, field)?,
+            ] {
+                [true, true] => Self::ByExpiry,
+                [true, false] => Self::ByList,
+                [false, _] => Self::Never,
+            },
+        )
     }
 }
 

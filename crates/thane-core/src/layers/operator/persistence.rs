@@ -10,8 +10,11 @@ use crate::layer::LayerContext;
 use crate::layers::replication::{Journal, Notices, VERSION_ROW};
 use crate::trust::record::Record;
 
-const NOTICES: Notices =
-    Notices { what: "operator records", failed: "operator_disk", recovered: "operator_disk_again" };
+const NOTICES: Notices = Notices {
+    what: "operator records",
+    failed: "operator_disk",
+    recovered: "operator_disk_again",
+};
 /// The prefix of a record's row key, which is followed by its slot. The value is the encoded record.
 const RECORD: u8 = b'r';
 

@@ -113,7 +113,9 @@ impl Replica {
         let is_empty = contents.is_empty();
         self.persistence.flush(cx, &contents);
         if let Some(outdated) = cx.directory_before(contents.identity_generation) {
-            let records = directory::KINDS.iter().flat_map(|kind| contents.of_kind(kind));
+            let records = directory::KINDS
+                .iter()
+                .flat_map(|kind| contents.of_kind(kind));
             outdated.update(contents.keys(), contents.checkpoints(), records);
         }
         drop(contents);
@@ -124,7 +126,11 @@ impl Replica {
             Fleet::FirstAttempt => true,
             Fleet::Busy | Fleet::Idle => false,
         };
-        let verdict = if awaits_fleet { Verdict::Loading } else { self.judge.verdict() };
+        let verdict = if awaits_fleet {
+            Verdict::Loading
+        } else {
+            self.judge.verdict()
+        };
         if (generation, verdict) != self.published {
             self.published = (generation, verdict);
             self.view.publish(generation, verdict);
@@ -168,7 +174,12 @@ impl Replica {
     }
 
     /// Merges records from the application or a handshake.
-    pub(super) fn submit(&mut self, cx: &mut LayerContext<'_>, records: &[Record], source: Source) -> Tally {
+    pub(super) fn submit(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        records: &[Record],
+        source: Source,
+    ) -> Tally {
         let mut tally = Tally::default();
         for record in records {
             if self.merge(cx, record, source, &mut tally) == Merged::New {
@@ -215,14 +226,23 @@ impl Replica {
                         "operator_untrusted",
                         "its key is not trusted; give all members the same operator_public_keys",
                     ),
-                    Rejection::Forged => (&mut tally.forged, "operator_forged", "its signature is invalid"),
-                    Rejection::Full => {
-                        (&mut tally.full, "operator_full", "the limit on records has been reached")
-                    }
+                    Rejection::Forged => (
+                        &mut tally.forged,
+                        "operator_forged",
+                        "its signature is invalid",
+                    ),
+                    Rejection::Full => (
+                        &mut tally.full,
+                        "operator_full",
+                        "the limit on records has been reached",
+                    ),
                 };
                 *count += 1;
                 cx.notice(Level::Warn, notice, || {
-                    format!("rejected an operator record of the kind {:?}: {reason}", record.kind())
+                    format!(
+                        "rejected an operator record of the kind {:?}: {reason}",
+                        record.kind()
+                    )
                 });
             }
         }
@@ -286,11 +306,12 @@ impl Replica {
 impl Replica {
     pub(super) fn on_packet(&mut self, cx: &mut LayerContext<'_>, message: &[u8]) -> Heard {
         match wire::decode(&Bytes::copy_from_slice(message)) {
-            Ok(Message::Record(record)) => match self.merge(cx, &record, Source::Peer, &mut Tally::default())
-            {
-                Merged::New => return Heard::News,
-                _ => return Heard::Again,
-            },
+            Ok(Message::Record(record)) => {
+                match self.merge(cx, &record, Source::Peer, &mut Tally::default()) {
+                    Merged::New => return Heard::News,
+                    _ => return Heard::Again,
+                }
+            }
             Ok(Message::Compare(summary) | Message::Summary(summary))
                 if cx.is_impersonation(&summary.member) => {}
             Ok(Message::Compare(summary)) => {
@@ -304,8 +325,14 @@ impl Replica {
         Heard::ForUsAlone
     }
 
-    pub(super) fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
-        let Some(heard) = heard else { return Some(wire::encode(&Message::Compare(self.summary(cx)))) };
+    pub(super) fn exchange(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        heard: Option<&[u8]>,
+    ) -> Option<Vec<u8>> {
+        let Some(heard) = heard else {
+            return Some(wire::encode(&Message::Compare(self.summary(cx))));
+        };
         match wire::decode(&Bytes::copy_from_slice(heard)) {
             Ok(Message::Compare(summary) | Message::Summary(summary))
                 if cx.is_impersonation(&summary.member) => {}
@@ -324,10 +351,20 @@ impl Replica {
         let behind = self.judge.report().map(|behind| behind.has_own_data);
         let contents = self.view.read();
         let current = contents.history.is_some().then(|| contents.digest());
-        Summary { member: cx.own_name(), digest: contents.with_history().digest(), behind, current }
+        Summary {
+            member: cx.own_name(),
+            digest: contents.with_history().digest(),
+            behind,
+            current,
+        }
     }
 
-    fn send_summary(&self, cx: &mut LayerContext<'_>, peers: &[Arc<str>], wrap: fn(Summary) -> Message) {
+    fn send_summary(
+        &self,
+        cx: &mut LayerContext<'_>,
+        peers: &[Arc<str>],
+        wrap: fn(Summary) -> Message,
+    ) {
         let message = wire::encode(&wrap(self.summary(cx)));
         for peer in peers {
             // A peer that is gone or does not run this layer has nothing to compare.
@@ -339,7 +376,10 @@ impl Replica {
     fn matches(&mut self, summary: &Summary) -> bool {
         let report = summary.behind.map(|has_own_data| Behind { has_own_data });
         let state = self.judge.peer_state(&summary.member, report);
-        let is_same = self.view.read().has_digest(&summary.current.unwrap_or(summary.digest));
+        let is_same = self
+            .view
+            .read()
+            .has_digest(&summary.current.unwrap_or(summary.digest));
         if is_same {
             self.judge.compared(&summary.member, state);
         }
@@ -391,7 +431,11 @@ impl Replica {
         let (session, request) = Session::begin(&self.view);
         match cx.open(peer, &request) {
             Ok(stream) => {
-                self.running = Some(Running { stream, peer: Arc::clone(peer), session });
+                self.running = Some(Running {
+                    stream,
+                    peer: Arc::clone(peer),
+                    session,
+                });
                 _ = cx.set_timer(timer::SESSION, SESSION_MAX);
             }
             Err(_unknown_member) => self.schedule.extend(cx),
@@ -399,7 +443,9 @@ impl Replica {
     }
 
     fn end_session(&mut self, cx: &mut LayerContext<'_>) {
-        let Some(Running { stream, .. }) = self.running.take() else { return };
+        let Some(Running { stream, .. }) = self.running.take() else {
+            return;
+        };
         cx.close(stream);
         cx.cancel_timer(timer::SESSION);
         if self.is_announcing {
@@ -410,12 +456,22 @@ impl Replica {
         }
     }
 
-    pub(super) fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: &Talk<'_>) {
-        let is_own = self.running.as_ref().is_some_and(|running| running.stream == stream);
+    pub(super) fn on_stream(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        stream: StreamId,
+        what: &Talk<'_>,
+    ) {
+        let is_own = self
+            .running
+            .as_ref()
+            .is_some_and(|running| running.stream == stream);
         let handled = match what {
             Talk::Said(response) if is_own => self.continue_session(cx, response),
             // A stream that has closed in the meantime needs no response.
-            Talk::Said(request) => self.respond(cx, request).map(|response| _ = cx.answer(stream, &response)),
+            Talk::Said(request) => self
+                .respond(cx, request)
+                .map(|response| _ = cx.answer(stream, &response)),
             Talk::Over | Talk::Unreached if is_own => {
                 self.schedule.extend(cx);
                 return self.end_session(cx);
@@ -424,16 +480,37 @@ impl Replica {
         };
         if let Err(error) = handled {
             drop_malformed(cx, &error);
-            if is_own { self.end_session(cx) } else { cx.close(stream) }
+            if is_own {
+                self.end_session(cx)
+            } else {
+                cx.close(stream)
+            }
         }
     }
 
-    fn continue_session(&mut self, cx: &mut LayerContext<'_>, response: &Bytes) -> Result<(), DecodeError> {
-        let Some(Running { stream, peer, session }) = &mut self.running else { return Ok(()) };
+    fn continue_session(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        response: &Bytes,
+    ) -> Result<(), DecodeError> {
+        let Some(Running {
+            stream,
+            peer,
+            session,
+        }) = &mut self.running
+        else {
+            return Ok(());
+        };
         let Step { records, request } = session.step(&self.view, response)?;
-        let continues = request.as_ref().is_some_and(|request| cx.answer(*stream, request).is_ok());
+        let continues = request
+            .as_ref()
+            .is_some_and(|request| cx.answer(*stream, request).is_ok());
         if request.is_none() && session.is_complete() {
-            let state = if session.is_peer_current() { PeerState::Current } else { PeerState::Behind };
+            let state = if session.is_peer_current() {
+                PeerState::Current
+            } else {
+                PeerState::Behind
+            };
             self.judge.compared(peer, state);
         } else if !continues {
             self.schedule.extend(cx);
@@ -465,7 +542,11 @@ impl Replica {
                     forgets: forgets.max(contents.forgetting()),
                 }
             }
-            Request::Sums { first, sums, forgets } if forgets >= self.view.read().forgetting() => {
+            Request::Sums {
+                first,
+                sums,
+                forgets,
+            } if forgets >= self.view.read().forgetting() => {
                 session::offer(&self.view.read(), first, &sums)
             }
             Request::Sums { first, sums, .. } => {

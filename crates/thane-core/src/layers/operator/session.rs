@@ -67,12 +67,19 @@ impl Session {
             is_peer_older: false,
             has_gaps: false,
         };
-        (session, wire::encode(&Request::Digest { digest, forgets }).into())
+        (
+            session,
+            wire::encode(&Request::Digest { digest, forgets }).into(),
+        )
     }
 
     /// Returns a request that delivers one [page](Record::pages) of records, outside any session.
     pub fn delivery(page: &[Record]) -> Bytes {
-        wire::encode(&Request::Trade { records: page.to_vec(), wanted: Vec::new() }).into()
+        wire::encode(&Request::Trade {
+            records: page.to_vec(),
+            wanted: Vec::new(),
+        })
+        .into()
     }
 
     /// Decodes the response to a [`Session::delivery`], and returns the number of records that were rejected.
@@ -95,13 +102,27 @@ impl Session {
         let contents = view.read();
         let mut received = Vec::new();
         match (self.awaiting, response) {
-            (Awaiting::Digest, Response::Digest { is_same, is_current, forgets }) => {
+            (
+                Awaiting::Digest,
+                Response::Digest {
+                    is_same,
+                    is_current,
+                    forgets,
+                },
+            ) => {
                 self.is_peer_older = forgets < self.forgets;
                 self.forgets = forgets;
                 self.is_peer_current = is_current;
                 self.next_bucket = (!is_same).then_some(0);
             }
-            (Awaiting::Offer { first }, Response::Offer { last, buckets, fingerprints }) if last >= first => {
+            (
+                Awaiting::Offer { first },
+                Response::Offer {
+                    last,
+                    buckets,
+                    fingerprints,
+                },
+            ) if last >= first => {
                 self.next_bucket = last.checked_add(1);
                 self.compare(
                     self.side(&contents),
@@ -109,17 +130,25 @@ impl Session {
                     fingerprints.into_iter().collect(),
                 );
             }
-            (Awaiting::Traded { asked }, Response::Traded { handled, records, .. })
-                if (asked.min(1)..=asked).contains(&(handled as usize)) =>
-            {
+            (
+                Awaiting::Traded { asked },
+                Response::Traded {
+                    handled, records, ..
+                },
+            ) if (asked.min(1)..=asked).contains(&(handled as usize)) => {
                 self.wanted.drain(..handled as usize);
                 self.has_gaps |= records.len() < handled as usize;
                 received = records;
             }
             _ => return Err(MISMATCH),
         }
-        let request = self.next_request(self.side(&contents)).map(|request| wire::encode(&request).into());
-        Ok(Step { records: received, request })
+        let request = self
+            .next_request(self.side(&contents))
+            .map(|request| wire::encode(&request).into());
+        Ok(Step {
+            records: received,
+            request,
+        })
     }
 
     /// Returns whether the session has fetched everything that the other replica had. The result is false if a record
@@ -140,25 +169,53 @@ impl Session {
     }
 
     fn side<'a>(&self, contents: &'a Contents) -> &'a Contents {
-        if self.is_peer_older() { contents.with_history() } else { contents }
+        if self.is_peer_older() {
+            contents.with_history()
+        } else {
+            contents
+        }
     }
 
-    fn compare(&mut self, contents: &Contents, buckets: BTreeSet<u8>, offered: BTreeSet<Fingerprint>) {
-        let own = buckets.into_iter().flat_map(|bucket| contents.bucket(bucket));
-        self.to_deliver = own.filter(|record| !offered.contains(&record.fingerprint())).cloned().collect();
-        self.wanted = offered.into_iter().filter(|offer| contents.shared(offer).is_none()).collect();
+    fn compare(
+        &mut self,
+        contents: &Contents,
+        buckets: BTreeSet<u8>,
+        offered: BTreeSet<Fingerprint>,
+    ) {
+        let own = buckets
+            .into_iter()
+            .flat_map(|bucket| contents.bucket(bucket));
+        self.to_deliver = own
+            .filter(|record| !offered.contains(&record.fingerprint()))
+            .cloned()
+            .collect();
+        self.wanted = offered
+            .into_iter()
+            .filter(|offer| contents.shared(offer).is_none())
+            .collect();
     }
 
     fn next_request(&mut self, contents: &Contents) -> Option<Request> {
         if self.wanted.is_empty() && self.to_deliver.is_empty() {
             let first = self.next_bucket?;
             self.awaiting = Awaiting::Offer { first };
-            let sums = (first..=u8::MAX).map(|bucket| contents.sum(bucket)).collect();
-            return Some(Request::Sums { first, sums, forgets: self.forgets });
+            let sums = (first..=u8::MAX)
+                .map(|bucket| contents.sum(bucket))
+                .collect();
+            return Some(Request::Sums {
+                first,
+                sums,
+                forgets: self.forgets,
+            });
         }
         let wanted: Vec<_> = self.wanted.iter().take(PAGE_RECORDS_MAX).copied().collect();
-        let records = self.to_deliver.drain(..page_len(self.to_deliver.iter())).collect();
-        self.awaiting = Awaiting::Traded { asked: wanted.len() };
+        let records = self
+            .to_deliver
+            .drain(..page_len(self.to_deliver.iter()))
+            .collect();
+        self.awaiting = Awaiting::Traded {
+            asked: wanted.len(),
+        };
         Some(Request::Trade { records, wanted })
     }
 }
@@ -170,7 +227,10 @@ pub(super) fn offer(contents: &Contents, first: u8, sums: &[Fingerprint]) -> Res
     let mut last = u8::MAX;
     let mut buckets = Vec::new();
     let mut fingerprints = Vec::new();
-    for (bucket, _) in (first..=u8::MAX).zip(sums).filter(|(bucket, sum)| contents.sum(*bucket) != **sum) {
+    for (bucket, _) in (first..=u8::MAX)
+        .zip(sums)
+        .filter(|(bucket, sum)| contents.sum(*bucket) != **sum)
+    {
         buckets.push(bucket);
         fingerprints.extend(contents.bucket(bucket).map(Record::fingerprint));
         if fingerprints.len() >= OFFER_FINGERPRINTS {
@@ -178,17 +238,33 @@ pub(super) fn offer(contents: &Contents, first: u8, sums: &[Fingerprint]) -> Res
             break;
         }
     }
-    Response::Offer { last, buckets, fingerprints }
+    Response::Offer {
+        last,
+        buckets,
+        fingerprints,
+    }
 }
 
 /// Responds to [`Request::Trade`].
 pub(super) fn trade(contents: &Contents, wanted: &[Fingerprint], rejected: u32) -> Response {
-    let find =
-        |fingerprint| contents.shared(fingerprint).or_else(|| contents.with_history().shared(fingerprint));
+    let find = |fingerprint| {
+        contents
+            .shared(fingerprint)
+            .or_else(|| contents.with_history().shared(fingerprint))
+    };
     let found: Vec<_> = wanted.iter().map(find).collect();
     let fitting = page_len(found.iter().flatten().copied());
-    let mut positions = found.iter().enumerate().filter(|(_, record)| record.is_some());
-    let handled = positions.nth(fitting).map_or(wanted.len(), |(first_unsent, _)| first_unsent);
+    let mut positions = found
+        .iter()
+        .enumerate()
+        .filter(|(_, record)| record.is_some());
+    let handled = positions
+        .nth(fitting)
+        .map_or(wanted.len(), |(first_unsent, _)| first_unsent);
     let records = found.into_iter().flatten().take(fitting).cloned().collect();
-    Response::Traded { handled: handled as u32, records, rejected }
+    Response::Traded {
+        handled: handled as u32,
+        records,
+        rejected,
+    }
 }

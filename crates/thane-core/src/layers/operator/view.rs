@@ -37,7 +37,11 @@ impl View {
     /// Like [`View::keys_and_records`], followed by a number that increases whenever records are removed.
     pub fn listing(&self) -> (Vec<PublicKey>, Vec<Record>, u64) {
         let contents = self.read();
-        (contents.keys().iter().copied().collect(), contents.records().cloned().collect(), contents.removals)
+        (
+            contents.keys().iter().copied().collect(),
+            contents.records().cloned().collect(),
+            contents.removals,
+        )
     }
 
     /// Returns sizes and counters.
@@ -51,11 +55,17 @@ impl View {
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, Contents> {
-        self.0.contents.read().unwrap_or_else(PoisonError::into_inner)
+        self.0
+            .contents
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, Contents> {
-        self.0.contents.write().unwrap_or_else(PoisonError::into_inner)
+        self.0
+            .contents
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Publishes the generation first, so that a reader that sees a loaded replica also sees its records.

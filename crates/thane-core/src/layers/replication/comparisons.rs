@@ -24,13 +24,22 @@ pub(crate) enum Incoming<'a, Session> {
 
 impl<Session> Default for Comparisons<Session> {
     fn default() -> Self {
-        Self { schedule: AntiEntropySchedule::default(), sessions: BTreeMap::new() }
+        Self {
+            schedule: AntiEntropySchedule::default(),
+            sessions: BTreeMap::new(),
+        }
     }
 }
 
 impl<Session> Comparisons<Session> {
     /// Opens a session. If the member is gone or has too many sessions, a different member is tried later.
-    pub(crate) fn open(&mut self, cx: &mut LayerContext<'_>, with: &str, first: &[u8], session: Session) {
+    pub(crate) fn open(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        with: &str,
+        first: &[u8],
+        session: Session,
+    ) {
         match cx.open(with, first) {
             Ok(stream) => _ = self.sessions.insert(stream, session),
             Err(_) => self.schedule.extend(cx),

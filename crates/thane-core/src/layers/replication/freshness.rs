@@ -60,7 +60,10 @@ wire! {
 /// service catalog are loading until that join has ended or `timeout` has passed, as if the node had seeds.
 /// Send it to any one of these layers.
 pub fn expect_join(timeout: Duration) -> Bytes {
-    wire::encode(&DriverCommand::ExpectJoin { timeout_ms: milliseconds(timeout) }).into()
+    wire::encode(&DriverCommand::ExpectJoin {
+        timeout_ms: milliseconds(timeout),
+    })
+    .into()
 }
 
 /// Like [`execute_encoded`], but also accepts the result of [`expect_join`].
@@ -69,7 +72,9 @@ pub(crate) fn execute_judged<C: Command>(
     cx: &mut LayerContext<'_>,
     command: &[u8],
 ) -> Result<Bytes, Error> {
-    let Ok(DriverCommand::ExpectJoin { timeout_ms }) = wire::decode(&Bytes::copy_from_slice(command)) else {
+    let Ok(DriverCommand::ExpectJoin { timeout_ms }) =
+        wire::decode(&Bytes::copy_from_slice(command))
+    else {
         return execute_encoded::<C>(layer, cx, command);
     };
     let deadline = cx.now() + Duration::from_millis(timeout_ms);
@@ -194,9 +199,15 @@ impl Quorum {
     pub(crate) fn assuming(cx: &mut LayerContext<'_>, is_lost: impl Fn(&str) -> bool) -> Self {
         let voters = cx.call(CALLS_LAYER, Layer::voters).unwrap_or_default();
         let table = &cx.cx.table;
-        let entries = || voters.iter().filter_map(|name| table.find(name)).map(|id| &table[id]);
+        let entries = || {
+            voters
+                .iter()
+                .filter_map(|name| table.find(name))
+                .map(|id| &table[id])
+        };
         let alive = entries().filter(|entry| entry.is_live() && !is_lost(&entry.name));
-        let failed = entries().filter(|entry| entry.status == Some(Status::Failed) || is_lost(&entry.name));
+        let failed =
+            entries().filter(|entry| entry.status == Some(Status::Failed) || is_lost(&entry.name));
         if alive.count() > voters.len() / 2 {
             Self::Alive
         } else if failed.count() > voters.len() / 2 {
@@ -208,7 +219,10 @@ impl Quorum {
 }
 
 #[derive(Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "each flag is a separate piece of evidence")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each flag is a separate piece of evidence"
+)]
 pub(crate) struct Judge {
     verdict: Verdict,
     /// This replica has caught up at least once since the process started.
@@ -252,7 +266,9 @@ impl Judge {
         }
         self.has_comparison |= match state {
             PeerState::Current => !std::mem::replace(&mut self.has_matched, true),
-            PeerState::Behind => self.exhausted.len() < PEERS_MAX && self.exhausted.insert(peer.into()),
+            PeerState::Behind => {
+                self.exhausted.len() < PEERS_MAX && self.exhausted.insert(peer.into())
+            }
         };
     }
 
@@ -276,8 +292,10 @@ impl Judge {
             self.exhausted.clear();
         }
         self.waiting_since = has_peers.then(|| self.waiting_since.unwrap_or(now));
-        let is_ignored =
-            !self.is_copying && self.waiting_since.is_some_and(|at| now.since(at) >= SILENCE_MAX);
+        let is_ignored = !self.is_copying
+            && self
+                .waiting_since
+                .is_some_and(|at| now.since(at) >= SILENCE_MAX);
         self.verdict = match (reach, self.verdict) {
             (Reach::LastWithQuorum, _) => Verdict::Current,
             (Reach::Alone, _) if !self.has_loaded => Verdict::Current,
@@ -308,19 +326,35 @@ impl Judge {
 
 /// Returns how many of these failures belong to the latest outage.
 fn lost_together(failures: &[Time]) -> usize {
-    let Some(latest) = failures.iter().max() else { return 0 };
-    failures.iter().filter(|at| latest.since(**at) <= OUTAGE_WINDOW).count()
+    let Some(latest) = failures.iter().max() else {
+        return 0;
+    };
+    failures
+        .iter()
+        .filter(|at| latest.since(**at) <= OUTAGE_WINDOW)
+        .count()
 }
 
 /// Whether this node would not be cut off by the loss of `failed` peers, even if these live members failed too.
-pub(crate) fn has_majority(cx: &mut LayerContext<'_>, failed: usize, silent: &BTreeSet<Arc<str>>) -> bool {
+pub(crate) fn has_majority(
+    cx: &mut LayerContext<'_>,
+    failed: usize,
+    silent: &BTreeSet<Arc<str>>,
+) -> bool {
     match Quorum::assuming(cx, |name| silent.contains(name)) {
         Quorum::Alive => true,
         Quorum::Failed => false,
         Quorum::Nowhere => {
-            let silent_peers = cx.peers().filter(|peer| silent.contains(&peer.name)).take(silent.len());
+            let silent_peers = cx
+                .peers()
+                .filter(|peer| silent.contains(&peer.name))
+                .take(silent.len());
             let lost = failed + silent_peers.count();
-            cx.peers().filter(|peer| !silent.contains(&peer.name)).take(lost).count() == lost
+            cx.peers()
+                .filter(|peer| !silent.contains(&peer.name))
+                .take(lost)
+                .count()
+                == lost
         }
     }
 }
@@ -330,13 +364,16 @@ impl Judge {
     /// Returns what to tell other replicas while this one is not current.
     pub(crate) fn report(&self) -> Option<Behind> {
         let has_own_data = self.has_own_data || self.has_loaded;
-        let is_current = self.verdict == Verdict::Current || self.has_loaded && self.has_settled_losses;
+        let is_current =
+            self.verdict == Verdict::Current || self.has_loaded && self.has_settled_losses;
         (!is_current || self.is_incomplete).then_some(Behind { has_own_data })
     }
 
     /// Returns the state of a peer whose message carried `report`.
     pub(crate) fn peer_state(&mut self, peer: &str, report: Option<Behind>) -> PeerState {
-        let Some(Behind { has_own_data }) = report else { return PeerState::Current };
+        let Some(Behind { has_own_data }) = report else {
+            return PeerState::Current;
+        };
         if !has_own_data {
             // The peer has no data that other replicas lack. A seed must not wait for a newcomer to finish
             // its copy.
@@ -354,7 +391,12 @@ impl Judge {
     }
 
     /// Reviews the freshness after a change of the membership.
-    pub(crate) fn member_changed(&mut self, cx: &mut LayerContext<'_>, judged: Judged, event: &Event) {
+    pub(crate) fn member_changed(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        judged: Judged,
+        event: &Event,
+    ) {
         match event {
             // One state exchange can add thousands of members.
             Event::Joined(_) | Event::Updated(_)
@@ -374,15 +416,22 @@ impl Judge {
         let now = cx.now();
         let reach = self.reach(cx, judged);
         let before = self.verdict;
-        let has_caught_up = std::mem::take(&mut self.has_matched) || self.has_exhausted_peers(cx, judged);
+        let has_caught_up =
+            std::mem::take(&mut self.has_matched) || self.has_exhausted_peers(cx, judged);
         self.decide(now, reach, has_caught_up);
         self.decided_in = Some(cx.cx.inputs);
         self.log_change(cx, judged, before);
 
-        self.next_round =
-            self.needs_comparison(reach).then(|| self.next_round.unwrap_or(now + ROUND_INTERVAL));
-        let deadline = cx.cx.search_progress().deadline.filter(|at| *at > now && !self.has_loaded);
-        let recheck = matches!(reach, Reach::Isolated | Reach::Minority).then(|| now + VOTERS_INTERVAL);
+        self.next_round = self
+            .needs_comparison(reach)
+            .then(|| self.next_round.unwrap_or(now + ROUND_INTERVAL));
+        let deadline = cx
+            .cx
+            .search_progress()
+            .deadline
+            .filter(|at| *at > now && !self.has_loaded);
+        let recheck =
+            matches!(reach, Reach::Isolated | Reach::Minority).then(|| now + VOTERS_INTERVAL);
         match self.next_round.or(deadline).or(recheck) {
             // The layer has far fewer timers than the limit.
             Some(at) => _ = cx.set_timer(judged.timer, at.since(now)),
@@ -392,12 +441,20 @@ impl Judge {
 
     /// Handles the timer, and returns the peers to compare with: none if no round is due, or if the replica
     /// `is_comparing` already. Call [`Judge::review`] afterwards.
-    pub(crate) fn begin_round(&mut self, cx: &mut LayerContext<'_>, is_comparing: bool) -> Vec<Arc<str>> {
+    pub(crate) fn begin_round(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        is_comparing: bool,
+    ) -> Vec<Arc<str>> {
         if self.next_round.take().is_none() || is_comparing {
             return Vec::new();
         }
         let candidates = cx.choose(self.exhausted.len() + PEERS_PER_ROUND);
-        candidates.into_iter().filter(|peer| !self.exhausted.contains(peer)).take(PEERS_PER_ROUND).collect()
+        candidates
+            .into_iter()
+            .filter(|peer| !self.exhausted.contains(peer))
+            .take(PEERS_PER_ROUND)
+            .collect()
     }
 
     fn has_exhausted_peers(&self, cx: &LayerContext<'_>, judged: Judged) -> bool {
@@ -405,14 +462,19 @@ impl Judge {
         // A slower seed may yet lead to the members that have the data.
         !exhausted.is_empty()
             && !is_searching(cx, judged)
-            && (exhausted.len() >= PEERS_MAX || cx.peers().all(|peer| exhausted.contains(&peer.name)))
+            && (exhausted.len() >= PEERS_MAX
+                || cx.peers().all(|peer| exhausted.contains(&peer.name)))
     }
 
     fn reach(&self, cx: &mut LayerContext<'_>, judged: Judged) -> Reach {
         let lost = lost_together(&cx.peer_failures());
         if cx.peers().next().is_some() {
             let is_minority = lost > 0 && !has_majority(cx, lost, &BTreeSet::new());
-            return if is_minority { Reach::Minority } else { Reach::Connected };
+            return if is_minority {
+                Reach::Minority
+            } else {
+                Reach::Connected
+            };
         }
         if !self.has_loaded && is_searching(cx, judged) {
             return Reach::Searching;
@@ -426,7 +488,11 @@ impl Judge {
         // A node that misses only the members in its snapshot has kept its disk. One that misses its seeds may be empty.
         let has_restarted = cx.cx.search.rejoin != Attempt::NotConfigured && !cx.cx.misses_seeds();
         let has_data = self.has_loaded || lost == 0 && has_restarted;
-        if has_data && Quorum::find(cx) == Quorum::Alive { Reach::LastWithQuorum } else { Reach::Isolated }
+        if has_data && Quorum::find(cx) == Quorum::Alive {
+            Reach::LastWithQuorum
+        } else {
+            Reach::Isolated
+        }
     }
 
     fn log_change(&self, cx: &mut LayerContext<'_>, judged: Judged, before: Verdict) {
@@ -438,7 +504,9 @@ impl Judge {
                 });
             }
             (Verdict::StaleSince(_), Verdict::Current) => {
-                cx.notice(Level::Info, judged.current_notice, || format!("{name} is current again"));
+                cx.notice(Level::Info, judged.current_notice, || {
+                    format!("{name} is current again")
+                });
             }
             _ => {}
         }
@@ -447,8 +515,13 @@ impl Judge {
 
 fn is_searching(cx: &LayerContext<'_>, judged: Judged) -> bool {
     let progress = cx.cx.search_progress();
-    let is_placing = progress.placing.is_some_and(|step| judged.spans_cells || step == Placing::FindingCell);
-    is_placing || progress.deadline.is_some_and(|deadline| cx.now() < deadline)
+    let is_placing = progress
+        .placing
+        .is_some_and(|step| judged.spans_cells || step == Placing::FindingCell);
+    is_placing
+        || progress
+            .deadline
+            .is_some_and(|deadline| cx.now() < deadline)
 }
 
 #[cfg(test)]
@@ -465,7 +538,10 @@ mod tests {
         use Verdict::{Current, Loading, StaleSince};
         let never = StaleSince(Time::ZERO);
         for (name, steps) in [
-            ("a lone member joins", vec![(0, Alone, false, Current), (5, Connected, false, Loading)]),
+            (
+                "a lone member joins",
+                vec![(0, Alone, false, Current), (5, Connected, false, Loading)],
+            ),
             (
                 "the seeds come late",
                 vec![
@@ -475,7 +551,13 @@ mod tests {
                     (10, Connected, true, Current),
                 ],
             ),
-            ("peers never respond", vec![(1, Connected, false, Loading), (31, Connected, false, never)]),
+            (
+                "peers never respond",
+                vec![
+                    (1, Connected, false, Loading),
+                    (31, Connected, false, never),
+                ],
+            ),
             (
                 "a partition heals",
                 vec![

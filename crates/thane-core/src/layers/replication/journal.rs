@@ -146,7 +146,11 @@ impl<Item: Ord + Clone> Journal<Item> {
     }
 
     /// Like [`Self::commit`], but also reports a failing disk, so that the caller does not wait for the retry.
-    pub(crate) fn commit_and_report(&mut self, cx: &mut LayerContext<'_>, has_changed: bool) -> u64 {
+    pub(crate) fn commit_and_report(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        has_changed: bool,
+    ) -> u64 {
         let number = self.commit(has_changed);
         if matches!(self.disk, Disk::Failed(_)) {
             cx.tell(&self.progress().encode());
@@ -164,10 +168,21 @@ impl<Item: Ord + Clone> Journal<Item> {
     /// Returns the progress to report. While the disk is failing, commands fail instead of waiting for the next
     /// attempt.
     pub(crate) fn progress(&self) -> OnDisk {
-        let Commits { last, durable: number, .. } = self.commits;
+        let Commits {
+            last,
+            durable: number,
+            ..
+        } = self.commits;
         match &self.disk {
-            Disk::Failed(error) => OnDisk { number, failed: last, reason: error.to_string() },
-            Disk::Healthy | Disk::Retrying => OnDisk { number, ..OnDisk::default() },
+            Disk::Failed(error) => OnDisk {
+                number,
+                failed: last,
+                reason: error.to_string(),
+            },
+            Disk::Healthy | Disk::Retrying => OnDisk {
+                number,
+                ..OnDisk::default()
+            },
         }
     }
 
@@ -213,7 +228,9 @@ impl<Item: Ord + Clone> Journal<Item> {
         let mut written = Vec::new();
         while let Some(next) = self.dirty.first()
             && (changes.len() < RECORD_BYTES_MAX
-                || written.last().is_some_and(|last| belong_together(last, next)))
+                || written
+                    .last()
+                    .is_some_and(|last| belong_together(last, next)))
             && let Some(item) = self.dirty.pop_first()
         {
             if !write(&item, &mut changes) {
@@ -252,7 +269,9 @@ impl<Item: Ord + Clone> Journal<Item> {
             self.written_version = self.version_in_flight;
             self.commits.durable = self.commits.in_flight;
             if !was_healthy {
-                cx.notice(Level::Info, notices.recovered, || format!("{what} can be written to disk again"));
+                cx.notice(Level::Info, notices.recovered, || {
+                    format!("{what} can be written to disk again")
+                });
             }
             return Some(items);
         };
@@ -316,7 +335,11 @@ mod tests {
     use crate::{Config, Node, Output, Seed, Time};
 
     const NUMBER: u8 = *APPLICATIONS.start();
-    const NOTICES: Notices = Notices { what: "numbers", failed: "failed", recovered: "recovered" };
+    const NOTICES: Notices = Notices {
+        what: "numbers",
+        failed: "failed",
+        recovered: "recovered",
+    };
 
     /// Persists numbers. Each number except 0 has a row keyed by itself. A command lists the numbers that changed.
     #[derive(Debug)]
@@ -328,12 +351,13 @@ mod tests {
     impl Numbers {
         fn flush(&mut self, cx: &mut LayerContext<'_>) -> bool {
             let belong_together = |first: &u8, second: &u8| (*first, *second) == (8, 9);
-            self.journal.flush_in_groups(cx, belong_together, |number, changes| {
-                if *number > 0 {
-                    changes.put(&[*number], &self.value);
-                }
-                true
-            })
+            self.journal
+                .flush_in_groups(cx, belong_together, |number, changes| {
+                    if *number > 0 {
+                        changes.put(&[*number], &self.value);
+                    }
+                    true
+                })
         }
     }
 
@@ -355,8 +379,16 @@ mod tests {
             self.flush(cx);
         }
 
-        fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {
-            if let Some(items) = self.journal.written(cx, result.map_err(Error::internal), &NOTICES) {
+        fn on_persisted(
+            &mut self,
+            cx: &mut LayerContext<'_>,
+            _record: u64,
+            result: Result<(), String>,
+        ) {
+            if let Some(items) = self
+                .journal
+                .written(cx, result.map_err(Error::internal), &NOTICES)
+            {
                 cx.tell(&items);
             }
             self.flush(cx);
@@ -364,7 +396,10 @@ mod tests {
     }
 
     fn node(value_bytes: usize) -> Node {
-        let mut numbers = Numbers { journal: Journal::default(), value: vec![0; value_bytes] };
+        let mut numbers = Numbers {
+            journal: Journal::default(),
+            value: vec![0; value_bytes],
+        };
         numbers.journal.turn_on();
         let config = Config::lan("a", "127.0.0.1:7946".parse().unwrap());
         Node::with_layers(config, Seed::from(7), Time::ZERO, vec![Box::new(numbers)]).unwrap()
@@ -406,7 +441,11 @@ mod tests {
         assert_eq!(record(&mut node), None, "one record at a time");
         node.handle_kept(now, NUMBER, first, Err("full".to_owned()));
         assert!(!change(&mut node, now, &[4]));
-        assert_eq!(record(&mut node), None, "no write is attempted until the retry timer fires");
+        assert_eq!(
+            record(&mut node),
+            None,
+            "no write is attempted until the retry timer fires"
+        );
         let now = now + RETRY;
         node.handle_timeout(now);
         let (second, keys) = record(&mut node).unwrap();

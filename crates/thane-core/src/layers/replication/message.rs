@@ -43,7 +43,11 @@ impl<Part: MessagePart> Message<Part> {
     pub(crate) fn by(name: &str) -> Self {
         let mut bytes = Vec::new();
         Writer::rpc(&mut bytes).str(name);
-        Self { header: bytes.len(), bytes, parts: PhantomData }
+        Self {
+            header: bytes.len(),
+            bytes,
+            parts: PhantomData,
+        }
     }
 
     /// Begins a message from this member with its first part.
@@ -95,15 +99,24 @@ impl<Part: MessagePart> Message<Part> {
     }
 
     /// Like [`Self::read`], but drops a message that is malformed or names a false sender.
-    pub(crate) fn receive<'a>(cx: &mut LayerContext<'_>, message: &'a [u8]) -> Option<(&'a str, Vec<Part>)> {
+    pub(crate) fn receive<'a>(
+        cx: &mut LayerContext<'_>,
+        message: &'a [u8],
+    ) -> Option<(&'a str, Vec<Part>)> {
         let (kind, text) = Part::MALFORMED;
-        cx.check_sender(Self::read(message)).inspect_err(|_| cx.drop_message(kind, || text.to_owned())).ok()
+        cx.check_sender(Self::read(message))
+            .inspect_err(|_| cx.drop_message(kind, || text.to_owned()))
+            .ok()
     }
 }
 
 impl Judge {
     /// Returns the state that the sender of a message reports.
-    pub(crate) fn sender_state<Part: MessagePart>(&mut self, sender: &str, parts: &[Part]) -> PeerState {
+    pub(crate) fn sender_state<Part: MessagePart>(
+        &mut self,
+        sender: &str,
+        parts: &[Part],
+    ) -> PeerState {
         self.peer_state(sender, parts.iter().find_map(Part::as_behind))
     }
 }

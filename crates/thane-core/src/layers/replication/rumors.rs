@@ -101,7 +101,9 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
 
     /// Returns a rumor that is still spreading, with its hop count.
     pub(crate) fn get(&self, id: &Id) -> Option<(&Body, u32)> {
-        let Hot { rumor, progress, .. } = self.hot.get(self.by_id.get(id)?)?;
+        let Hot {
+            rumor, progress, ..
+        } = self.hot.get(self.by_id.get(id)?)?;
         Some((&rumor.body, progress.hops))
     }
 
@@ -125,8 +127,19 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
             self.ours = (self.ours.0 + 1, self.ours.1 + rumor.size);
         }
         self.by_id.insert(rumor.id.clone(), self.next);
-        let progress = Progress { hops, ..Progress::default() };
-        self.hot.insert(self.next, Hot { rumor, rule, progress, is_ours });
+        let progress = Progress {
+            hops,
+            ..Progress::default()
+        };
+        self.hot.insert(
+            self.next,
+            Hot {
+                rumor,
+                rule,
+                progress,
+                is_ours,
+            },
+        );
         self.next += 1;
         self.aware.clear();
         self.informed(by.map(Arc::from));
@@ -142,11 +155,16 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
 
     /// Leaves all rumors to anti-entropy. Requested rumors may still arrive.
     pub(crate) fn abandon(&mut self) {
-        *self = Self { requests: std::mem::take(&mut self.requests), ..Self::default() };
+        *self = Self {
+            requests: std::mem::take(&mut self.requests),
+            ..Self::default()
+        };
     }
 
     fn end(&mut self, number: u64) {
-        let Some(Hot { rumor, is_ours, .. }) = self.hot.remove(&number) else { return };
+        let Some(Hot { rumor, is_ours, .. }) = self.hot.remove(&number) else {
+            return;
+        };
         self.by_id.remove(&rumor.id);
         if is_ours {
             self.ours = (self.ours.0 - 1, self.ours.1 - rumor.size);
@@ -155,7 +173,9 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
 
     /// Counts a duplicate of a rumor, which some stopping rules take into account.
     pub(crate) fn heard_again(&mut self, id: &Id, by: Option<&str>) {
-        let Some(number) = self.by_id.get(id).copied() else { return };
+        let Some(number) = self.by_id.get(id).copied() else {
+            return;
+        };
         if let Some(hot) = self.hot.get_mut(&number) {
             hot.progress.heard_again += 1;
         }
@@ -176,9 +196,13 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
     /// Handles the announcement of a missing rumor. Returns true if the rumor should be requested, and false
     /// if it was already requested within `timeout`.
     pub(crate) fn request(&mut self, id: Id, hops: u32, now: Time, timeout: Duration) -> bool {
-        let is_requested = self.requests.get(&id).is_some_and(|(at, _)| now.since(*at) < timeout);
+        let is_requested = self
+            .requests
+            .get(&id)
+            .is_some_and(|(at, _)| now.since(*at) < timeout);
         if is_requested || self.requests.len() >= REQUESTS_MAX {
-            self.requests.retain(|_, (at, _)| now.since(*at) < REQUEST_TIMEOUT);
+            self.requests
+                .retain(|_, (at, _)| now.since(*at) < REQUEST_TIMEOUT);
             return false;
         }
         self.requests.insert(id, (now, hops));
@@ -211,7 +235,9 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
     /// change's rounds.
     pub(crate) fn hurry(&mut self, cx: &mut LayerContext<'_>) {
         let least = cx.config().gossip_interval.mul_f64(GAP * HURRY);
-        let is_rested = self.last_round.is_none_or(|last| cx.now().since(last) >= least);
+        let is_rested = self
+            .last_round
+            .is_none_or(|last| cx.now().since(last) >= least);
         if self.round_is_set && is_rested && self.hot.len() <= HURRIED_MAX {
             // This replaces the pending timer.
             _ = cx.set_timer(timer::ROUND, Duration::ZERO);
@@ -220,10 +246,15 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
 
     fn choose_targets(&self, cx: &mut LayerContext<'_>) -> Vec<Arc<str>> {
         // With several rumors, any member may be missing one.
-        let aware = if self.hot.len() == 1 { &self.aware[..] } else { &[] };
+        let aware = if self.hot.len() == 1 {
+            &self.aware[..]
+        } else {
+            &[]
+        };
         let drawn = cx.choose(TARGETS + aware.len());
-        let (mut targets, others): (Vec<_>, Vec<_>) =
-            drawn.into_iter().partition(|member| !aware.contains(member));
+        let (mut targets, others): (Vec<_>, Vec<_>) = drawn
+            .into_iter()
+            .partition(|member| !aware.contains(member));
         // Informed members come last instead of being excluded, since a packet to them may have been lost.
         targets.extend(others);
         targets.truncate(TARGETS);
@@ -250,14 +281,25 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         let mut chances: Vec<_> = self.hot.iter().map(|_| cx.random_fraction()).collect();
         let mut copies = 0;
         let mut ended = Vec::new();
-        for (number, Hot { rumor, rule, progress, .. }) in &mut self.hot {
+        for (
+            number,
+            Hot {
+                rumor,
+                rule,
+                progress,
+                ..
+            },
+        ) in &mut self.hot
+        {
             let turn = rule.turn(*progress, members, chances.pop().unwrap_or_default());
             let (Turn::Send(count) | Turn::Offer(count)) = turn else {
                 ended.push(*number);
                 continue;
             };
             let part = encode(rumor, turn, progress.hops);
-            let Some(sent) = packets.add(&part, count) else { break };
+            let Some(sent) = packets.add(&part, count) else {
+                break;
+            };
             copies += u64::from(sent) * u64::from(part.is_whole);
             progress.rounds += 1;
             progress.sent += sent;
@@ -282,7 +324,10 @@ struct Packets {
 
 impl Packets {
     fn new(targets: Vec<Arc<str>>, header: Vec<u8>, room: usize) -> Self {
-        let to = targets.into_iter().map(|target| (target, vec![header.clone()])).collect();
+        let to = targets
+            .into_iter()
+            .map(|target| (target, vec![header.clone()]))
+            .collect();
         Self { to, header, room }
     }
 
@@ -294,7 +339,10 @@ impl Packets {
             if part.known_by.iter().any(|member| **member == **target) {
                 continue;
             }
-            if packets.last().is_none_or(|packet| packet.len() + part.bytes.len() > self.room) {
+            if packets
+                .last()
+                .is_none_or(|packet| packet.len() + part.bytes.len() > self.room)
+            {
                 if packets.len() == ROUND_PACKETS_MAX {
                     return None;
                 }
@@ -308,7 +356,10 @@ impl Packets {
     /// Sends all packets, and returns the targets.
     fn send(self, cx: &mut LayerContext<'_>) -> Vec<Arc<str>> {
         for (target, packets) in &self.to {
-            for packet in packets.iter().filter(|packet| packet.len() > self.header.len()) {
+            for packet in packets
+                .iter()
+                .filter(|packet| packet.len() > self.header.len())
+            {
                 // A target that has since left no longer needs the packet.
                 _ = cx.send(target, packet);
             }
@@ -337,7 +388,17 @@ mod tests {
 
         fn command(&mut self, cx: &mut LayerContext<'_>, _command: &[u8]) -> Result<Bytes, String> {
             let Self(rumors) = self;
-            rumors.begin(cx, Rumor { id: 1, body: (), size: 1 }, stop::RULES[0], None, 0);
+            rumors.begin(
+                cx,
+                Rumor {
+                    id: 1,
+                    body: (),
+                    size: 1,
+                },
+                stop::RULES[0],
+                None,
+                0,
+            );
             assert!(rumors.request(2, 5, Time::ZERO, REQUEST_TIMEOUT));
             assert!(!rumors.request(2, 4, Time::ZERO + REQUEST_TIMEOUT / 2, REQUEST_TIMEOUT));
             let copies = rumors.round(cx, Vec::new(), |_, _, _| panic!("there are no peers"));
@@ -352,6 +413,7 @@ mod tests {
         let config = Config::lan("a", "127.0.0.1:7946".parse().unwrap());
         let layers: Vec<Box<dyn Layer>> = vec![Box::new(Alone::default())];
         let mut node = Node::with_layers(config, Seed::from(7), Time::ZERO, layers).unwrap();
-        node.command_layer(Time::ZERO, *APPLICATIONS.start(), b"").unwrap();
+        node.command_layer(Time::ZERO, *APPLICATIONS.start(), b"")
+            .unwrap();
     }
 }

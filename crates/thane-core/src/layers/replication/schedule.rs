@@ -75,7 +75,11 @@ impl AntiEntropySchedule {
         if self.wanted > 0 && !self.is_set {
             // Add jitter, so that members do not compare in lockstep.
             let share = 0.75 + cx.random_fraction() / 2.0;
-            let period = if self.missed >= MISSED_PER_QUICK { QUICK_PERIOD } else { PERIOD };
+            let period = if self.missed >= MISSED_PER_QUICK {
+                QUICK_PERIOD
+            } else {
+                PERIOD
+            };
             self.is_set = cx.set_timer(timer::COMPARE, period.mul_f64(share)).is_ok();
         }
     }

@@ -98,22 +98,35 @@ impl Replica {
     // ---- peers and schedule ----
 
     /// Encodes one step of a comparison with the member `to`.
-    fn comparison(&self, cx: &LayerContext<'_>, contents: &Contents, to: &str, part: &Part) -> Message {
+    fn comparison(
+        &self,
+        cx: &LayerContext<'_>,
+        contents: &Contents,
+        to: &str,
+        part: &Part,
+    ) -> Message {
         let mut message = Message::of(cx, part);
         if let Some(owner) = contents.owner(to).filter(|owner| owner.len() > 0) {
-            message.push(&Part::Known { seen: owner.seen(), digest: owner.digest() });
+            message.push(&Part::Known {
+                seen: owner.seen(),
+                digest: owner.digest(),
+            });
         }
         message.push_state(&self.judge);
         message
     }
 
     fn send_digest(&self, cx: &mut LayerContext<'_>, contents: &Contents, to: &str) {
-        self.comparison(cx, contents, to, &Part::Compare(contents.digest())).send(cx, to);
+        self.comparison(cx, contents, to, &Part::Compare(contents.digest()))
+            .send(cx, to);
     }
 
     /// Returns whether a session that compares all owners is open.
     fn is_comparing(&self) -> bool {
-        self.comparisons.sessions.values().any(|session| session.about.is_none())
+        self.comparisons
+            .sessions
+            .values()
+            .any(|session| session.about.is_none())
     }
 
     /// Asks a few more peers to compare, so that the judge can decide how fresh this replica is.
@@ -191,7 +204,8 @@ impl Replica {
             reply.send(cx, by);
         } else if state == PeerState::Behind {
             // Only the side that opens a session learns that it has caught up.
-            self.comparison(cx, contents, by, &Part::Differ(ours)).send(cx, by);
+            self.comparison(cx, contents, by, &Part::Differ(ours))
+                .send(cx, by);
             if theirs != 0 {
                 self.begin(cx, contents, by, theirs, false);
             }
@@ -212,7 +226,10 @@ impl Replica {
         let ours = contents.digest();
         let Some(heard) = heard else {
             let is_needed = ours != 0 || !contents.is_compared();
-            return is_needed.then(|| self.comparison(cx, contents, "", &Part::Compare(ours)).into_bytes());
+            return is_needed.then(|| {
+                self.comparison(cx, contents, "", &Part::Compare(ours))
+                    .into_bytes()
+            });
         };
         let (by, parts) = Message::receive(cx, heard)?;
         let state = self.judge.sender_state(by, &parts);
@@ -250,7 +267,10 @@ impl Replica {
             self.comparisons.schedule.extend(cx);
             return;
         }
-        let first = Part::Groups { after: "".into(), sums: contents.sums().to_vec() };
+        let first = Part::Groups {
+            after: "".into(),
+            sums: contents.sums().to_vec(),
+        };
         self.open(cx, with, &first, None, notifies.then_some(theirs));
     }
 
@@ -273,8 +293,14 @@ impl Replica {
     ) {
         let mut message = Message::of(cx, first);
         message.push_state(&self.judge);
-        let session = Session { with: with.into(), about, theirs, ..Session::default() };
-        self.comparisons.open(cx, with, &message.into_bytes(), session);
+        let session = Session {
+            with: with.into(),
+            about,
+            theirs,
+            ..Session::default()
+        };
+        self.comparisons
+            .open(cx, with, &message.into_bytes(), session);
     }
 
     /// Handles an event on a session's stream.
@@ -319,19 +345,37 @@ impl Replica {
         let mut has_progress = false;
         for part in parts {
             match part {
-                Part::Summary { owner, seen, digest, dots } if owner == *contents.own_name() => {
+                Part::Summary {
+                    owner,
+                    seen,
+                    digest,
+                    dots,
+                } if owner == *contents.own_name() => {
                     self.check_own(cx, contents, seen, digest);
                     drop(dots);
                 }
-                Part::Summary { owner, seen, digest, dots }
-                    if contents.is_member(&owner) && !cx.lacks_layer(&owner) =>
-                {
+                Part::Summary {
+                    owner,
+                    seen,
+                    digest,
+                    dots,
+                } if contents.is_member(&owner) && !cx.lacks_layer(&owner) => {
                     has_progress = true;
-                    self.handle_summary(cx, contents, session, &owner, Summary { seen, digest, dots });
+                    self.handle_summary(
+                        cx,
+                        contents,
+                        session,
+                        &owner,
+                        Summary { seen, digest, dots },
+                    );
                 }
-                Part::Summary { owner, .. } => session.has_unknown_owner |= !contents.is_member(&owner),
+                Part::Summary { owner, .. } => {
+                    session.has_unknown_owner |= !contents.is_member(&owner)
+                }
                 Part::Record { owner, change } => {
-                    let Some(copying) = session.copying.get_mut(&owner) else { continue };
+                    let Some(copying) = session.copying.get_mut(&owner) else {
+                        continue;
+                    };
                     if copying.lacking.remove(&change.dot) {
                         has_progress = true;
                         copying.arrived.insert(change.dot, change);
@@ -364,7 +408,9 @@ impl Replica {
         theirs: Summary,
     ) {
         let known = contents.owner(owner);
-        let (seen, digest) = known.map(|known| (known.seen(), known.digest())).unwrap_or_default();
+        let (seen, digest) = known
+            .map(|known| (known.seen(), known.digest()))
+            .unwrap_or_default();
         if digest == theirs.digest && seen >= theirs.seen {
             return;
         }
@@ -382,10 +428,24 @@ impl Replica {
             Message::of(cx, &Part::Known { seen, digest }).send(cx, owner);
         }
         // The other side may have changed since an earlier summary.
-        let former = session.copying.remove(owner).map(|copying| copying.arrived).unwrap_or_default();
-        let arrived: BTreeMap<_, _> = former.into_iter().filter(|(dot, _)| lacking.remove(dot)).collect();
+        let former = session
+            .copying
+            .remove(owner)
+            .map(|copying| copying.arrived)
+            .unwrap_or_default();
+        let arrived: BTreeMap<_, _> = former
+            .into_iter()
+            .filter(|(dot, _)| lacking.remove(dot))
+            .collect();
         let is_complete = lacking.is_empty();
-        session.copying.insert(Arc::clone(owner), Copying { theirs, lacking, arrived });
+        session.copying.insert(
+            Arc::clone(owner),
+            Copying {
+                theirs,
+                lacking,
+                arrived,
+            },
+        );
         if is_complete {
             self.merge(cx, contents, session, owner);
         }
@@ -399,7 +459,12 @@ impl Replica {
         session: &mut Session,
         owner: &Arc<str>,
     ) {
-        let Some(Copying { theirs, arrived, .. }) = session.copying.remove(owner) else { return };
+        let Some(Copying {
+            theirs, arrived, ..
+        }) = session.copying.remove(owner)
+        else {
+            return;
+        };
         if !contents.is_member(owner) || !arrived.is_empty() && !Self::has_room(cx, contents) {
             return;
         }
@@ -433,11 +498,18 @@ impl Replica {
             }
         }
         match session.theirs {
-            Some(theirs) if theirs == contents.digest() => self.is_same(contents, &session.with, state),
+            Some(theirs) if theirs == contents.digest() => {
+                self.is_same(contents, &session.with, state)
+            }
             Some(_) => {
                 self.judge.review_comparisons(cx, CATALOG);
-                self.comparison(cx, contents, &session.with, &Part::Differ(contents.digest()))
-                    .send(cx, &session.with);
+                self.comparison(
+                    cx,
+                    contents,
+                    &session.with,
+                    &Part::Differ(contents.digest()),
+                )
+                .send(cx, &session.with);
             }
             None => {}
         }
@@ -477,10 +549,16 @@ impl Session {
             }
             let dots: Vec<_> = copying.lacking.iter().take(room).copied().collect();
             room -= dots.len();
-            message.push(&Part::Want { owner: Arc::clone(owner), dots });
+            message.push(&Part::Want {
+                owner: Arc::clone(owner),
+                dots,
+            });
         }
         if let Some(after) = self.later.take_if(|_| message.is_empty()) {
-            message.push(&Part::Groups { after, sums: contents.sums().to_vec() });
+            message.push(&Part::Groups {
+                after,
+                sums: contents.sums().to_vec(),
+            });
         }
         (!message.is_empty()).then(|| message.into_bytes())
     }
@@ -489,14 +567,23 @@ impl Session {
 /// Forgets the records of members that have restarted with services disabled, because nothing checks those services any
 /// more.
 fn forget_lost(cx: &LayerContext<'_>, contents: &mut Contents) {
-    let lost: Vec<_> = contents.owners().filter(|name| cx.lacks_layer(name)).cloned().collect();
+    let lost: Vec<_> = contents
+        .owners()
+        .filter(|name| cx.lacks_layer(name))
+        .cloned()
+        .collect();
     for name in &lost {
         contents.forget_records(name);
     }
 }
 
 fn summary(owner: &Arc<str>, Summary { seen, digest, dots }: Summary) -> Part {
-    Part::Summary { owner: Arc::clone(owner), seen, digest, dots }
+    Part::Summary {
+        owner: Arc::clone(owner),
+        seen,
+        digest,
+        dots,
+    }
 }
 
 /// Adds the response to one part of a request to `reply`.
@@ -519,7 +606,9 @@ fn answer_part(contents: &Contents, part: Part, reply: &mut Message) {
             }
         }
         Part::Want { owner, dots } => {
-            let Some(known) = contents.owner(&owner) else { return };
+            let Some(known) = contents.owner(&owner) else {
+                return;
+            };
             let changes = known.changes(&dots);
             if changes.len() < dots.len() {
                 // Some of the requested records may have been replaced in the meantime.
@@ -529,7 +618,10 @@ fn answer_part(contents: &Contents, part: Part, reply: &mut Message) {
                 if reply.len() > TURN_BYTES_MAX {
                     break;
                 }
-                reply.push(&Part::Record { owner: Arc::clone(&owner), change });
+                reply.push(&Part::Record {
+                    owner: Arc::clone(&owner),
+                    change,
+                });
             }
         }
         _ => {}

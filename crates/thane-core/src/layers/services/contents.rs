@@ -108,8 +108,14 @@ impl Contents {
 
     /// How many members have records, and how many records there are.
     pub(super) fn count(&self) -> (usize, usize) {
-        let counts = self.owners.values().map(Owner::len).filter(|count| *count > 0);
-        counts.fold((0, 0), |(owners, records), count| (owners + 1, records + count))
+        let counts = self
+            .owners
+            .values()
+            .map(Owner::len)
+            .filter(|count| *count > 0);
+        counts.fold((0, 0), |(owners, records), count| {
+            (owners + 1, records + count)
+        })
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -128,13 +134,25 @@ impl Contents {
 
     /// Returns the owners after this name whose group hashes differ, sorted by name. This member is always included,
     /// because peers may still have records that it has removed.
-    pub(super) fn differing(&self, sums: &[u64], after: &str) -> impl Iterator<Item = (&Arc<str>, Summary)> {
-        let differs = self.sums.iter().zip(sums).map(|(ours, theirs)| ours != theirs).collect::<Vec<_>>();
+    pub(super) fn differing(
+        &self,
+        sums: &[u64],
+        after: &str,
+    ) -> impl Iterator<Item = (&Arc<str>, Summary)> {
+        let differs = self
+            .sums
+            .iter()
+            .zip(sums)
+            .map(|(ours, theirs)| ours != theirs)
+            .collect::<Vec<_>>();
         let behind = (std::ops::Bound::Excluded(after), std::ops::Bound::Unbounded);
-        let owners = self.owners.range::<str, _>(behind).filter(move |(name, owner)| {
-            let is_known = self.is_member(name) && owner.len() > 0 || **name == self.own_name;
-            is_known && differs.get(group_of(name)) == Some(&true)
-        });
+        let owners = self
+            .owners
+            .range::<str, _>(behind)
+            .filter(move |(name, owner)| {
+                let is_known = self.is_member(name) && owner.len() > 0 || **name == self.own_name;
+                is_known && differs.get(group_of(name)) == Some(&true)
+            });
         owners.map(|(name, owner)| (name, owner.summary()))
     }
 
@@ -162,7 +180,10 @@ impl Contents {
     /// Merges another replica's state for an owner.
     pub(super) fn merge(&mut self, name: &Arc<str>, theirs: &Summary, changes: Vec<Change>) {
         let dots = |owner: &Owner| -> BTreeSet<_> {
-            owner.ids().map(|id| (Arc::clone(id), owner.dot(id))).collect()
+            owner
+                .ids()
+                .map(|id| (Arc::clone(id), owner.dot(id)))
+                .collect()
         };
         let before = self.owner(name).map(dots).unwrap_or_default();
         self.change(name, |owner| owner.merge(theirs, changes));
@@ -190,15 +211,25 @@ impl Contents {
             Some(member) => matches!(member.status, Status::Alive | Status::Leaving),
             None => *name == self.own_name,
         };
-        let digest = self.owners.get(name).filter(|_| is_live).map_or(0, Owner::digest);
-        let counts = if digest == 0 { 0 } else { mix(digest ^ gossip::digest(name.as_bytes())) };
+        let digest = self
+            .owners
+            .get(name)
+            .filter(|_| is_live)
+            .map_or(0, Owner::digest);
+        let counts = if digest == 0 {
+            0
+        } else {
+            mix(digest ^ gossip::digest(name.as_bytes()))
+        };
         let before = if counts == 0 {
             self.counted.remove(name)
         } else {
             self.counted.insert(Arc::clone(name), counts)
         };
         let sum = &mut self.sums[group_of(name)];
-        *sum = sum.wrapping_add(counts).wrapping_sub(before.unwrap_or_default());
+        *sum = sum
+            .wrapping_add(counts)
+            .wrapping_sub(before.unwrap_or_default());
     }
 
     // ---- members ----
@@ -265,7 +296,12 @@ impl Contents {
 
     /// Adopts the member list of another state, and forgets owners that are not in it.
     pub(super) fn take_members_of(&mut self, other: &Self) {
-        let gone: Vec<_> = self.members.keys().filter(|name| !other.is_member(name)).cloned().collect();
+        let gone: Vec<_> = self
+            .members
+            .keys()
+            .filter(|name| !other.is_member(name))
+            .cloned()
+            .collect();
         for name in gone {
             self.member_gone(&name);
         }
@@ -280,7 +316,9 @@ impl Contents {
 
     pub(super) fn record_changed(&mut self, owner: &Arc<str>, id: &Arc<str>) {
         if self.news.has_reader {
-            self.news.records.insert((Arc::clone(owner), Arc::clone(id)));
+            self.news
+                .records
+                .insert((Arc::clone(owner), Arc::clone(id)));
         }
         self.news.wake();
     }
@@ -305,8 +343,17 @@ impl Contents {
     }
 
     pub(super) fn has_news(&self) -> bool {
-        let News { has_reader, members, records, .. } = &self.news;
-        if *has_reader { !members.is_empty() || !records.is_empty() } else { !self.members.is_empty() }
+        let News {
+            has_reader,
+            members,
+            records,
+            ..
+        } = &self.news;
+        if *has_reader {
+            !members.is_empty() || !records.is_empty()
+        } else {
+            !self.members.is_empty()
+        }
     }
 
     /// Wakes the reader at the next change.
@@ -335,7 +382,11 @@ impl Contents {
         let records = std::mem::take(&mut self.news.records).into_iter();
         let records = records.filter(|(owner, _)| self.members.contains_key(owner));
         let records = records.map(|(owner, id)| match self.get(&owner, &id) {
-            Some(record) => view::Change::Written { record: record.clone(), owner, id },
+            Some(record) => view::Change::Written {
+                record: record.clone(),
+                owner,
+                id,
+            },
             None => view::Change::Removed { owner, id },
         });
         members.chain(records).collect()

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use super::Services;
 use super::command::{OwnRecord, ServicesAnswer, ServicesCommand, Status};
 use super::contents::{Contents, OwnEntry};
-use super::limits::{ID_BYTES_MAX, OWNER_BYTES_MAX, PRIVATE_BYTES_MAX, RECORD_BYTES_MAX, RECORDS_MAX};
+use super::limits::{
+    ID_BYTES_MAX, OWNER_BYTES_MAX, PRIVATE_BYTES_MAX, RECORD_BYTES_MAX, RECORDS_MAX,
+};
 use super::owner::Owner;
 use super::replica::Replica;
 use crate::Error;
@@ -16,7 +18,11 @@ impl Command for ServicesCommand {
     type Layer = Services;
     type Answer = ServicesAnswer;
 
-    fn execute(self, layer: &mut Services, cx: &mut LayerContext<'_>) -> Result<ServicesAnswer, Error> {
+    fn execute(
+        self,
+        layer: &mut Services,
+        cx: &mut LayerContext<'_>,
+    ) -> Result<ServicesAnswer, Error> {
         match self {
             // This member publishes its records only after these rows are restored.
             Self::Begin { epoch } => layer.replica.set_epoch(epoch),
@@ -28,7 +34,9 @@ impl Command for ServicesCommand {
                 layer.with(cx, |_, _, _| {});
             }
             Self::Write { records } => {
-                return layer.with(cx, |replica, cx, contents| replica.write(cx, contents, records));
+                return layer.with(cx, |replica, cx, contents| {
+                    replica.write(cx, contents, records)
+                });
             }
             Self::Status => {
                 return Ok(layer.with(cx, |replica, _, contents| {
@@ -57,7 +65,12 @@ impl Replica {
         check(contents, &records)?;
         let mut has_changed = false;
         let own_name = cx.own_name();
-        for OwnRecord { id, record, private } in records {
+        for OwnRecord {
+            id,
+            record,
+            private,
+        } in records
+        {
             let entry = record.map(|record| OwnEntry { record, private });
             if contents.own.get(&id) == entry.as_ref() {
                 continue;
@@ -71,15 +84,24 @@ impl Replica {
             contents.record_changed(&own_name, &id);
             self.publish(cx, contents, &id);
         }
-        Ok(ServicesAnswer::Written { number: self.journal.commit_and_report(cx, has_changed) })
+        Ok(ServicesAnswer::Written {
+            number: self.journal.commit_and_report(cx, has_changed),
+        })
     }
 }
 
 /// Checks that these records, together with the existing records, fit within the limits.
 fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
-    for OwnRecord { id, record, private } in records {
+    for OwnRecord {
+        id,
+        record,
+        private,
+    } in records
+    {
         let of = |what: &str, found: usize, most: usize| {
-            Error::invalid(format!("{what} of {id:?} has {found} bytes, but the limit is {most}; shorten it"))
+            Error::invalid(format!(
+                "{what} of {id:?} has {found} bytes, but the limit is {most}; shorten it"
+            ))
         };
         let bytes = record.as_ref().map_or(0, bytes::Bytes::len);
         if id.len() > ID_BYTES_MAX {
@@ -92,8 +114,15 @@ fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
             return Err(of("the state", private.len(), PRIVATE_BYTES_MAX));
         }
     }
-    let written: BTreeSet<_> = records.iter().filter(|it| it.record.is_some()).map(|it| &it.id).collect();
-    let added = written.iter().filter(|id| !contents.own.contains_key(**id)).count();
+    let written: BTreeSet<_> = records
+        .iter()
+        .filter(|it| it.record.is_some())
+        .map(|it| &it.id)
+        .collect();
+    let added = written
+        .iter()
+        .filter(|id| !contents.own.contains_key(**id))
+        .count();
     if added > 0 && contents.own.len() + added > RECORDS_MAX {
         return Err(Error::overloaded(format!(
             "this member has {} services and check outputs, and the limit is {RECORDS_MAX}; deregister some, or \
@@ -103,9 +132,16 @@ fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
     }
     let length = |record: Option<&bytes::Bytes>| record.map_or(0, bytes::Bytes::len);
     let present = contents.published().map_or(0, Owner::bytes);
-    let added: usize = records.iter().map(|record| length(record.record.as_ref())).sum();
-    let replaced = contents.own.iter().filter(|(id, _)| records.iter().any(|record| record.id == **id));
-    if present + added > OWNER_BYTES_MAX && added > replaced.map(|(_, own)| own.record.len()).sum() {
+    let added: usize = records
+        .iter()
+        .map(|record| length(record.record.as_ref()))
+        .sum();
+    let replaced = contents
+        .own
+        .iter()
+        .filter(|(id, _)| records.iter().any(|record| record.id == **id));
+    if present + added > OWNER_BYTES_MAX && added > replaced.map(|(_, own)| own.record.len()).sum()
+    {
         return Err(Error::overloaded(format!(
             "this member's services use {} MiB, and the limit is {} MiB; deregister some, or register them on other members",
             present >> 20,

@@ -14,14 +14,26 @@ pub(crate) type Message = replication::Message<Part>;
 pub(crate) enum Part {
     // ---- in packets ----
     /// A change, and the number of hops that it has traveled.
-    Update { hops: u32, owner: Arc<str>, change: Change },
+    Update {
+        hops: u32,
+        owner: Arc<str>,
+        change: Change,
+    },
     /// The sender has this change.
-    Offer { hops: u32, owner: Arc<str>, dot: Dot },
+    Offer {
+        hops: u32,
+        owner: Arc<str>,
+        dot: Dot,
+    },
     /// Requests a change that was offered.
     Ask { owner: Arc<str>, dot: Dot },
     /// The sender has seen a change that does not fit in a packet, or a new life of the owner. The receiver fetches it in a
     /// session.
-    Notice { hops: u32, owner: Arc<str>, dot: Dot },
+    Notice {
+        hops: u32,
+        owner: Arc<str>,
+        dot: Dot,
+    },
     /// The sender's digest, for comparison.
     Compare(u64),
     /// The digests are equal.
@@ -38,7 +50,12 @@ pub(crate) enum Part {
     Show(Arc<str>),
     /// The sender's state for an owner: the change up to which it has seen every change, the digest, and the dots of
     /// all records.
-    Summary { owner: Arc<str>, seen: Dot, digest: u64, dots: Vec<Dot> },
+    Summary {
+        owner: Arc<str>,
+        seen: Dot,
+        digest: u64,
+        dots: Vec<Dot>,
+    },
     /// The summaries of owners that sort after this name did not fit.
     Later(Arc<str>),
     /// Requests the records with these dots.
@@ -78,11 +95,17 @@ impl From<Behind> for Part {
 }
 
 impl MessagePart for Part {
-    const MALFORMED: (&'static str, &'static str) =
-        ("services_turn", "dropped a malformed services message from a member");
+    const MALFORMED: (&'static str, &'static str) = (
+        "services_turn",
+        "dropped a malformed services message from a member",
+    );
 
     fn as_behind(&self) -> Option<Behind> {
-        if let Self::Behind { has_own_data } = *self { Some(Behind { has_own_data }) } else { None }
+        if let Self::Behind { has_own_data } = *self {
+            Some(Behind { has_own_data })
+        } else {
+            None
+        }
     }
 }
 
@@ -94,25 +117,68 @@ mod tests {
 
     #[test]
     fn messages_are_read_as_they_are_written() {
-        let dot = Dot { life: 1 << 41, number: 7 };
+        let dot = Dot {
+            life: 1 << 41,
+            number: 7,
+        };
         let owner = Arc::<str>::from("web-1");
-        let change = |record| Change { id: "web".into(), dot, record };
+        let change = |record| Change {
+            id: "web".into(),
+            dot,
+            record,
+        };
         let parts = vec![
-            Part::Update { hops: 1, owner: Arc::clone(&owner), change: change(Some("blue".into())) },
-            Part::Update { hops: 0, owner: Arc::clone(&owner), change: change(None) },
-            Part::Offer { hops: 2, owner: Arc::clone(&owner), dot },
-            Part::Ask { owner: Arc::clone(&owner), dot },
-            Part::Notice { hops: 3, owner: Arc::clone(&owner), dot },
+            Part::Update {
+                hops: 1,
+                owner: Arc::clone(&owner),
+                change: change(Some("blue".into())),
+            },
+            Part::Update {
+                hops: 0,
+                owner: Arc::clone(&owner),
+                change: change(None),
+            },
+            Part::Offer {
+                hops: 2,
+                owner: Arc::clone(&owner),
+                dot,
+            },
+            Part::Ask {
+                owner: Arc::clone(&owner),
+                dot,
+            },
+            Part::Notice {
+                hops: 3,
+                owner: Arc::clone(&owner),
+                dot,
+            },
             Part::Compare(u64::MAX),
             Part::Same,
             Part::Differ(0),
-            Part::Known { seen: dot, digest: 5 },
-            Part::Groups { after: "".into(), sums: vec![9; GROUPS] },
+            Part::Known {
+                seen: dot,
+                digest: 5,
+            },
+            Part::Groups {
+                after: "".into(),
+                sums: vec![9; GROUPS],
+            },
             Part::Show(Arc::clone(&owner)),
-            Part::Summary { owner: Arc::clone(&owner), seen: dot, digest: 6, dots: vec![dot, dot] },
+            Part::Summary {
+                owner: Arc::clone(&owner),
+                seen: dot,
+                digest: 6,
+                dots: vec![dot, dot],
+            },
             Part::Later(Arc::clone(&owner)),
-            Part::Want { owner: Arc::clone(&owner), dots: vec![dot] },
-            Part::Record { owner, change: change(Some("blue".into())) },
+            Part::Want {
+                owner: Arc::clone(&owner),
+                dots: vec![dot],
+            },
+            Part::Record {
+                owner,
+                change: change(Some("blue".into())),
+            },
             Part::Behind { has_own_data: true },
         ];
         let mut message = Message::by("ada");

@@ -42,7 +42,12 @@ impl Contact {
     fn since(cx: &mut LayerContext<'_>, since: Time, failed: usize) -> Self {
         let mut responsive = BTreeSet::from([cx.own_name()]);
         let mut silent = BTreeSet::new();
-        for (_, entry) in cx.cx.table.iter().filter(|(id, entry)| *id != cx.cx.own && entry.is_live()) {
+        for (_, entry) in cx
+            .cx
+            .table
+            .iter()
+            .filter(|(id, entry)| *id != cx.cx.own && entry.is_live())
+        {
             if entry.state == State::Suspect || cx.is_unreachable(&entry.name) {
                 silent.insert(Arc::clone(&entry.name));
             } else if entry.answered().is_some_and(|answer| answer.at > since) {
@@ -50,7 +55,8 @@ impl Contact {
             }
         }
 
-        let reaches_voters = Quorum::assuming(cx, |name| !responsive.contains(name)) == Quorum::Alive;
+        let reaches_voters =
+            Quorum::assuming(cx, |name| !responsive.contains(name)) == Quorum::Alive;
         // Most members of a large cluster have not been probed recently, so those that have serve as a sample.
         let is_sample_healthy = responsive.len() - 1 > silent.len();
         // Packets still arrive if only the outgoing ones are lost, but then every peer becomes suspect.
@@ -104,7 +110,8 @@ impl Outage {
 
     /// Handles a change of the membership, and returns whether to call [`Outage::review`] now.
     pub(super) fn member_changed(&mut self, now: Time, interval: Duration, event: &Event) -> bool {
-        self.dropped.retain(|(_, at)| now.since(*at) <= SIMULTANEOUS_INTERVALS * interval);
+        self.dropped
+            .retain(|(_, at)| now.since(*at) <= SIMULTANEOUS_INTERVALS * interval);
         match event {
             Event::Failed(change) if is_silence(&change.cause) => {
                 self.lost.insert(Arc::clone(&change.member.name));
@@ -137,8 +144,11 @@ impl Outage {
         let window = cx.config().suspicion_mult * cx.config().probe_interval;
         let since = Time::from_start(self.due.min(cx.now()).since_start().saturating_sub(window));
         let failed = self.lost.len() + self.dropped.len();
-        let contact =
-            if self.lost.is_empty() { Contact::Majority } else { Contact::since(cx, since, failed) };
+        let contact = if self.lost.is_empty() {
+            Contact::Majority
+        } else {
+            Contact::since(cx, since, failed)
+        };
         self.decide(cx.now(), contact);
         !self.lost.is_empty()
     }
@@ -146,9 +156,14 @@ impl Outage {
     fn decide(&mut self, now: Time, contact: Contact) {
         self.contact = contact;
         if contact != Contact::Majority {
-            self.lost.extend(self.dropped.drain(..).map(|(name, _)| name));
+            self.lost
+                .extend(self.dropped.drain(..).map(|(name, _)| name));
         } else if now >= self.due {
-            self.dropped.extend(std::mem::take(&mut self.lost).into_iter().map(|name| (name, now)));
+            self.dropped.extend(
+                std::mem::take(&mut self.lost)
+                    .into_iter()
+                    .map(|name| (name, now)),
+            );
         }
     }
 
@@ -159,19 +174,34 @@ impl Outage {
         }
         let cx = &mut *cx.cx;
         let chosen = self.lost.iter().nth(cx.rng.below(self.lost.len()));
-        let Some(id) = chosen.and_then(|name| cx.table.find(name)) else { return };
-        let purpose = Purpose::Ask { seq: cx.next_seq(), target: cx.table[id].name.clone(), op: None };
+        let Some(id) = chosen.and_then(|name| cx.table.find(name)) else {
+            return;
+        };
+        let purpose = Purpose::Ask {
+            seq: cx.next_seq(),
+            target: cx.table[id].name.clone(),
+            op: None,
+        };
         cx.dial(cx.table[id].reached_at(), Receiver::Member(id), purpose);
     }
 }
 
 fn is_silence(cause: &Cause) -> bool {
-    matches!(cause, Cause::SuspicionExpired { .. } | Cause::DeclaredDead { .. } | Cause::Silent { .. })
+    matches!(
+        cause,
+        Cause::SuspicionExpired { .. } | Cause::DeclaredDead { .. } | Cause::Silent { .. }
+    )
 }
 
 /// Whether this node has restarted while cut off, so that it does not know the services of most of its former members.
 fn misses_former_members(cx: &mut LayerContext<'_>) -> bool {
-    let missing = cx.cx.search.former.iter().filter(|name| !cx.cx.is_listed(name)).count();
+    let missing = cx
+        .cx
+        .search
+        .former
+        .iter()
+        .filter(|name| !cx.cx.is_listed(name))
+        .count();
     missing >= cx.live().max(1)
         && cx.now().since_start() < cx.config().reconnect_timeout
         && Quorum::find(cx) != Quorum::Alive
@@ -179,7 +209,12 @@ fn misses_former_members(cx: &mut LayerContext<'_>) -> bool {
 
 /// Returns some of the former members that this node misses, for an error message.
 pub(super) fn missing_members(cx: &LayerContext<'_>) -> Vec<Arc<str>> {
-    let missing = cx.cx.search.former.iter().filter(|name| !cx.cx.is_listed(name));
+    let missing = cx
+        .cx
+        .search
+        .former
+        .iter()
+        .filter(|name| !cx.cx.is_listed(name));
     missing.take(NAMED_MEMBERS_MAX).cloned().collect()
 }
 
@@ -197,12 +232,21 @@ mod tests {
 
     fn change(name: &str, cause: Cause) -> Change {
         let config = crate::Config::lan(name, ([10, 0, 0, 1], 7946).into());
-        let member: Member = crate::Node::new(config, 7.into(), Time::ZERO).unwrap().local();
+        let member: Member = crate::Node::new(config, 7.into(), Time::ZERO)
+            .unwrap()
+            .local();
         Change { member, cause }
     }
 
     fn silence(name: &str) -> Event {
-        Event::Failed(change(name, Cause::DeclaredDead { by: "x".into(), incarnation: 1, via: Path::Local }))
+        Event::Failed(change(
+            name,
+            Cause::DeclaredDead {
+                by: "x".into(),
+                incarnation: 1,
+                via: Path::Local,
+            },
+        ))
     }
 
     /// Reports an event, and returns the members that are lost after a review.
@@ -215,18 +259,41 @@ mod tests {
     #[test]
     fn only_silent_failures_without_a_majority_are_doubted() {
         let outage = &mut Outage::default();
-        let refused = Cause::Refused { refusals: 2, since: at(0), accusers: Vec::new() };
+        let refused = Cause::Refused {
+            refusals: 2,
+            since: at(0),
+            accusers: Vec::new(),
+        };
         assert_eq!(lost_after(outage, 1, &silence("a"), Contact::Majority), "");
         assert_eq!(lost_after(outage, 6, &silence("b"), Contact::Isolated), "b");
-        assert_eq!(lost_after(outage, 7, &Event::Failed(change("c", refused)), Contact::Isolated), "b");
-        assert_eq!(lost_after(outage, 8, &Event::Left(change("b", Cause::Pruned)), Contact::Isolated), "");
+        assert_eq!(
+            lost_after(
+                outage,
+                7,
+                &Event::Failed(change("c", refused)),
+                Contact::Isolated
+            ),
+            "b"
+        );
+        assert_eq!(
+            lost_after(
+                outage,
+                8,
+                &Event::Left(change("b", Cause::Pruned)),
+                Contact::Isolated
+            ),
+            ""
+        );
     }
 
     #[test]
     fn simultaneous_failures_share_their_fate() {
         let outage = &mut Outage::default();
         assert_eq!(lost_after(outage, 1, &silence("a"), Contact::Majority), "");
-        assert_eq!(lost_after(outage, 2, &silence("b"), Contact::Uncertain), "ab");
+        assert_eq!(
+            lost_after(outage, 2, &silence("b"), Contact::Uncertain),
+            "ab"
+        );
         assert_eq!(lost_after(outage, 3, &silence("c"), Contact::Majority), "");
     }
 
@@ -237,15 +304,30 @@ mod tests {
             lost_after(outage, 1, &silence(name), Contact::Isolated);
         }
         assert_eq!(
-            lost_after(outage, 50, &Event::Joined(change("a", Cause::Missed)), Contact::Majority),
+            lost_after(
+                outage,
+                50,
+                &Event::Joined(change("a", Cause::Missed)),
+                Contact::Majority
+            ),
             "bc"
         );
         assert_eq!(
-            lost_after(outage, 59, &Event::Joined(change("b", Cause::Missed)), Contact::Majority),
+            lost_after(
+                outage,
+                59,
+                &Event::Joined(change("b", Cause::Missed)),
+                Contact::Majority
+            ),
             "c"
         );
         assert_eq!(
-            lost_after(outage, 68, &Event::Joined(change("new", Cause::Missed)), Contact::Majority),
+            lost_after(
+                outage,
+                68,
+                &Event::Joined(change("new", Cause::Missed)),
+                Contact::Majority
+            ),
             "c"
         );
         outage.decide(at(69), Contact::Majority);

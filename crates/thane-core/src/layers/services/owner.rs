@@ -58,7 +58,10 @@ impl Dot {
     }
 
     pub(crate) fn next(self) -> Self {
-        Self { number: self.number + 1, ..self }
+        Self {
+            number: self.number + 1,
+            ..self
+        }
     }
 
     fn digest(self) -> u64 {
@@ -116,21 +119,40 @@ impl Owner {
 
     /// Replicas with the same records have the same digest. It is 0 without records.
     pub(crate) fn digest(&self) -> u64 {
-        if self.records.is_empty() { 0 } else { mix(self.sum ^ self.seen.digest()).max(1) }
+        if self.records.is_empty() {
+            0
+        } else {
+            mix(self.sum ^ self.seen.digest()).max(1)
+        }
     }
 
     pub(crate) fn summary(&self) -> Summary {
         let dots = self.records.values().map(|record| record.dot).collect();
-        Summary { seen: self.seen, digest: self.digest(), dots }
+        Summary {
+            seen: self.seen,
+            digest: self.digest(),
+            dots,
+        }
     }
 
     /// The changes that wrote the records with these dots. Some may have been replaced.
     pub(crate) fn changes(&self, dots: &[Dot]) -> Vec<Change> {
         let wanted: BTreeSet<_> = dots.iter().collect();
-        let found = self.records.iter().filter(|(_, record)| wanted.contains(&record.dot));
-        let change =
-            |(id, Record { dot, bytes, .. }): (&Arc<str>, &Record)| (Arc::clone(id), *dot, bytes.clone());
-        found.map(change).map(|(id, dot, bytes)| Change { id, dot, record: Some(bytes) }).collect()
+        let found = self
+            .records
+            .iter()
+            .filter(|(_, record)| wanted.contains(&record.dot));
+        let change = |(id, Record { dot, bytes, .. }): (&Arc<str>, &Record)| {
+            (Arc::clone(id), *dot, bytes.clone())
+        };
+        found
+            .map(change)
+            .map(|(id, dot, bytes)| Change {
+                id,
+                dot,
+                record: Some(bytes),
+            })
+            .collect()
     }
 
     pub(crate) fn has_seen(&self, dot: Dot) -> bool {
@@ -168,7 +190,10 @@ impl Owner {
     /// Whether a later change of this record was seen.
     fn has_later(&self, id: &Arc<str>, dot: Dot) -> bool {
         self.dot(id).is_some_and(|here| here > dot)
-            || self.ahead.range(dot..).any(|(_, removed)| removed.as_ref() == Some(id))
+            || self
+                .ahead
+                .range(dot..)
+                .any(|(_, removed)| removed.as_ref() == Some(id))
     }
 
     fn note(&mut self, dot: Dot, removed: Option<Arc<str>>) {
@@ -182,7 +207,11 @@ impl Owner {
     fn advance(&mut self) {
         while let Some((first, _)) = self.ahead.first_key_value() {
             let is_next = *first == self.seen.next()
-                || first.number == 1 && self.records.values().all(|record| record.dot.life == first.life);
+                || first.number == 1
+                    && self
+                        .records
+                        .values()
+                        .all(|record| record.dot.life == first.life);
             if !is_next {
                 break;
             }
@@ -195,7 +224,8 @@ impl Owner {
         let hash = mix(gossip::digest(&bytes) ^ mix(gossip::digest(id.as_bytes()) ^ dot.digest()));
         self.sum = self.sum.wrapping_add(hash);
         self.bytes += bytes.len();
-        self.records.insert(Arc::clone(id), Record { dot, bytes, hash });
+        self.records
+            .insert(Arc::clone(id), Record { dot, bytes, hash });
     }
 
     fn remove(&mut self, id: &str) {
@@ -223,7 +253,8 @@ impl Owner {
         let has_seen_more = theirs.seen >= self.seen;
         if has_seen_more {
             let dots: BTreeSet<_> = theirs.dots.iter().collect();
-            let is_removed = |record: &Record| record.dot <= theirs.seen && !dots.contains(&record.dot);
+            let is_removed =
+                |record: &Record| record.dot <= theirs.seen && !dots.contains(&record.dot);
             let removed = self.records.iter().filter(|(_, record)| is_removed(record));
             for id in removed.map(|(id, _)| Arc::clone(id)).collect::<Vec<_>>() {
                 self.remove(&id);
@@ -250,11 +281,18 @@ impl Owner {
 
     /// Begins a new life, numbered higher than all previous lives. The records are unchanged.
     pub(crate) fn begin_life(&mut self, now: u64) {
-        let latest = self.records.values().map(|record| record.dot).fold(self.seen, Dot::max);
+        let latest = self
+            .records
+            .values()
+            .map(|record| record.dot)
+            .fold(self.seen, Dot::max);
         let life = now.max(latest.life + 1);
         // A peer may have claimed the highest possible life. In that case, continue that life's sequence numbers.
         self.seen = if life < NUMBER_MAX {
-            Dot { life, number: u64::from(!self.records.is_empty()) }
+            Dot {
+                life,
+                number: u64::from(!self.records.is_empty()),
+            }
         } else {
             latest.next()
         };
@@ -263,7 +301,11 @@ impl Owner {
 
     /// Writes or removes a record.
     pub(crate) fn write(&mut self, id: &Arc<str>, record: Option<Bytes>) -> Change {
-        let change = Change { id: Arc::clone(id), dot: self.seen.next(), record };
+        let change = Change {
+            id: Arc::clone(id),
+            dot: self.seen.next(),
+            record,
+        };
         self.apply(&change);
         change
     }
@@ -284,7 +326,10 @@ impl Owner {
             self.seen = self.seen.next();
             self.insert(&id, self.seen, bytes);
         }
-        self.sum = self.records.values().fold(0, |sum, record| sum.wrapping_add(record.hash));
+        self.sum = self
+            .records
+            .values()
+            .fold(0, |sum, record| sum.wrapping_add(record.hash));
     }
 }
 
@@ -317,7 +362,11 @@ mod tests {
     }
 
     fn contents(owner: &Owner) -> Vec<(Arc<str>, Bytes)> {
-        owner.records.iter().map(|(id, record)| (Arc::clone(id), record.bytes.clone())).collect()
+        owner
+            .records
+            .iter()
+            .map(|(id, record)| (Arc::clone(id), record.bytes.clone()))
+            .collect()
     }
 
     fn copy(from: &Owner, to: &mut Owner) {
@@ -383,8 +432,8 @@ mod tests {
         let mut replica = Owner::default();
         owner.begin_life(7);
         let id = Arc::from("web");
-        let changes =
-            [Some(Bytes::from("1")), Some(Bytes::from("2")), None].map(|record| owner.write(&id, record));
+        let changes = [Some(Bytes::from("1")), Some(Bytes::from("2")), None]
+            .map(|record| owner.write(&id, record));
         for change in changes.iter().rev() {
             assert!(replica.apply(change) && replica.len() == 0);
             assert!(!replica.apply(change));

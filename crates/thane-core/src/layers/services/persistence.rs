@@ -14,8 +14,11 @@ use crate::layer::LayerContext;
 use crate::layer::rows::Changes;
 use crate::layers::replication::{Notices, VERSION_ROW};
 
-const NOTICES: Notices =
-    Notices { what: "services", failed: "services_disk", recovered: "services_disk_again" };
+const NOTICES: Notices = Notices {
+    what: "services",
+    failed: "services_disk",
+    recovered: "services_disk_again",
+};
 /// The prefix of a record's row key, which is followed by the record's name.
 const RECORD: u8 = b'r';
 
@@ -49,10 +52,16 @@ impl Replica {
                 changes.remove_one(&key);
                 return true;
             };
-            let published = contents.published().filter(|owner| owner.get(id) == Some(record));
+            let published = contents
+                .published()
+                .filter(|owner| owner.get(id) == Some(record));
             let record = record.clone();
             let private = private.clone();
-            let row = Row { dot: published.and_then(|owner| owner.dot(id)), record, private };
+            let row = Row {
+                dot: published.and_then(|owner| owner.dot(id)),
+                record,
+                private,
+            };
             changes.put(&key, &wire::encode(&row));
             true
         });
@@ -97,8 +106,14 @@ fn restore_record(
     id: &[u8],
     value: &Bytes,
 ) -> Result<(), DecodeError> {
-    let Row { dot, record, private } = wire::decode(value)?;
-    let id = Arc::from(str::from_utf8(id).or(Err(DecodeError::Malformed("its name is not valid UTF-8")))?);
+    let Row {
+        dot,
+        record,
+        private,
+    } = wire::decode(value)?;
+    let id = Arc::from(
+        str::from_utf8(id).or(Err(DecodeError::Malformed("its name is not valid UTF-8")))?,
+    );
     if let Some(dot) = dot {
         contents.change(own, |owner| owner.restore(&id, dot, record.clone()));
     }

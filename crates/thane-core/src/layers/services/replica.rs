@@ -69,7 +69,9 @@ impl Replica {
     }
 
     fn clock(&self, now: Time) -> u64 {
-        self.epoch.saturating_add(milliseconds(now.since_start())).max(1)
+        self.epoch
+            .saturating_add(milliseconds(now.since_start()))
+            .max(1)
     }
 
     /// Starts a life for this process and publishes its records, once the previous run's records are restored.
@@ -91,10 +93,16 @@ impl Replica {
     }
 
     /// Publishes the current version of one of this member's records, unless it has changed too often recently.
-    pub(super) fn publish(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, id: &Arc<str>) {
+    pub(super) fn publish(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        id: &Arc<str>,
+    ) {
         let own = contents.own.get(id).map(|own| own.record.clone());
         let published = contents.published();
-        if own.as_ref() == published.and_then(|owner| owner.get(id)) || !self.pacing.admits(cx, id) {
+        if own.as_ref() == published.and_then(|owner| owner.get(id)) || !self.pacing.admits(cx, id)
+        {
             return;
         }
         let replaced = published.and_then(|owner| owner.dot(id));
@@ -118,7 +126,9 @@ impl Replica {
 
     /// Announces the latest dot of this member's own records, for members that missed it.
     pub(super) fn announce(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
-        let Some(seen) = contents.published().map(super::owner::Owner::seen) else { return };
+        let Some(seen) = contents.published().map(super::owner::Owner::seen) else {
+            return;
+        };
         self.spread_notice(cx, &cx.own_name(), seen, None, 0);
         self.comparisons.schedule.restart(cx);
     }
@@ -131,7 +141,9 @@ impl Replica {
         seen: Dot,
         digest: u64,
     ) {
-        let Some(own) = contents.published() else { return };
+        let Some(own) = contents.published() else {
+            return;
+        };
         if digest == own.digest() && seen <= own.seen() {
             return;
         }
@@ -150,14 +162,18 @@ impl Replica {
             return;
         }
         self.refutes = self.refutes.max(Some(heard));
-        let wait = self.refuted.map_or(Duration::ZERO, |last| (last + REFUTE_GAP).since(cx.now()));
+        let wait = self
+            .refuted
+            .map_or(Duration::ZERO, |last| (last + REFUTE_GAP).since(cx.now()));
         // The number of timers is far below the limit.
         _ = cx.set_timer(timer::REFUTE, wait);
     }
 
     /// Begins a new life, with new dots for all records.
     pub(super) fn renew(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
-        let Some(heard) = self.refutes.take() else { return };
+        let Some(heard) = self.refutes.take() else {
+            return;
+        };
         self.refuted = Some(cx.now());
         let own = cx.own_name();
         let clock = self.clock(cx.now());
@@ -183,11 +199,25 @@ impl Replica {
         by: Option<&str>,
         hops: u32,
     ) {
-        let part = Part::Update { hops, owner: Arc::clone(owner), change: change.clone() };
+        let part = Part::Update {
+            hops,
+            owner: Arc::clone(owner),
+            change: change.clone(),
+        };
         let id = (Arc::clone(owner), change.dot);
         let size = part.to_bytes().len();
         let is_short = size <= WHOLE_MAX.min(cx.room().saturating_sub(PACKET_OVERHEAD));
-        self.rumors.begin(cx, Rumor { id, body: is_short.then(|| change.clone()), size }, RULE, by, hops);
+        self.rumors.begin(
+            cx,
+            Rumor {
+                id,
+                body: is_short.then(|| change.clone()),
+                size,
+            },
+            RULE,
+            by,
+            hops,
+        );
         self.comparisons.schedule.restart(cx);
     }
 
@@ -201,26 +231,46 @@ impl Replica {
     ) {
         let id = (Arc::clone(owner), dot);
         if self.rumors.get(&id).is_none() {
-            self.rumors.begin(cx, Rumor { id, body: None, size: 0 }, RULE, by, hops);
+            self.rumors.begin(
+                cx,
+                Rumor {
+                    id,
+                    body: None,
+                    size: 0,
+                },
+                RULE,
+                by,
+                hops,
+            );
         }
     }
 
     /// Runs a round of gossip to a few random members.
     pub(super) fn round(&mut self, cx: &mut LayerContext<'_>) {
         let header = Message::by(&cx.own_name()).into_bytes();
-        let copies = self.rumors.round(cx, header, |Rumor { id, body, .. }, turn, hops| {
-            let owner = Arc::clone(&id.0);
-            let dot = id.1;
-            let part = match body {
-                // A removal is as short as its offer.
-                Some(change) if change.record.is_none() || matches!(turn, Turn::Send(_)) => {
-                    Part::Update { hops, owner, change: change.clone() }
+        let copies = self
+            .rumors
+            .round(cx, header, |Rumor { id, body, .. }, turn, hops| {
+                let owner = Arc::clone(&id.0);
+                let dot = id.1;
+                let part = match body {
+                    // A removal is as short as its offer.
+                    Some(change) if change.record.is_none() || matches!(turn, Turn::Send(_)) => {
+                        Part::Update {
+                            hops,
+                            owner,
+                            change: change.clone(),
+                        }
+                    }
+                    Some(_) => Part::Offer { hops, owner, dot },
+                    None => Part::Notice { hops, owner, dot },
+                };
+                Encoded {
+                    bytes: part.to_bytes(),
+                    is_whole: matches!(part, Part::Update { .. }),
+                    known_by: &[],
                 }
-                Some(_) => Part::Offer { hops, owner, dot },
-                None => Part::Notice { hops, owner, dot },
-            };
-            Encoded { bytes: part.to_bytes(), is_whole: matches!(part, Part::Update { .. }), known_by: &[] }
-        });
+            });
         cx.counters().services_changes_sent += copies;
     }
 
@@ -231,11 +281,17 @@ impl Replica {
         contents: &mut Contents,
         message: &[u8],
     ) -> Heard {
-        let Ok((by, parts)) = cx.check_sender(Message::read(message)) else { return Heard::Malformed };
+        let Ok((by, parts)) = cx.check_sender(Message::read(message)) else {
+            return Heard::Malformed;
+        };
         let state = self.judge.sender_state(by, &parts);
         for part in parts {
             match part {
-                Part::Update { hops, owner, change } => {
+                Part::Update {
+                    hops,
+                    owner,
+                    change,
+                } => {
                     self.handle_update(cx, contents, by, hops.saturating_add(1), &owner, &change);
                 }
                 Part::Offer { hops, owner, dot } => {
@@ -251,10 +307,20 @@ impl Replica {
                     }
                 }
                 Part::Ask { owner, dot } => {
-                    let Some((body, hops)) = self.rumors.get(&(Arc::clone(&owner), dot)) else { continue };
+                    let Some((body, hops)) = self.rumors.get(&(Arc::clone(&owner), dot)) else {
+                        continue;
+                    };
                     if let Some(change) = body.clone() {
                         cx.counters().services_changes_sent += 1;
-                        Message::of(cx, &Part::Update { hops, owner, change }).send(cx, by);
+                        Message::of(
+                            cx,
+                            &Part::Update {
+                                hops,
+                                owner,
+                                change,
+                            },
+                        )
+                        .send(cx, by);
                     }
                 }
                 Part::Compare(theirs) => self.handle_compare(cx, contents, (by, state), theirs),
@@ -288,13 +354,21 @@ impl Replica {
             self.expect(owner, by);
             return false;
         }
-        if contents.owner(owner).is_some_and(|known| known.has_seen(*dot)) {
+        if contents
+            .owner(owner)
+            .is_some_and(|known| known.has_seen(*dot))
+        {
             self.rumors.heard_again(id, Some(by));
             return false;
         }
         // If the request or its response is lost, no later offer may follow.
         self.comparisons.schedule.extend(cx);
-        self.rumors.request(id.clone(), hops.saturating_add(1), cx.now(), REQUEST_TIMEOUT)
+        self.rumors.request(
+            id.clone(),
+            hops.saturating_add(1),
+            cx.now(),
+            REQUEST_TIMEOUT,
+        )
     }
 
     fn handle_update(
@@ -329,7 +403,14 @@ impl Replica {
             if hops == 1 && **owner == *by && known.contradicts(change) {
                 // The owner was rolled back and has reused a dot. Once the owner learns of the reuse, it rewrites its
                 // records.
-                Message::of(cx, &Part::Known { seen: known.seen(), digest: known.digest() }).send(cx, by);
+                Message::of(
+                    cx,
+                    &Part::Known {
+                        seen: known.seen(),
+                        digest: known.digest(),
+                    },
+                )
+                .send(cx, by);
             }
             return;
         }

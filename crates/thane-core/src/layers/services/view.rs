@@ -96,15 +96,26 @@ impl View {
     /// Returns the names of this member's records that have this prefix.
     pub fn own_names(&self, prefix: &str) -> Vec<Arc<str>> {
         let contents = self.change();
-        let behind = contents.own.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        behind.map(|(id, _)| id).take_while(|id| id.starts_with(prefix)).cloned().collect()
+        let behind = contents
+            .own
+            .range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        behind
+            .map(|(id, _)| id)
+            .take_while(|id| id.starts_with(prefix))
+            .cloned()
+            .collect()
     }
 
     /// Returns this replica's records of a member, by name. For the local member, these are the published records.
     pub fn of(&self, owner: &str) -> Vec<(Arc<str>, Bytes)> {
         let contents = self.change();
-        let Some(owner) = contents.owner(owner) else { return Vec::new() };
-        owner.ids().filter_map(|id| Some((Arc::clone(id), owner.get(id)?.clone()))).collect()
+        let Some(owner) = contents.owner(owner) else {
+            return Vec::new();
+        };
+        owner
+            .ids()
+            .filter_map(|id| Some((Arc::clone(id), owner.get(id)?.clone())))
+            .collect()
     }
 
     /// Whether this member has caught up with a peer since it started. The reader is woken when this becomes true.

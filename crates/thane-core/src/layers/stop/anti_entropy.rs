@@ -23,7 +23,10 @@ mod tests {
     #[test]
     fn it_never_gossips() {
         for (members, chance) in [(1, 0.0), (1000, 0.5)] {
-            assert_eq!(AntiEntropy.turn(Progress::default(), members, chance), Turn::End);
+            assert_eq!(
+                AntiEntropy.turn(Progress::default(), members, chance),
+                Turn::End
+            );
         }
     }
 }

@@ -20,7 +20,11 @@ impl Rule for Decay {
         // Repeated multiplication gives the same bits on every machine, which `powi` does not guarantee.
         let rounds = progress.rounds.min(ROUNDS_MAX);
         let goes_on = (0..rounds).fold(1.0, |share, _round| share * GOES_ON);
-        if chance < goes_on { Turn::Send(TARGETS) } else { Turn::End }
+        if chance < goes_on {
+            Turn::Send(TARGETS)
+        } else {
+            Turn::End
+        }
     }
 }
 
@@ -40,8 +44,15 @@ mod tests {
             (7, 0.479, Turn::End),
             (u32::MAX, 0.001, Turn::End),
         ] {
-            let progress = Progress { rounds, ..Progress::default() };
-            assert_eq!(Decay.turn(progress, 1000, chance), wanted, "{chance} after {rounds} rounds");
+            let progress = Progress {
+                rounds,
+                ..Progress::default()
+            };
+            assert_eq!(
+                Decay.turn(progress, 1000, chance),
+                wanted,
+                "{chance} after {rounds} rounds"
+            );
         }
     }
 }

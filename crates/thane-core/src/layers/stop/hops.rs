@@ -15,7 +15,11 @@ impl Rule for Hops {
     }
 
     fn turn(&self, progress: Progress, members: usize, _chance: f64) -> Turn {
-        if progress.rounds == 0 && progress.hops < limit(members) { Turn::Send(TARGETS) } else { Turn::End }
+        if progress.rounds == 0 && progress.hops < limit(members) {
+            Turn::Send(TARGETS)
+        } else {
+            Turn::End
+        }
     }
 }
 
@@ -23,7 +27,10 @@ impl Rule for Hops {
 fn limit(members: usize) -> u32 {
     // The logarithm, rounded up: the smallest power that covers all members.
     let beyond_first = members.saturating_sub(1);
-    beyond_first.checked_ilog(TARGETS as usize).map_or(0, |power| power + 1) + SPARE_HOPS
+    beyond_first
+        .checked_ilog(TARGETS as usize)
+        .map_or(0, |power| power + 1)
+        + SPARE_HOPS
 }
 
 #[cfg(test)]
@@ -39,16 +46,28 @@ mod tests {
             (1, 0, Turn::End),
             (1, 10, Turn::End),
         ] {
-            let progress = Progress { rounds, hops, ..Progress::default() };
+            let progress = Progress {
+                rounds,
+                hops,
+                ..Progress::default()
+            };
             assert_eq!(Hops.turn(progress, 1000, 0.5), wanted, "{progress:?}");
         }
     }
 
     #[test]
     fn the_limit_grows_with_the_cluster() {
-        for (members, wanted) in
-            [(0, 4), (1, 4), (2, 5), (3, 5), (4, 6), (9, 6), (10, 7), (1000, 11), (10_000, 13)]
-        {
+        for (members, wanted) in [
+            (0, 4),
+            (1, 4),
+            (2, 5),
+            (3, 5),
+            (4, 6),
+            (9, 6),
+            (10, 7),
+            (1000, 11),
+            (10_000, 13),
+        ] {
             assert_eq!(limit(members), wanted, "{members} members");
         }
     }

@@ -33,7 +33,11 @@ impl Rule for PushOffer {
         let known = GROWTH.saturating_pow(age);
         // The publisher always sends, which reaches all of a small cluster in one round.
         let is_new_to_most = age == 0 || known.saturating_mul(GROWTH) < members;
-        if is_new_to_most { Turn::Send(TARGETS) } else { Turn::Offer(TARGETS) }
+        if is_new_to_most {
+            Turn::Send(TARGETS)
+        } else {
+            Turn::Offer(TARGETS)
+        }
     }
 }
 
@@ -52,8 +56,17 @@ mod tests {
             (255, 255, 0, 1000, Turn::Offer(3)),
             (0, 4, 12, 1000, Turn::End),
         ] {
-            let progress = Progress { hops, rounds, sent, heard_again: 0 };
-            assert_eq!(PushOffer::THOROUGH.turn(progress, members, 0.5), wanted, "{progress:?} of {members}");
+            let progress = Progress {
+                hops,
+                rounds,
+                sent,
+                heard_again: 0,
+            };
+            assert_eq!(
+                PushOffer::THOROUGH.turn(progress, members, 0.5),
+                wanted,
+                "{progress:?} of {members}"
+            );
         }
     }
 }

@@ -15,7 +15,11 @@ impl Rule for PushPull {
     }
 
     fn turn(&self, progress: Progress, _members: usize, _chance: f64) -> Turn {
-        if progress.sent < OFFERS_MAX { Turn::Offer(TARGETS) } else { Turn::End }
+        if progress.sent < OFFERS_MAX {
+            Turn::Offer(TARGETS)
+        } else {
+            Turn::End
+        }
     }
 }
 
@@ -25,10 +29,17 @@ mod tests {
 
     #[test]
     fn it_offers_16_times_regardless_of_duplicates() {
-        for (sent, heard_again, wanted) in
-            [(0, 0, Turn::Offer(3)), (15, 100, Turn::Offer(3)), (16, 0, Turn::End), (18, 0, Turn::End)]
-        {
-            let progress = Progress { sent, heard_again, ..Progress::default() };
+        for (sent, heard_again, wanted) in [
+            (0, 0, Turn::Offer(3)),
+            (15, 100, Turn::Offer(3)),
+            (16, 0, Turn::End),
+            (18, 0, Turn::End),
+        ] {
+            let progress = Progress {
+                sent,
+                heard_again,
+                ..Progress::default()
+            };
             assert_eq!(PushPull.turn(progress, 1000, 0.5), wanted, "{progress:?}");
         }
     }

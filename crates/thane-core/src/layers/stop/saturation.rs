@@ -18,7 +18,11 @@ impl Rule for Saturation {
 
     fn turn(&self, progress: Progress, _members: usize, _chance: f64) -> Turn {
         let is_known = progress.heard_again >= HEARD_AGAIN_MAX || progress.sent >= SENT_MAX;
-        if is_known { Turn::End } else { Turn::Send(TARGETS) }
+        if is_known {
+            Turn::End
+        } else {
+            Turn::Send(TARGETS)
+        }
     }
 }
 
@@ -36,7 +40,11 @@ mod tests {
             (0, 16, Turn::End),
             (0, 18, Turn::End),
         ] {
-            let progress = Progress { sent, heard_again, ..Progress::default() };
+            let progress = Progress {
+                sent,
+                heard_again,
+                ..Progress::default()
+            };
             assert_eq!(Saturation.turn(progress, 1000, 0.5), wanted, "{progress:?}");
         }
     }

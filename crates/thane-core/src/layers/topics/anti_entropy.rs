@@ -31,7 +31,10 @@ const ASKED_SENDERS_MAX: usize = 16;
 
 /// Fetches batches that do not fit in a packet.
 pub(super) fn fetch(cx: &mut LayerContext<'_>, from: &str, wanted: MessageRange) {
-    let turn = SyncMessage { wanted: vec![wanted], ..SyncMessage::default() };
+    let turn = SyncMessage {
+        wanted: vec![wanted],
+        ..SyncMessage::default()
+    };
     // If too many streams are open, another offer will come soon.
     _ = cx.open(from, &turn.encode());
 }
@@ -91,11 +94,26 @@ impl Topics {
     fn ask_senders(&mut self, cx: &mut LayerContext<'_>) {
         let missing = |(id, topic): (&u64, &Topic)| {
             let wanted = |(sender, numbers): (&Sender, Range<u64>)| {
-                (Arc::clone(&sender.member), MessageRange { topic: *id, sender: sender.short(), numbers })
+                (
+                    Arc::clone(&sender.member),
+                    MessageRange {
+                        topic: *id,
+                        sender: sender.short(),
+                        numbers,
+                    },
+                )
             };
-            topic.log.gaps().map(wanted).collect::<Vec<(Arc<str>, MessageRange)>>()
+            topic
+                .log
+                .gaps()
+                .map(wanted)
+                .collect::<Vec<(Arc<str>, MessageRange)>>()
         };
-        let missing: Vec<_> = self.shared().flat_map(missing).take(ASKED_SENDERS_MAX).collect();
+        let missing: Vec<_> = self
+            .shared()
+            .flat_map(missing)
+            .take(ASKED_SENDERS_MAX)
+            .collect();
         for (member, wanted) in missing {
             send_parts(cx, &member, &[Part::Ask(wanted)]);
         }
@@ -103,24 +121,43 @@ impl Topics {
 
     pub(super) fn digests(&self, cx: &LayerContext<'_>) -> Digests {
         let compared = self.compared_state(cx);
-        let topics =
-            self.shared().map(|(id, topic)| crate::util::digest::mix(id ^ topic.log.digest(compared)));
+        let topics = self
+            .shared()
+            .map(|(id, topic)| crate::util::digest::mix(id ^ topic.log.digest(compared)));
         let keys = match compared {
             Compared::Everything => self.members.digest(|_| true),
             Compared::LiveState => self.members.digest(self.keys_in_use(cx)),
         };
-        [self.registry.digest(), keys, topics.fold(0, u64::wrapping_add)]
+        [
+            self.registry.digest(),
+            keys,
+            topics.fold(0, u64::wrapping_add),
+        ]
     }
 
     /// Like [`Compared::in_cluster`], but skips the scan of all members if its result makes no difference.
     fn compared_state(&self, cx: &LayerContext<'_>) -> Compared {
-        let is_moot = self.members.len() == 0 && self.shared().all(|(_, topic)| topic.log.era() == 0);
-        if is_moot { Compared::Everything } else { Compared::in_cluster(cx) }
+        let is_moot =
+            self.members.len() == 0 && self.shared().all(|(_, topic)| topic.log.era() == 0);
+        if is_moot {
+            Compared::Everything
+        } else {
+            Compared::in_cluster(cx)
+        }
     }
 
-    pub(super) fn asked_to_compare(&mut self, cx: &mut LayerContext<'_>, by: &str, theirs: Digests) {
+    pub(super) fn asked_to_compare(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        by: &str,
+        theirs: Digests,
+    ) {
         // The member may have been unreachable when its key arrived.
-        if self.members.trust(by).is_some_and(|trust| trust != Trust::Trusted) {
+        if self
+            .members
+            .trust(by)
+            .is_some_and(|trust| trust != Trust::Trusted)
+        {
             self.send_key_verdict(cx, &by.into());
         }
         if theirs == self.digests(cx) {
@@ -137,10 +174,16 @@ impl Topics {
     pub(super) fn is_same(&mut self, cx: &mut LayerContext<'_>) {
         self.schedule.matched();
         self.release_drafts(cx);
-        self.by_id.values_mut().for_each(|topic| topic.differs = None);
+        self.by_id
+            .values_mut()
+            .for_each(|topic| topic.differs = None);
         let ids: Vec<_> = self.shared().map(|(id, _)| *id).collect();
         for id in ids {
-            if self.by_id.get_mut(&id).is_some_and(|topic| topic.log.confirm_all()) {
+            if self
+                .by_id
+                .get_mut(&id)
+                .is_some_and(|topic| topic.log.confirm_all())
+            {
                 self.persistence.topic_changed(id);
             }
             self.compared(cx, id);
@@ -150,16 +193,24 @@ impl Topics {
     /// Handles a comparison that brought no more messages for this topic.
     fn compared(&mut self, cx: &mut LayerContext<'_>, id: u64) {
         let now = cx.now();
-        let Some(topic) = self.by_id.get_mut(&id) else { return };
+        let Some(topic) = self.by_id.get_mut(&id) else {
+            return;
+        };
         if topic.log.compared(now) {
             let name = Arc::clone(&topic.name);
             self.has_delivered(id);
             cx.counters().topic_gaps += 1;
             cx.notice(Level::Warn, "topic_messages_lost", || {
-                format!("messages to topic {name:?} are lost: none of the members contacted has them")
+                format!(
+                    "messages to topic {name:?} are lost: none of the members contacted has them"
+                )
             });
         }
-        if self.by_id.get(&id).is_some_and(|topic| topic.log.is_incomplete()) {
+        if self
+            .by_id
+            .get(&id)
+            .is_some_and(|topic| topic.log.is_incomplete())
+        {
             self.schedule.extend(cx);
         }
     }
@@ -174,14 +225,26 @@ impl Topics {
         if self.registry.has_drafts() && !comes_first {
             // Drafts must not shadow the cluster's topics, so the peer sends its definitions first. If it has drafts
             // too, `has_more` tells it not to wait.
-            return SyncMessage { digests: Some(self.digests(cx)), has_more: true, ..SyncMessage::default() };
+            return SyncMessage {
+                digests: Some(self.digests(cx)),
+                has_more: true,
+                ..SyncMessage::default()
+            };
         }
         let [our_definitions, our_keys, our_messages] = self.digests(cx);
         let differ = definitions != our_definitions;
         let compared = self.compared_state(cx);
-        let all = || self.shared().map(|(id, topic)| (*id, topic.log.digest(compared))).collect();
+        let all = || {
+            self.shared()
+                .map(|(id, topic)| (*id, topic.log.digest(compared)))
+                .collect()
+        };
         let mut overview = SyncMessage {
-            definitions: if differ { self.registry.all().cloned().collect() } else { Vec::new() },
+            definitions: if differ {
+                self.registry.all().cloned().collect()
+            } else {
+                Vec::new()
+            },
             topics: (differ || messages != our_messages).then(all),
             ..SyncMessage::default()
         };
@@ -192,25 +255,39 @@ impl Topics {
     }
 
     /// Responds to an anti-entropy message. Returning `None` ends the conversation.
-    pub(super) fn turn(&mut self, cx: &mut LayerContext<'_>, received: &Bytes) -> Option<SyncMessage> {
+    pub(super) fn turn(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        received: &Bytes,
+    ) -> Option<SyncMessage> {
         let Ok(received) = SyncMessage::decode(received) else {
-            cx.drop_message("topic_turn", || "dropped a malformed topics message from a member".to_owned());
+            cx.drop_message("topic_turn", || {
+                "dropped a malformed topics message from a member".to_owned()
+            });
             return None;
         };
-        if received.digests.is_some_and(|theirs| theirs == self.digests(cx)) {
+        if received
+            .digests
+            .is_some_and(|theirs| theirs == self.digests(cx))
+        {
             self.is_same(cx);
             self.caught_up_on_stream(cx);
             return None;
         }
         let mut answer = received
             .digests
-            .map(|theirs| self.overview(cx, theirs, received.has_more && received.batches.is_empty()))
+            .map(|theirs| {
+                self.overview(cx, theirs, received.has_more && received.batches.is_empty())
+            })
             .unwrap_or_default();
         for definition in &received.definitions {
             // An empty topic has digest 0.
             let id = definition.id();
-            let is_used =
-                received.topics.iter().flatten().any(|(topic, digest)| *topic == id && *digest != 0);
+            let is_used = received
+                .topics
+                .iter()
+                .flatten()
+                .any(|(topic, digest)| *topic == id && *digest != 0);
             if self.define(cx, definition, is_used) {
                 _ = cx.spread(&super::Packet::definition(definition));
             }
@@ -248,7 +325,10 @@ impl Topics {
         let mut room = TURN_BYTES_MAX;
         let mut publishers = Vec::new();
         for batch in batches {
-            let token = self.by_id.get(&batch.id.topic).map_or(Token::None, |topic| topic.settings.token);
+            let token = self
+                .by_id
+                .get(&batch.id.topic)
+                .map_or(Token::None, |topic| topic.settings.token);
             let batch = batch.vouched(token, cx.keyring());
             if !answer.batches.is_empty() && batch.whole.len() > room {
                 answer.has_more = true;
@@ -271,7 +351,10 @@ impl Topics {
     fn accept_fetched(&mut self, cx: &mut LayerContext<'_>, received: &SyncMessage) -> bool {
         let taken = cx.counters().topic_posts_taken;
         // Copy the bytes, since a slice would keep the whole message in memory.
-        let batches = received.batches.iter().map(|whole| MessageBatch::read(&Bytes::copy_from_slice(whole)));
+        let batches = received
+            .batches
+            .iter()
+            .map(|whole| MessageBatch::read(&Bytes::copy_from_slice(whole)));
         let batches: Vec<_> = batches.filter_map(Result::ok).map(Arc::new).collect();
         let proofs = self.accept_all(cx, &batches, None, &vec![DO_NOT_FORWARD; batches.len()]);
         let caught_up = cx.counters().topic_posts_taken - taken;
@@ -279,13 +362,22 @@ impl Topics {
         // If the list of endorsements is full, the peer may have more.
         let is_conclusive =
             cx.requires_identities() && received.trailer.endorsements.len() < TURN_ENDORSEMENTS_MAX;
-        let unverified = batches.iter().zip(proofs).filter(|(_, proof)| *proof == Signed::Unknown);
-        let has_skipped = is_conclusive && self.skip_unendorsed(cx, unverified.map(|(batch, _)| &**batch));
+        let unverified = batches
+            .iter()
+            .zip(proofs)
+            .filter(|(_, proof)| *proof == Signed::Unknown);
+        let has_skipped =
+            is_conclusive && self.skip_unendorsed(cx, unverified.map(|(batch, _)| &**batch));
         caught_up > 0 || has_skipped
     }
 
     /// Merges key claims, and responds with the claims that the peer is missing.
-    fn compare_keys(&mut self, cx: &mut LayerContext<'_>, received: &SyncMessage, answer: &mut SyncMessage) {
+    fn compare_keys(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        received: &SyncMessage,
+        answer: &mut SyncMessage,
+    ) {
         // A new member trusts the keys that its peer trusts.
         let own = cx.own_name();
         let is_new = |(is_believed, claim): &(bool, Claim)| {
@@ -298,15 +390,20 @@ impl Topics {
             let claimed = self.take_claim(cx, claim, is_new);
             has_news |= matches!(claimed, Claimed::Believed | Claimed::Doubted);
         }
-        let Some(theirs) = &received.known_claims else { return };
+        let Some(theirs) = &received.known_claims else {
+            return;
+        };
         let lists = received.trailer.lists.as_ref();
         let theirs = theirs.iter().copied().collect();
         answer.claims = self.claims_for(cx, &theirs, lists.is_none());
         let ours: BTreeSet<_> = self.members.digests().into_iter().collect();
         // Do not request claims again that were rejected here, or that the peer keeps to itself.
         let may_continue = received.claims.is_empty() || has_news;
-        let may_request = has_news || may_continue && !lists.is_some_and(|lists| lists.is_second_claims);
-        if may_continue && answer.claims.len() == TURN_CLAIMS_MAX || may_request && !theirs.is_subset(&ours) {
+        let may_request =
+            has_news || may_continue && !lists.is_some_and(|lists| lists.is_second_claims);
+        if may_continue && answer.claims.len() == TURN_CLAIMS_MAX
+            || may_request && !theirs.is_subset(&ours)
+        {
             answer.add_known_claims(cx, ours.into_iter().collect(), true);
         }
     }
@@ -318,18 +415,28 @@ impl Topics {
         theirs: &BTreeSet<u64>,
         is_older_release: bool,
     ) -> Vec<(bool, Claim)> {
-        let missing =
-            |of: &dyn Fn(&str) -> bool, most| self.members.others(theirs, of).take(most).collect::<Vec<_>>();
+        let missing = |of: &dyn Fn(&str) -> bool, most| {
+            self.members
+                .others(theirs, of)
+                .take(most)
+                .collect::<Vec<_>>()
+        };
         if is_older_release && theirs.len() >= MEMBERS_MAX {
             // The peer evicts another key for each that it receives, so send only those that it cannot do without.
-            return missing(&|member| is_group_name(member) || cx.is_live(member), TURN_CLAIMS_MAX);
+            return missing(
+                &|member| is_group_name(member) || cx.is_live(member),
+                TURN_CLAIMS_MAX,
+            );
         }
         if Compared::in_cluster(cx) == Compared::Everything && self.members.len() <= KEYS_MAX / 2 {
             return missing(&|_| true, TURN_CLAIMS_MAX);
         }
         let is_in_use = self.keys_in_use(cx);
         let mut claims = missing(&is_in_use, TURN_CLAIMS_MAX);
-        let room = self.forgetting.inherited_keys_max().saturating_sub(theirs.len() + claims.len());
+        let room = self
+            .forgetting
+            .inherited_keys_max()
+            .saturating_sub(theirs.len() + claims.len());
         claims.extend(missing(&|member| !is_in_use(member), room));
         claims
     }
@@ -345,8 +452,14 @@ impl Topics {
         let theirs: BTreeMap<_, _> = theirs.iter().copied().collect();
         let now = cx.now();
         let compared = self.compared_state(cx);
-        for (id, topic) in self.by_id.iter_mut().filter(|(_, topic)| !topic.is_archived) {
-            let differs = theirs.get(id).map(|digest| topic.log.digest(compared) != *digest);
+        for (id, topic) in self
+            .by_id
+            .iter_mut()
+            .filter(|(_, topic)| !topic.is_archived)
+        {
+            let differs = theirs
+                .get(id)
+                .map(|digest| topic.log.digest(compared) != *digest);
             if let Some(differs) = differs {
                 topic.differs = differs.then(|| topic.differs.unwrap_or(now));
             }
@@ -368,13 +481,18 @@ impl Topics {
         let (id, theirs) = &received.known[index];
         let lists = received.trailer.lists.as_ref();
         let described = lists.and_then(|lists| lists.topics.get(index));
-        let (slice, stamps) =
-            described.map_or((Slice::WHOLE, None), |(slice, stamps)| (*slice, Some(stamps)));
+        let (slice, stamps) = described.map_or((Slice::WHOLE, None), |(slice, stamps)| {
+            (*slice, Some(stamps))
+        });
         for known in theirs {
-            answer.wanted.extend(self.detect_rollback(cx, *id, &known.sender, known.numbers.end()));
+            answer
+                .wanted
+                .extend(self.detect_rollback(cx, *id, &known.sender, known.numbers.end()));
         }
         let is_ahead = self.merge_known(cx, *id, theirs, (slice, stamps), &mut answer.wanted);
-        let Some(topic) = self.by_id.get(id).filter(|it| !it.is_archived) else { return Vec::new() };
+        let Some(topic) = self.by_id.get(id).filter(|it| !it.is_archived) else {
+            return Vec::new();
+        };
         // An older release with a full table cannot learn of any more publishers.
         let may_respond = lists.map_or(theirs.len() < SENDERS_MAX, |lists| !lists.is_second_known);
         if may_respond && (is_ahead || topic.log.has_trimmed(theirs, slice)) {
@@ -397,7 +515,9 @@ impl Topics {
         wanted: &mut Vec<MessageRange>,
     ) -> bool {
         let now = cx.now();
-        let Some(topic) = self.by_id.get_mut(&id).filter(|it| !it.is_archived) else { return false };
+        let Some(topic) = self.by_id.get_mut(&id).filter(|it| !it.is_archived) else {
+            return false;
+        };
         let end = topic.log.end();
         let era = topic.log.era();
         let merged = topic.log.merge_stamps(theirs, stamps, now);
@@ -412,7 +532,9 @@ impl Topics {
         let has_advanced = topic.log.end() > end;
         let is_new_era = topic.log.era() > era;
         let is_fruitless = topic.log.is_conclusive(slice)
-            && !missing.iter().any(|(sender, numbers)| topic.log.is_gap(sender, numbers));
+            && !missing
+                .iter()
+                .any(|(sender, numbers)| topic.log.is_gap(sender, numbers));
         let expires_in = topic.log.expires_in(now);
         wanted.extend(missing.into_iter().map(|(sender, numbers)| MessageRange {
             topic: id,

@@ -21,7 +21,11 @@ impl Archive {
     }
 
     /// Archives a topic under an unused name. Returns `None` if the archive is full.
-    pub(super) fn add(&mut self, topic: &Definition, is_taken: impl Fn(&str) -> bool) -> Option<Definition> {
+    pub(super) fn add(
+        &mut self,
+        topic: &Definition,
+        is_taken: impl Fn(&str) -> bool,
+    ) -> Option<Definition> {
         if self.0.len() >= ARCHIVED_MAX {
             return None;
         }
@@ -30,11 +34,21 @@ impl Archive {
         let mut names = (1_u32..).map(|number| {
             let end = format!(".old{number}");
             let room = NAME_BYTES_MAX - end.len();
-            let fits = topic.name.char_indices().take_while(|(at, c)| at + c.len_utf8() <= room);
-            fits.map(|(_, it)| it).chain(end.chars()).collect::<String>()
+            let fits = topic
+                .name
+                .char_indices()
+                .take_while(|(at, c)| at + c.len_utf8() <= room);
+            fits.map(|(_, it)| it)
+                .chain(end.chars())
+                .collect::<String>()
         });
         let name = names.find(|name| !self.0.contains_key(name) && !is_taken(name))?;
-        let aside = Definition { name: name.clone(), version: 1, settings, ..topic.clone() };
+        let aside = Definition {
+            name: name.clone(),
+            version: 1,
+            settings,
+            ..topic.clone()
+        };
         self.0.insert(name, aside.clone());
         Some(aside)
     }

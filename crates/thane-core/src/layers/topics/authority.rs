@@ -44,7 +44,11 @@ const LOG_ID: &str = "log";
 
 /// The name of a group.
 pub fn name(group: u32) -> String {
-    if group == 0 { NAME.to_owned() } else { format!("{OTHERS}{group})") }
+    if group == 0 {
+        NAME.to_owned()
+    } else {
+        format!("{OTHERS}{group})")
+    }
 }
 
 /// Returns whether a publisher's name belongs to one of the authority's groups.
@@ -60,12 +64,16 @@ pub(super) fn is_group_name(publisher: &str) -> bool {
 impl Sender {
     /// Returns whether this is one of the authority's groups, which are never forgotten.
     pub(super) fn is_group(&self) -> bool {
-        self.group().is_some_and(|group| group < GROUPS_MAX && *self.member == name(group))
+        self.group()
+            .is_some_and(|group| group < GROUPS_MAX && *self.member == name(group))
     }
 
     /// Returns the publisher that represents one of the authority's groups.
     pub(crate) fn authority(group: u32) -> Self {
-        Self { member: name(group).into(), life: group }
+        Self {
+            member: name(group).into(),
+            life: group,
+        }
     }
 
     /// Returns the group number, or `None` if the publisher is a member.
@@ -85,8 +93,14 @@ pub struct Card {
 
 impl Card {
     fn to_words(&self) -> Words {
-        let words = [("voters", self.voters.join(",")), ("groups", self.groups.to_string())];
-        words.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+        let words = [
+            ("voters", self.voters.join(",")),
+            ("groups", self.groups.to_string()),
+        ];
+        words
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect()
     }
 
     pub(super) fn from_words(words: &Words) -> Option<Self> {
@@ -334,7 +348,10 @@ impl Inquiry {
                 other => other,
             };
         }
-        let unconfirmed = self.callers.iter().filter(|(_, comparison)| **comparison != Comparison::Done);
+        let unconfirmed = self
+            .callers
+            .iter()
+            .filter(|(_, comparison)| **comparison != Comparison::Done);
         unconfirmed.map(|(member, _)| member.clone()).collect()
     }
 }
@@ -349,28 +366,41 @@ impl Topics {
             Request::Routes(names) => {
                 let routes = names.iter().map(|name: &String| self.route(name)).collect();
                 let sender = self.sender(cx);
-                Ok(Reply::Routes { sender, card: self.card(), routes })
+                Ok(Reply::Routes {
+                    sender,
+                    card: self.card(),
+                    routes,
+                })
             }
             Request::Release { batches, spreads } => {
                 for batch in batches {
                     self.release(cx, batch, spreads)?;
                 }
-                Ok(if spreads && self.is_congested() { Reply::Crowded } else { Reply::Done })
+                Ok(if spreads && self.is_congested() {
+                    Reply::Crowded
+                } else {
+                    Reply::Done
+                })
             }
             Request::Ahead { topic, payloads } => Ok(self.send_early(cx, topic, payloads)),
             Request::Announce(card) => self.announce_card(cx, &card, self.log_id()),
-            Request::Identify(log) => {
-                self.card().map_or(Ok(Reply::Done), |card| self.announce_card(cx, &card, Some(log)))
-            }
+            Request::Identify(log) => self.card().map_or(Ok(Reply::Done), |card| {
+                self.announce_card(cx, &card, Some(log))
+            }),
             Request::Keys { group, keys } => self.take_authority_keys(cx, group, &keys),
             Request::Progress(places) => Ok(Reply::Progress(
-                places.into_iter().map(|(group, topic)| self.progress(group, topic)).collect(),
+                places
+                    .into_iter()
+                    .map(|(group, topic)| self.progress(group, topic))
+                    .collect(),
             )),
             Request::Past(group) => Ok(Reply::Past(self.past(cx, group))),
             Request::Renew { before, life } => {
                 if self.life == before {
                     self.life = life;
-                    self.by_id.values_mut().for_each(|topic| (topic.next, topic.last) = (1, Bytes::new()));
+                    self.by_id
+                        .values_mut()
+                        .for_each(|topic| (topic.next, topic.last) = (1, Bytes::new()));
                 }
                 Ok(Reply::Done)
             }
@@ -391,13 +421,21 @@ impl Topics {
         let ends = self.by_id.values().map(|topic| topic.log.end_of(&sender));
         let highest = ends.max().map_or(0, |end| end.saturating_sub(1));
         let (is_certain, has_begun) = match self.inquiry.first_keys.get(&group).copied() {
-            Some(ours) => (self.has_asked_callers(cx), self.members.has_unrelated_key(&sender.member, &ours)),
+            Some(ours) => (
+                self.has_asked_callers(cx),
+                self.members.has_unrelated_key(&sender.member, &ours),
+            ),
             None => (self.has_asked(cx), self.members.knows(&sender.member)),
         };
         // If identities are required, any member can still announce a key, but no member uses a key without an
         // endorsement.
         let is_doubted = !cx.requires_identities() && self.members.is_doubted(&sender.member);
-        Past { is_certain, has_begun, highest, is_doubted }
+        Past {
+            is_certain,
+            has_begun,
+            highest,
+            is_doubted,
+        }
     }
 
     /// Returns whether this member has compared with every member that has called it, and queries the remaining
@@ -414,17 +452,30 @@ impl Topics {
     fn has_asked(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let now = cx.now();
         let own = cx.own_name();
-        let others: Vec<Member> = cx.members().into_iter().filter(|member| member.name != own).collect();
+        let others: Vec<Member> = cx
+            .members()
+            .into_iter()
+            .filter(|member| member.name != own)
+            .collect();
         if others.is_empty() {
-            let timeout = if cx.has_seeds() { SEEKING_TIME } else { ALONE_TIME };
+            let timeout = if cx.has_seeds() {
+                SEEKING_TIME
+            } else {
+                ALONE_TIME
+            };
             return now.since_start() >= timeout;
         }
         let since = *self.inquiry.since.get_or_insert(now);
         if now.since(since) >= ASKED_TIME {
             return true;
         }
-        let open = others.iter().filter(|member| !self.inquiry.same.contains(&*member.name));
-        let open: Vec<_> = open.take(ASKED_MAX - self.inquiry.same.len()).map(|it| it.name.clone()).collect();
+        let open = others
+            .iter()
+            .filter(|member| !self.inquiry.same.contains(&*member.name));
+        let open: Vec<_> = open
+            .take(ASKED_MAX - self.inquiry.same.len())
+            .map(|it| it.name.clone())
+            .collect();
         for it in &open {
             send_parts(cx, it, &[Part::Compare(self.digests(cx))]);
         }
@@ -438,13 +489,19 @@ impl Topics {
         if self.own_key.is_none() {
             // If the application has set no key, a temporary key for this process is enough.
             let mut seed = KeySeed::default();
-            seed.as_chunks_mut::<4>().0.iter_mut().for_each(|chunk| *chunk = cx.random().to_le_bytes());
+            seed.as_chunks_mut::<4>()
+                .0
+                .iter_mut()
+                .for_each(|chunk| *chunk = cx.random().to_le_bytes());
             let made = self.epoch + cx.now().since_start().as_millis() as u64;
             // If this fails, the callee rejects the call and gives the reason.
             _ = self.take_key(cx, seed, made, false);
         }
-        let signed = |own: &OwnKey| Some((own.sign(&calling(&cx.own_name(), to))?, own.claim.clone()));
-        let Some((signature, claim)) = self.own_key.as_ref().and_then(signed) else { return Bytes::new() };
+        let signed =
+            |own: &OwnKey| Some((own.sign(&calling(&cx.own_name(), to))?, own.claim.clone()));
+        let Some((signature, claim)) = self.own_key.as_ref().and_then(signed) else {
+            return Bytes::new();
+        };
         let mut out = Vec::new();
         let mut w = Writer::rpc(&mut out);
         claim.write(w.array(2).bytes(&signature));
@@ -467,11 +524,16 @@ impl Topics {
         if &*claim.member != by || self.take_claim(cx, &claim, false) == Claimed::False {
             return Ok(Caller::False);
         }
-        Ok(match self.members.is_signed(by, &calling(by, &cx.own_name()), &signature) {
-            Signed::Yes => Caller::Proven,
-            Signed::Doubted | Signed::Unknown => Caller::Doubted,
-            Signed::No => Caller::False,
-        })
+        Ok(
+            match self
+                .members
+                .is_signed(by, &calling(by, &cx.own_name()), &signature)
+            {
+                Signed::Yes => Caller::Proven,
+                Signed::Doubted | Signed::Unknown => Caller::Doubted,
+                Signed::No => Caller::False,
+            },
+        )
     }
 
     pub(super) fn card(&self) -> Option<Card> {
@@ -494,24 +556,50 @@ impl Topics {
         match self.id_to_use(name) {
             Err(problem) => Route::None(problem.to_string()),
             Ok(id) => match self.by_id.get(&id).map(|topic: &Topic| topic.settings) {
-                Some(Settings { order: Order::Total, shard, authority, start, .. }) => {
-                    Route::Ordered { topic: id, shard, authority, start }
-                }
+                Some(Settings {
+                    order: Order::Total,
+                    shard,
+                    authority,
+                    start,
+                    ..
+                }) => Route::Ordered {
+                    topic: id,
+                    shard,
+                    authority,
+                    start,
+                },
                 Some(_) => Route::Direct,
                 None => Route::None(no_such(name).to_string()),
             },
         }
     }
 
-    fn release(&mut self, cx: &mut LayerContext<'_>, batch: Batch, spreads: bool) -> Result<(), Error> {
-        let Batch { group, topic, first, time, origins, payloads } = batch;
+    fn release(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        batch: Batch,
+        spreads: bool,
+    ) -> Result<(), Error> {
+        let Batch {
+            group,
+            topic,
+            first,
+            time,
+            origins,
+            payloads,
+        } = batch;
         // A voter's log may contain such names from older releases. No other member could decode the batch.
         if !origins.iter().all(|origin| origin.sender.has_a_name()) {
             return Err(Error::invalid("a publisher's name is empty or too long"));
         }
         let sender = Sender::authority(group);
-        if self.by_id.get(&topic).is_some_and(|it| self.registry.is_draft(&it.name))
-            && self.card().is_some_and(|card| card.voters == [&*cx.own_name()])
+        if self
+            .by_id
+            .get(&topic)
+            .is_some_and(|it| self.registry.is_draft(&it.name))
+            && self
+                .card()
+                .is_some_and(|card| card.voters == [&*cx.own_name()])
             && let Some(draft) = self.by_id.get_mut(&topic)
         {
             // After many deletions, a new topic's numbers may not begin at 1. The only voter has no peer to confirm that.
@@ -523,10 +611,28 @@ impl Topics {
             None => (Token::Ed25519, Bytes::new()),
         };
         let own_key = self.authority.get(&group);
-        let proof = Proof { token, keyring: cx.keyring(), own_key };
-        let content = Content { payloads, previous_digest, origins, ..Content::default() };
-        let batch = MessageBatch::write(BatchId { topic, sender, first }, time, content, proof)
-            .ok_or_else(|| Error::unavailable("there is no key for signing ordered messages"))?;
+        let proof = Proof {
+            token,
+            keyring: cx.keyring(),
+            own_key,
+        };
+        let content = Content {
+            payloads,
+            previous_digest,
+            origins,
+            ..Content::default()
+        };
+        let batch = MessageBatch::write(
+            BatchId {
+                topic,
+                sender,
+                first,
+            },
+            time,
+            content,
+            proof,
+        )
+        .ok_or_else(|| Error::unavailable("there is no key for signing ordered messages"))?;
         let batch = Arc::new(batch);
         if !self.by_id.contains_key(&topic) {
             self.hold_unresolved(cx.now(), &batch, NAME, DO_NOT_FORWARD);
@@ -547,16 +653,27 @@ impl Topics {
         if self.card().as_ref() == Some(card) && self.log_id() == log_id {
             return Ok(Reply::Done);
         }
-        let version = self.registry.find(NAME).map_or(1, |definition: &Definition| definition.version + 1);
+        let version = self
+            .registry
+            .find(NAME)
+            .map_or(1, |definition: &Definition| definition.version + 1);
         let by = cx.own_name().to_string();
         let mut settings = card.to_words();
         settings.extend(log_id.map(|id| (LOG_ID.to_owned(), format!("{id:x}"))));
-        let definition = Definition { name: NAME.to_owned(), version, by, is_deleted: false, settings };
+        let definition = Definition {
+            name: NAME.to_owned(),
+            version,
+            by,
+            is_deleted: false,
+            settings,
+        };
         if !definition.is_short() {
             return match log_id {
                 // The names matter more.
                 Some(_) => self.announce_card(cx, card, None),
-                None => Err(Error::invalid("the voters' names are too long to be gossiped to all members")),
+                None => Err(Error::invalid(
+                    "the voters' names are too long to be gossiped to all members",
+                )),
             };
         }
         self.announce(cx, &definition);
@@ -572,8 +689,13 @@ impl Topics {
         let name = Sender::authority(group).member;
         for (index, (seed, made)) in keys.iter().enumerate() {
             let is_first = index == 0;
-            let key = OwnKey::new(*seed, &name, *made, self.authority.get(&group).filter(|_| !is_first))
-                .ok_or_else(|| Error::invalid("invalid signing key seed"))?;
+            let key = OwnKey::new(
+                *seed,
+                &name,
+                *made,
+                self.authority.get(&group).filter(|_| !is_first),
+            )
+            .ok_or_else(|| Error::invalid("invalid signing key seed"))?;
             let claim = key.claim.clone();
             self.authority.insert(group, key);
             self.endorse_own_keys(cx);
@@ -590,12 +712,21 @@ impl Topics {
 
     fn progress(&self, group: u32, topic: u64) -> Progress {
         // Nothing needs to be persisted for a deleted topic.
-        let Some(topic) = self.by_id.get(&topic) else { return Progress { told: 0, kept: u64::MAX } };
+        let Some(topic) = self.by_id.get(&topic) else {
+            return Progress {
+                told: 0,
+                kept: u64::MAX,
+            };
+        };
         let sender = Sender::authority(group);
         let kept = topic.log.persisted_until(&sender);
         Progress {
             told: kept,
-            kept: if self.persistence.is_on() && !self.persistence.is_awaited() { 0 } else { kept },
+            kept: if self.persistence.is_on() && !self.persistence.is_awaited() {
+                0
+            } else {
+                kept
+            },
         }
     }
 }
@@ -670,29 +801,54 @@ mod tests {
 
     #[test]
     fn requests_and_replies_are_read_as_they_are_written() {
-        let sender = Sender { member: "ada".into(), life: 7 };
-        let card = Card { voters: vec!["ada".into(), "ben".into()], groups: 2 };
+        let sender = Sender {
+            member: "ada".into(),
+            life: 7,
+        };
+        let card = Card {
+            voters: vec!["ada".into(), "ben".into()],
+            groups: 2,
+        };
         let batch = Batch {
             group: 1,
             topic: u64::MAX,
             first: 1 << 40,
             time: 3,
-            origins: vec![Origin { sender: sender.clone(), count: 2, ahead: 5 }],
+            origins: vec![Origin {
+                sender: sender.clone(),
+                count: 2,
+                ahead: 5,
+            }],
             payloads: vec!["a".into(), Bytes::new()],
         };
         for request in [
             Request::Routes(vec!["t".into()]),
-            Request::Release { batches: vec![batch], spreads: true },
+            Request::Release {
+                batches: vec![batch],
+                spreads: true,
+            },
             Request::Announce(card.clone()),
             Request::Identify(u64::MAX),
-            Request::Keys { group: 1, keys: vec![([7; 32], 9)] },
+            Request::Keys {
+                group: 1,
+                keys: vec![([7; 32], 9)],
+            },
             Request::Progress(vec![(1, 2)]),
-            Request::Ahead { topic: 1, payloads: vec!["a".into()] },
+            Request::Ahead {
+                topic: 1,
+                payloads: vec!["a".into()],
+            },
             Request::Past(1),
-            Request::Renew { before: 1, life: u32::MAX },
+            Request::Renew {
+                before: 1,
+                life: u32::MAX,
+            },
             Request::Unproven,
             Request::Prove("ada".into()),
-            Request::Check { by: "ada".into(), proof: "proof".into() },
+            Request::Check {
+                by: "ada".into(),
+                proof: "proof".into(),
+            },
         ] {
             assert_eq!(wire::decode(&wire::encode(&request).into()), Ok(request));
         }
@@ -711,8 +867,15 @@ mod tests {
                 card: Some(card.clone()),
                 routes: vec![ordered, Route::Direct, Route::None("no".into())],
             },
-            Reply::Progress(vec![Progress { told: 1, kept: u64::MAX }]),
-            Reply::Past(Past { has_begun: true, highest: 1 << 40, ..Past::default() }),
+            Reply::Progress(vec![Progress {
+                told: 1,
+                kept: u64::MAX,
+            }]),
+            Reply::Past(Past {
+                has_begun: true,
+                highest: 1 << 40,
+                ..Past::default()
+            }),
             Reply::Members(vec!["ada".into()]),
             Reply::Proof("proof".into()),
             Reply::Caller(Caller::Doubted),

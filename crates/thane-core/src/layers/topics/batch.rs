@@ -14,7 +14,9 @@ use thane_wire::{DecodeError, Key, Keyring};
 
 use super::authority::{Origin, Origins};
 use super::keys::{self, KeyDirectory, OwnKey, PublicKey, Signed};
-use super::limits::{BATCH_MESSAGES_MAX, CAUSAL_DEPS_MAX, MESSAGE_BYTES_MAX, NAME_BYTES_MAX, NUMBER_MAX};
+use super::limits::{
+    BATCH_MESSAGES_MAX, CAUSAL_DEPS_MAX, MESSAGE_BYTES_MAX, NAME_BYTES_MAX, NUMBER_MAX,
+};
 use super::settings::Token;
 use crate::config;
 use crate::util::digest::mix;
@@ -124,8 +126,20 @@ pub(crate) struct BatchHeader {
 
 impl BatchHeader {
     pub(crate) fn with(self, payloads: Vec<Bytes>) -> MessageBatch {
-        let Self { id, time, previous_digest, origins, proof, .. } = self;
-        let content = Content { causal_deps: Vec::new(), payloads, previous_digest, origins };
+        let Self {
+            id,
+            time,
+            previous_digest,
+            origins,
+            proof,
+            ..
+        } = self;
+        let content = Content {
+            causal_deps: Vec::new(),
+            payloads,
+            previous_digest,
+            origins,
+        };
         let body = MessageBatch::body(&id, time, &content);
         MessageBatch::assemble(id, time, content, &body, &proof)
     }
@@ -180,13 +194,19 @@ impl MessageBatch {
         id: BatchId,
         time: u64,
         content: Content,
-        Proof { token, keyring, own_key }: Proof<'_>,
+        Proof {
+            token,
+            keyring,
+            own_key,
+        }: Proof<'_>,
     ) -> Option<Self> {
         let body = Self::body(&id, time, &content);
         let proof = match token {
             Token::None => Vec::new(),
             Token::Hash => digest(&SHA256, &body.bytes).as_ref().to_vec(),
-            Token::Hmac => hmac::sign(&token_key(keyring.primary()?), &body.bytes).as_ref().to_vec(),
+            Token::Hmac => hmac::sign(&token_key(keyring.primary()?), &body.bytes)
+                .as_ref()
+                .to_vec(),
             Token::Ed25519 => own_key?.sign(&signed(&id.sender, &body.bytes))?.to_vec(),
         };
         Some(Self::assemble(id, time, content, &body, &proof))
@@ -195,19 +215,30 @@ impl MessageBatch {
     fn body(
         id: &BatchId,
         time: u64,
-        Content { causal_deps, payloads, previous_digest, origins }: &Content,
+        Content {
+            causal_deps,
+            payloads,
+            previous_digest,
+            origins,
+        }: &Content,
     ) -> Body {
         const TYPICAL_HEADER_BYTES: usize = 192;
-        let mut bytes =
-            Vec::with_capacity(TYPICAL_HEADER_BYTES + payloads.iter().map(Wire::size_hint).sum::<usize>());
+        let mut bytes = Vec::with_capacity(
+            TYPICAL_HEADER_BYTES + payloads.iter().map(Wire::size_hint).sum::<usize>(),
+        );
         let mut w = Writer::rpc(&mut bytes);
-        w.array(if origins.is_empty() { 8 } else { 9 }).uint(id.topic);
+        w.array(if origins.is_empty() { 8 } else { 9 })
+            .uint(id.topic);
         id.sender.write(&mut w);
         w.uint(id.first).uint(time);
         let names: Vec<_> = causal_deps
             .iter()
             .flat_map(|dependency| {
-                [dependency.sender.to_be_bytes(), (dependency.number as u32).to_be_bytes()].concat()
+                [
+                    dependency.sender.to_be_bytes(),
+                    (dependency.number as u32).to_be_bytes(),
+                ]
+                .concat()
             })
             .collect();
         w.bytes(&names).array(payloads.len());
@@ -221,7 +252,10 @@ impl MessageBatch {
         if !origins.is_empty() {
             Origins::write(origins, &mut w);
         }
-        Body { bytes, payload_ends }
+        Body {
+            bytes,
+            payload_ends,
+        }
     }
 
     fn assemble(id: BatchId, time: u64, content: Content, body: &Body, proof: &[u8]) -> Self {
@@ -230,12 +264,25 @@ impl MessageBatch {
         let offset = whole.len() - body.bytes.len();
         Writer::rpc(&mut whole).bytes(proof);
         let whole = Bytes::from(whole);
-        let Content { causal_deps, mut payloads, previous_digest, origins } = content;
+        let Content {
+            causal_deps,
+            mut payloads,
+            previous_digest,
+            origins,
+        } = content;
         // The history holds each message only once, and does not keep the caller's buffers alive.
         for (payload, end) in payloads.iter_mut().zip(&body.payload_ends) {
             *payload = whole.slice(offset + end - payload.len()..offset + end);
         }
-        Self { id, time, causal_deps, payloads, previous_digest, origins, whole }
+        Self {
+            id,
+            time,
+            causal_deps,
+            payloads,
+            previous_digest,
+            origins,
+            whole,
+        }
     }
 
     /// Decodes a batch, without [checking its token](MessageBatch::is_proven).
@@ -255,10 +302,16 @@ impl MessageBatch {
         let (names, rest) = names.as_chunks::<8>();
         let count = r.array("messages")?.unwrap_or_default();
         if !rest.is_empty() || names.len() > CAUSAL_DEPS_MAX || count > BATCH_MESSAGES_MAX {
-            return Err(DecodeError::Malformed("a batch names or has too many messages"));
+            return Err(DecodeError::Malformed(
+                "a batch names or has too many messages",
+            ));
         }
         // Causal dependencies have only four bytes for the number.
-        let most = if sender.group().is_some() { NUMBER_MAX } else { u32::MAX.into() };
+        let most = if sender.group().is_some() {
+            NUMBER_MAX
+        } else {
+            u32::MAX.into()
+        };
         if !(1..most - BATCH_MESSAGES_MAX as u64).contains(&first) {
             return Err(DecodeError::OutOfRange { field: "number" });
         }
@@ -272,12 +325,20 @@ impl MessageBatch {
         }
         let previous_digest = whole.slice_ref(r.bytes("batch before")?.unwrap_or_default());
         if !previous_digest.is_empty() && previous_digest.len() != SHA256.output_len() {
-            return Err(DecodeError::Malformed("a batch is missing the digest of the previous batch"));
+            return Err(DecodeError::Malformed(
+                "a batch is missing the digest of the previous batch",
+            ));
         }
         let has_origins = sender.group().is_some() && fields > 8;
-        let origins = if has_origins { Origins::read(&mut r, "origins")? } else { Vec::new() };
+        let origins = if has_origins {
+            Origins::read(&mut r, "origins")?
+        } else {
+            Vec::new()
+        };
         if !origins.is_empty() && messages_of(&origins) != count as u64 {
-            return Err(DecodeError::Malformed("a batch's message count does not match its authors"));
+            return Err(DecodeError::Malformed(
+                "a batch's message count does not match its authors",
+            ));
         }
         let causal_deps = names
             .iter()
@@ -286,8 +347,20 @@ impl MessageBatch {
                 number: u32::from_be_bytes([*e, *f, *g, *h]).into(),
             })
             .collect();
-        let id = BatchId { topic, sender, first };
-        Ok(Self { id, time, causal_deps, payloads, previous_digest, origins, whole: whole.clone() })
+        let id = BatchId {
+            topic,
+            sender,
+            first,
+        };
+        Ok(Self {
+            id,
+            time,
+            causal_deps,
+            payloads,
+            previous_digest,
+            origins,
+            whole: whole.clone(),
+        })
     }
 
     /// Recomputes an HMAC token with the cluster's primary key, since members that join after a key rotation do not
@@ -296,14 +369,44 @@ impl MessageBatch {
         if token != Token::Hmac || keyring.primary().is_none_or(|key| self.has_key(key)) {
             return self;
         }
-        let Self { id, time, causal_deps, payloads, previous_digest, origins, .. } = (*self).clone();
-        let content = Content { causal_deps, payloads, previous_digest, origins };
-        Self::write(id, time, content, Proof { token, keyring, own_key: None }).map_or(self, Arc::new)
+        let Self {
+            id,
+            time,
+            causal_deps,
+            payloads,
+            previous_digest,
+            origins,
+            ..
+        } = (*self).clone();
+        let content = Content {
+            causal_deps,
+            payloads,
+            previous_digest,
+            origins,
+        };
+        Self::write(
+            id,
+            time,
+            content,
+            Proof {
+                token,
+                keyring,
+                own_key: None,
+            },
+        )
+        .map_or(self, Arc::new)
     }
 
     /// Checks the token.
-    pub(crate) fn is_proven(&self, token: Token, keyring: &Keyring, members: &KeyDirectory) -> Signed {
-        let Ok((body, proof)) = parts(&self.whole) else { return Signed::No };
+    pub(crate) fn is_proven(
+        &self,
+        token: Token,
+        keyring: &Keyring,
+        members: &KeyDirectory,
+    ) -> Signed {
+        let Ok((body, proof)) = parts(&self.whole) else {
+            return Signed::No;
+        };
         let is_proven = match token {
             Token::None => true,
             Token::Hash => digest(&SHA256, body).as_ref() == proof,
@@ -324,7 +427,8 @@ impl MessageBatch {
 
     /// Returns whether the batch's HMAC was made with this key.
     fn has_key(&self, key: &Key) -> bool {
-        parts(&self.whole).is_ok_and(|(body, proof)| hmac::verify(&token_key(key), body, proof).is_ok())
+        parts(&self.whole)
+            .is_ok_and(|(body, proof)| hmac::verify(&token_key(key), body, proof).is_ok())
     }
 
     /// The digest by which the publisher's next batch refers to this batch.
@@ -344,7 +448,9 @@ pub(crate) fn proofs(
     let mut proofs = Vec::new();
     for batch in batches.iter().rev() {
         let by = (batch.id.topic, &batch.id.sender);
-        let is_named = named.get(&by).is_some_and(|named: &BTreeSet<&Bytes>| named.contains(&batch.digest()));
+        let is_named = named
+            .get(&by)
+            .is_some_and(|named: &BTreeSet<&Bytes>| named.contains(&batch.digest()));
         let proof = if is_named { Signed::Yes } else { proof(batch) };
         if proof == Signed::Yes && !batch.previous_digest.is_empty() {
             named.entry(by).or_default().insert(&batch.previous_digest);
@@ -372,7 +478,10 @@ fn parts(whole: &[u8]) -> Result<(&[u8], &[u8]), DecodeError> {
     if r.array("batch")?.is_none_or(|fields| fields < 2) {
         return Err(DecodeError::Malformed("a batch has no token"));
     }
-    Ok((r.bytes("batch")?.unwrap_or_default(), r.bytes("token")?.unwrap_or_default()))
+    Ok((
+        r.bytes("batch")?.unwrap_or_default(),
+        r.bytes("token")?.unwrap_or_default(),
+    ))
 }
 
 /// Derives the HMAC key for tokens from a gossip key.
@@ -383,7 +492,8 @@ fn token_key(key: &Key) -> hmac::Key {
 
 /// Whether this is a valid name for a topic.
 pub(crate) fn is_topic_name(name: &str) -> bool {
-    (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(|c| c.is_control() || c.is_whitespace())
+    (1..=NAME_BYTES_MAX).contains(&name.len())
+        && !name.chars().any(|c| c.is_control() || c.is_whitespace())
 }
 
 #[cfg(test)]
@@ -401,11 +511,36 @@ mod tests {
     }
 
     fn batch(first: u64, previous_digest: Bytes, token: Token, keyring: &Keyring) -> MessageBatch {
-        let id = BatchId { topic: 7, sender: Sender { member: "ada".into(), life: 9 }, first };
-        let causal_deps = vec![ShortId { sender: 1, number: 2 }, ShortId { sender: u32::MAX, number: 1 }];
-        let proof = Proof { token, keyring, own_key: Some(&own_key()) };
+        let id = BatchId {
+            topic: 7,
+            sender: Sender {
+                member: "ada".into(),
+                life: 9,
+            },
+            first,
+        };
+        let causal_deps = vec![
+            ShortId {
+                sender: 1,
+                number: 2,
+            },
+            ShortId {
+                sender: u32::MAX,
+                number: 1,
+            },
+        ];
+        let proof = Proof {
+            token,
+            keyring,
+            own_key: Some(&own_key()),
+        };
         let payloads = vec!["a".into(), Bytes::new()];
-        let content = Content { causal_deps, payloads, previous_digest, origins: Vec::new() };
+        let content = Content {
+            causal_deps,
+            payloads,
+            previous_digest,
+            origins: Vec::new(),
+        };
         MessageBatch::write(id, 1_700_000_000_000, content, proof).unwrap()
     }
 
@@ -419,17 +554,28 @@ mod tests {
             let batch = batch(3, Bytes::from_static(&[5; 32]), token, &ring);
             assert_eq!(MessageBatch::read(&batch.whole), Ok(batch.clone()));
             assert_eq!(batch.numbers(), 3..5);
-            assert!(batch.whole.as_ptr_range().contains(&batch.payloads[0].as_ptr()), "a message was copied");
-            let is_proven =
-                |batch: &MessageBatch, ring: &Keyring| batch.is_proven(token, ring, &book()) == Signed::Yes;
+            assert!(
+                batch
+                    .whole
+                    .as_ptr_range()
+                    .contains(&batch.payloads[0].as_ptr()),
+                "a message was copied"
+            );
+            let is_proven = |batch: &MessageBatch, ring: &Keyring| {
+                batch.is_proven(token, ring, &book()) == Signed::Yes
+            };
             assert!(is_proven(&batch, &rotated));
             assert_eq!(is_proven(&batch, &foreign), token != Token::Hmac);
             let mut damaged = batch.whole.to_vec();
             damaged[20] ^= 1;
-            let is_taken = MessageBatch::read(&damaged.into()).is_ok_and(|batch| is_proven(&batch, &ring));
+            let is_taken =
+                MessageBatch::read(&damaged.into()).is_ok_and(|batch| is_proven(&batch, &ring));
             assert!(!is_taken || token == Token::None, "{token}");
             if token == Token::Ed25519 {
-                assert_eq!(batch.is_proven(token, &ring, &KeyDirectory::default()), Signed::Unknown);
+                assert_eq!(
+                    batch.is_proven(token, &ring, &KeyDirectory::default()),
+                    Signed::Unknown
+                );
             }
         }
         let unproven = batch(3, Bytes::new(), Token::None, &ring);
@@ -437,7 +583,10 @@ mod tests {
         let old = Arc::new(batch(3, Bytes::new(), Token::Hmac, &ring));
         let vouched = Arc::clone(&old).vouched(Token::Hmac, &foreign);
         assert_eq!(old.is_proven(Token::Hmac, &foreign, &book()), Signed::No);
-        assert_eq!(vouched.is_proven(Token::Hmac, &foreign, &book()), Signed::Yes);
+        assert_eq!(
+            vouched.is_proven(Token::Hmac, &foreign, &book()),
+            Signed::Yes
+        );
         assert_eq!(
             (&vouched.id, &vouched.payloads, &vouched.causal_deps),
             (&old.id, &old.payloads, &old.causal_deps)
@@ -449,7 +598,12 @@ mod tests {
         let mut batches = Vec::new();
         let mut previous_digest = Bytes::new();
         for number in 0..4 {
-            let next = Arc::new(batch(1 + 2 * number, previous_digest, Token::Ed25519, &Keyring::default()));
+            let next = Arc::new(batch(
+                1 + 2 * number,
+                previous_digest,
+                Token::Ed25519,
+                &Keyring::default(),
+            ));
             previous_digest = next.digest();
             batches.push(next);
         }
@@ -464,12 +618,18 @@ mod tests {
         assert_eq!(looked_at(&batches), (vec![7], vec![Signed::Yes; 4]));
         // A changed batch breaks the hash chain.
         let mut forged = batches[1].whole.to_vec();
-        let at = forged.windows(3).position(|window| window == [0xc4, 1, b'a']).unwrap();
+        let at = forged
+            .windows(3)
+            .position(|window| window == [0xc4, 1, b'a'])
+            .unwrap();
         forged[at + 2] = b'b';
         batches[1] = Arc::new(MessageBatch::read(&forged.into()).unwrap());
         assert_eq!(
             looked_at(&batches),
-            (vec![7, 3, 1], vec![Signed::Yes, Signed::No, Signed::Yes, Signed::Yes])
+            (
+                vec![7, 3, 1],
+                vec![Signed::Yes, Signed::No, Signed::Yes, Signed::Yes]
+            )
         );
     }
 

@@ -343,9 +343,21 @@ impl TopicAnswer {
 /// The format used in files: a version, three numbers, and a suffix if the cursor skips history.
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { log, position, time } = self;
-        let new = if position & WITHOUT_HISTORY == 0 { "" } else { NEW };
-        write!(f, "{VERSION}{log}.{}.{time}{new}", position & !WITHOUT_HISTORY)
+        let Self {
+            log,
+            position,
+            time,
+        } = self;
+        let new = if position & WITHOUT_HISTORY == 0 {
+            ""
+        } else {
+            NEW
+        };
+        write!(
+            f,
+            "{VERSION}{log}.{}.{time}{new}",
+            position & !WITHOUT_HISTORY
+        )
     }
 }
 
@@ -353,14 +365,25 @@ impl FromStr for Cursor {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let wrong = || format!("{text:?} is no cursor: take one that subscribing has shown, as v1.7.3.9");
+        let wrong =
+            || format!("{text:?} is no cursor: take one that subscribing has shown, as v1.7.3.9");
         let rest = text.strip_prefix(VERSION).ok_or_else(wrong)?;
-        let (numbers, history) =
-            rest.strip_suffix(NEW).map_or((rest, 0), |numbers: &str| (numbers, WITHOUT_HISTORY));
-        let numbers: Option<Vec<u64>> = numbers.split('.').map(|number: &str| number.parse().ok()).collect();
-        let Some([log, position, time]) = numbers.as_deref() else { return Err(wrong()) };
+        let (numbers, history) = rest
+            .strip_suffix(NEW)
+            .map_or((rest, 0), |numbers: &str| (numbers, WITHOUT_HISTORY));
+        let numbers: Option<Vec<u64>> = numbers
+            .split('.')
+            .map(|number: &str| number.parse().ok())
+            .collect();
+        let Some([log, position, time]) = numbers.as_deref() else {
+            return Err(wrong());
+        };
         let log = u32::try_from(*log).map_err(|_too_large| wrong())?;
-        Ok(Self { log, position: position | history, time: *time })
+        Ok(Self {
+            log,
+            position: position | history,
+            time: *time,
+        })
     }
 }
 
@@ -377,14 +400,36 @@ mod tests {
     #[test]
     fn cursors_are_read_as_they_are_shown() {
         for cursor in [
-            Cursor { log: 7, position: 3, time: 9 },
-            Cursor { log: u32::MAX, position: 3 | WITHOUT_HISTORY, time: 0 },
+            Cursor {
+                log: 7,
+                position: 3,
+                time: 9,
+            },
+            Cursor {
+                log: u32::MAX,
+                position: 3 | WITHOUT_HISTORY,
+                time: 0,
+            },
         ] {
             assert_eq!(cursor.to_string().parse(), Ok(cursor));
         }
         // This format exists in users' files.
-        assert_eq!("v1.7.3.9".parse(), Ok(Cursor { log: 7, position: 3, time: 9 }));
-        assert_eq!("v1.7.3.9.new".parse(), Ok(Cursor { log: 7, position: 3 | WITHOUT_HISTORY, time: 9 }));
+        assert_eq!(
+            "v1.7.3.9".parse(),
+            Ok(Cursor {
+                log: 7,
+                position: 3,
+                time: 9
+            })
+        );
+        assert_eq!(
+            "v1.7.3.9.new".parse(),
+            Ok(Cursor {
+                log: 7,
+                position: 3 | WITHOUT_HISTORY,
+                time: 9
+            })
+        );
         for wrong in [
             "",
             "v1.",
@@ -403,41 +448,87 @@ mod tests {
     #[test]
     fn commands_and_answers_are_read_as_they_are_written() {
         let settings: Words = [("order".to_owned(), "causal".to_owned())].into();
-        let cursor = Cursor { log: 7, position: 3, time: 9 };
-        let portable = "v2.7.3.9_u5_5f3a9c0d1e2b.18.20.21_1.4.5".parse::<PortableCursor>().unwrap();
-        let read = |from: StartAt| TopicCommand::Read { topic: "t".into(), from, count: 3, bytes: u32::MAX };
+        let cursor = Cursor {
+            log: 7,
+            position: 3,
+            time: 9,
+        };
+        let portable = "v2.7.3.9_u5_5f3a9c0d1e2b.18.20.21_1.4.5"
+            .parse::<PortableCursor>()
+            .unwrap();
+        let read = |from: StartAt| TopicCommand::Read {
+            topic: "t".into(),
+            from,
+            count: 3,
+            bytes: u32::MAX,
+        };
         for command in [
-            TopicCommand::Create { name: "t".into(), settings: settings.clone() },
+            TopicCommand::Create {
+                name: "t".into(),
+                settings: settings.clone(),
+            },
             TopicCommand::Delete { name: "t".into() },
             TopicCommand::List,
             TopicCommand::Keys,
-            TopicCommand::Trust { member: "ada".into(), key: None },
-            TopicCommand::Trust { member: "ada".into(), key: Some([7; 32]) },
-            TopicCommand::Distrust { member: "ada".into(), key: [7; 32] },
+            TopicCommand::Trust {
+                member: "ada".into(),
+                key: None,
+            },
+            TopicCommand::Trust {
+                member: "ada".into(),
+                key: Some([7; 32]),
+            },
+            TopicCommand::Distrust {
+                member: "ada".into(),
+                key: [7; 32],
+            },
             TopicCommand::Begin { epoch: u64::MAX },
-            TopicCommand::Restore { rows: vec![("a".into(), "b".into()), ("c".into(), Bytes::new())] },
+            TopicCommand::Restore {
+                rows: vec![("a".into(), "b".into()), ("c".into(), Bytes::new())],
+            },
             TopicCommand::Keep,
             TopicCommand::Commit,
-            TopicCommand::Key { seed: [7; 32], made: 3, renews: true },
+            TopicCommand::Key {
+                seed: [7; 32],
+                made: 3,
+                renews: true,
+            },
             TopicCommand::Publish {
                 topic: "t".into(),
                 time: u64::MAX,
                 payloads: vec!["a".into(), Bytes::new()],
             },
-            TopicCommand::PublishUnordered { topic: "t".into(), time: 1, payloads: vec!["a".into()] },
+            TopicCommand::PublishUnordered {
+                topic: "t".into(),
+                time: 1,
+                payloads: vec!["a".into()],
+            },
             TopicCommand::Authority(Request::Routes(vec!["t".into()])),
             read(StartAt::Now),
             read(StartAt::Oldest),
             read(StartAt::Fresh),
             read(StartAt::Cursor(cursor)),
-            TopicCommand::Locate { topic: "t".into(), cursor },
+            TopicCommand::Locate {
+                topic: "t".into(),
+                cursor,
+            },
             TopicCommand::Doubters { topic: None },
-            TopicCommand::Doubters { topic: Some("t".into()) },
-            TopicCommand::Resume { topic: "t".into(), from: portable.clone(), count: 3, bytes: 4 },
+            TopicCommand::Doubters {
+                topic: Some("t".into()),
+            },
+            TopicCommand::Resume {
+                topic: "t".into(),
+                from: portable.clone(),
+                count: 3,
+                bytes: 4,
+            },
         ] {
             assert_eq!(TopicCommand::decode(&command.encode()), Ok(command));
         }
-        let sender = Sender { member: "ada".into(), life: 7 };
+        let sender = Sender {
+            member: "ada".into(),
+            life: 7,
+        };
         let summary = Summary {
             name: "t".into(),
             by: "ada".into(),
@@ -462,8 +553,16 @@ mod tests {
                 payload: "a".into(),
                 placed: SequencedBy::ByAuthority { group: 3 },
             },
-            Delivery::Gap { sender: None, count: 4, why: GapReason::Trimmed },
-            Delivery::Gap { sender: Some(sender.clone()), count: 4, why: GapReason::Lost },
+            Delivery::Gap {
+                sender: None,
+                count: 4,
+                why: GapReason::Trimmed,
+            },
+            Delivery::Gap {
+                sender: Some(sender.clone()),
+                count: 4,
+                why: GapReason::Lost,
+            },
         ];
         for answer in [
             TopicAnswer::Done,
@@ -486,10 +585,23 @@ mod tests {
                 items: items.iter().map(|item| (item.clone(), cursor)).collect(),
                 next: cursor,
             },
-            TopicAnswer::Read { items, next: cursor },
-            TopicAnswer::Located { cursor, moved: None },
-            TopicAnswer::Doubters { members: vec!["ben".into()], are_all: true, awaits_more: false },
-            TopicAnswer::Located { cursor, moved: Some(Moved::Restored) },
+            TopicAnswer::Read {
+                items,
+                next: cursor,
+            },
+            TopicAnswer::Located {
+                cursor,
+                moved: None,
+            },
+            TopicAnswer::Doubters {
+                members: vec!["ben".into()],
+                are_all: true,
+                awaits_more: false,
+            },
+            TopicAnswer::Located {
+                cursor,
+                moved: Some(Moved::Restored),
+            },
         ] {
             assert_eq!(wire::decode(&wire::encode(&answer).into()), Ok(answer));
         }

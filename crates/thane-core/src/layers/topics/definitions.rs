@@ -26,12 +26,16 @@ impl Topics {
         }
         let before = self.registry.find(name).cloned();
         let is_draft = self.registry.is_draft(name);
-        if let Some(draft) =
-            before.as_ref().filter(|known| is_draft && definition.is_deleted && !known.is_deleted)
+        if let Some(draft) = before
+            .as_ref()
+            .filter(|known| is_draft && definition.is_deleted && !known.is_deleted)
         {
             // The draft was created without knowledge of the deleted topic, so give it the next version.
             let version = draft.version.max(definition.version + 1);
-            let recreated = Definition { version, ..draft.clone() };
+            let recreated = Definition {
+                version,
+                ..draft.clone()
+            };
             if self.define(cx, &recreated, false) {
                 _ = cx.spread(&Packet::definition(&recreated));
             }
@@ -41,7 +45,13 @@ impl Topics {
             .as_ref()
             .and_then(|previous| self.by_id.get(&previous.id()))
             .is_some_and(|it| it.log.is_used());
-        let change = self.registry.take(definition, Used { ours, theirs: is_used });
+        let change = self.registry.take(
+            definition,
+            Used {
+                ours,
+                theirs: is_used,
+            },
+        );
         if let Some(forgotten) = self.registry.prune() {
             self.persistence.definition_changed(&forgotten);
         }
@@ -61,7 +71,9 @@ impl Topics {
             // This definition names the authority. If there are two, the authority itself resolves the conflict.
             return true;
         }
-        let Some(counts) = self.registry.find(name).cloned() else { return false };
+        let Some(counts) = self.registry.find(name).cloned() else {
+            return false;
+        };
         if change == Change::Stays {
             cx.notice(Level::Warn, "topic_defined_twice", || {
                 let by = &counts.by;
@@ -105,9 +117,14 @@ impl Topics {
         if let Some(before) = before.filter(|previous| previous.id() != id) {
             self.persistence.topic_is_gone(before.id());
         }
-        let settings = if new.is_deleted { None } else { Some(Settings::from_words(&new.settings)) };
+        let settings = if new.is_deleted {
+            None
+        } else {
+            Some(Settings::from_words(&new.settings))
+        };
         let same = |topic: &Topic, settings: &Settings| {
-            before.is_some_and(|previous| previous.id() == id) && topic.settings.token == settings.token
+            before.is_some_and(|previous| previous.id() == id)
+                && topic.settings.token == settings.token
         };
         match (settings, old) {
             (Some(Ok(settings)), Some((_, mut topic)))
@@ -160,14 +177,22 @@ impl Topics {
 
     /// Archives a topic that has lost a name conflict. Its messages stay readable under a new name until it
     /// is deleted.
-    fn archive_topic(&mut self, cx: &mut LayerContext<'_>, definition: &Definition, mut topic: Topic) {
+    fn archive_topic(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        definition: &Definition,
+        mut topic: Topic,
+    ) {
         topic.log.close(cx.now());
         let messages = topic.log.held().0;
         let name = &definition.name;
         if messages == 0 {
             return;
         }
-        let Some(aside) = self.archive.add(definition, |name| self.registry.find(name).is_some()) else {
+        let Some(aside) = self
+            .archive
+            .add(definition, |name| self.registry.find(name).is_some())
+        else {
             cx.counters().topic_gaps += 1;
             cx.notice(Level::Error, "topic_messages_lost", || {
                 format!("{messages} messages of a conflicting topic {name:?} were lost: too many topics are already \
@@ -185,7 +210,14 @@ impl Topics {
         if self.persistence.is_on() {
             topic.log.rewrite();
         }
-        self.by_id.insert(id, Topic { name: under.as_str().into(), is_archived: true, ..topic });
+        self.by_id.insert(
+            id,
+            Topic {
+                name: under.as_str().into(),
+                is_archived: true,
+                ..topic
+            },
+        );
         self.persistence.topic_changed(id);
         self.persistence.definition_changed(&under);
     }

@@ -50,7 +50,10 @@ struct FirstVerdicts {
 /// Remembers a member, evicting the oldest if there are too many.
 fn note(members: &mut BTreeMap<Arc<str>, Time>, member: &Arc<str>, now: Time) {
     if members.len() >= MEMBERS_MAX && !members.contains_key(member) {
-        let oldest = members.iter().min_by_key(|(_, since)| **since).map(|(member, _)| Arc::clone(member));
+        let oldest = members
+            .iter()
+            .min_by_key(|(_, since)| **since)
+            .map(|(member, _)| Arc::clone(member));
         oldest.and_then(|oldest| members.remove(&oldest));
     }
     members.insert(Arc::clone(member), now);
@@ -68,7 +71,11 @@ impl Topics {
         let now = cx.now();
         let notified = self.doubts.notified.get(member).copied();
         let is_trusted = self.members.trust_in(member, key) == Some(Trust::Trusted);
-        if if is_trusted { notified.is_none() } else { notified.is_some_and(|last| now.since(last) < GAP) } {
+        if if is_trusted {
+            notified.is_none()
+        } else {
+            notified.is_some_and(|last| now.since(last) < GAP)
+        } {
             return;
         }
         let verdict = if is_trusted {
@@ -97,7 +104,11 @@ impl Topics {
             }
             return;
         }
-        if self.own_key.as_ref().is_none_or(|own| own.claim.key != *key) {
+        if self
+            .own_key
+            .as_ref()
+            .is_none_or(|own| own.claim.key != *key)
+        {
             // The verdict is about a key that this member no longer uses.
             return;
         }
@@ -119,18 +130,29 @@ impl Topics {
 
     /// Queries a few members for their verdict on this member's key. Returns whether responses are still outstanding.
     fn awaits_verdicts(&mut self, cx: &mut LayerContext<'_>) -> bool {
-        let Some(own) = self.own_key.as_ref().map(|own_key| own_key.claim.clone()) else { return false };
+        let Some(own) = self.own_key.as_ref().map(|own_key| own_key.claim.clone()) else {
+            return false;
+        };
         let now = cx.now();
         let claim = self.claim_packet(cx, &own);
-        let question = Part::Key { verdict: KeyVerdict::Requested, key: own.key };
+        let question = Part::Key {
+            verdict: KeyVerdict::Requested,
+            key: own.key,
+        };
         if self.doubts.first_verdicts.is_none() {
             let awaited = cx.choose(JUDGES).into_iter().collect::<BTreeSet<_>>();
             if awaited.is_empty() {
                 return false;
             }
-            self.doubts.first_verdicts = Some(FirstVerdicts { since: now, asked: Time::ZERO, awaited });
+            self.doubts.first_verdicts = Some(FirstVerdicts {
+                since: now,
+                asked: Time::ZERO,
+                awaited,
+            });
         }
-        let Some(first) = &mut self.doubts.first_verdicts else { return false };
+        let Some(first) = &mut self.doubts.first_verdicts else {
+            return false;
+        };
         if now.since(first.since) >= FIRST_VERDICTS {
             first.awaited.clear();
         }
@@ -146,27 +168,52 @@ impl Topics {
     }
 
     /// Lists the members that do not trust this member's key, and queries them for an updated verdict.
-    pub(super) fn doubters(&mut self, cx: &mut LayerContext<'_>, topic: Option<&str>) -> TopicAnswer {
-        let is_signed = |name| self.topic(name).is_some_and(|topic| topic.settings.token == Token::Ed25519);
+    pub(super) fn doubters(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        topic: Option<&str>,
+    ) -> TopicAnswer {
+        let is_signed = |name| {
+            self.topic(name)
+                .is_some_and(|topic| topic.settings.token == Token::Ed25519)
+        };
         if topic.is_some_and(|name| !is_signed(name)) {
-            return TopicAnswer::Doubters { members: Vec::new(), are_all: false, awaits_more: false };
+            return TopicAnswer::Doubters {
+                members: Vec::new(),
+                are_all: false,
+                awaits_more: false,
+            };
         }
         let awaits_more = self.awaits_verdicts(cx);
         let present = cx.members();
         let now = cx.now();
-        self.doubts.by.retain(|member, _| present.iter().any(|peer| peer.name == *member));
-        let members = self.doubts.by.keys().map(ToString::to_string).collect::<Vec<_>>();
+        self.doubts
+            .by
+            .retain(|member, _| present.iter().any(|peer| peer.name == *member));
+        let members = self
+            .doubts
+            .by
+            .keys()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>();
         if let Some(own_key) = self.own_key.as_ref().filter(|_| !members.is_empty())
             && self.doubts.asked.is_none_or(|last| now.since(last) >= GAP)
         {
             self.doubts.asked = Some(now);
-            let question = [Part::Key { verdict: KeyVerdict::Requested, key: own_key.claim.key }];
+            let question = [Part::Key {
+                verdict: KeyVerdict::Requested,
+                key: own_key.claim.key,
+            }];
             for member in &members {
                 send_parts(cx, member, &question);
             }
         }
         // `present` includes this member.
         let are_all = !members.is_empty() && members.len() + 1 >= present.len();
-        TopicAnswer::Doubters { members, are_all, awaits_more }
+        TopicAnswer::Doubters {
+            members,
+            are_all,
+            awaits_more,
+        }
     }
 }

@@ -45,13 +45,25 @@ impl Endorsement {
         let signature = identity.sign(Label::TopicKey, &statement(publisher, &key, made));
         let by = credential.name().into();
         let admission = credential.admission;
-        Self { publisher: publisher.clone(), key, made, by, admission, signature }
+        Self {
+            publisher: publisher.clone(),
+            key,
+            made,
+            by,
+            admission,
+            signature,
+        }
     }
 
     fn is_signed(&self) -> bool {
         let statement = statement(&self.publisher, &self.key, self.made);
         self.admission.is_signed_for(&self.by)
-            && is_signed(&self.admission.key, Label::TopicKey, &statement, &self.signature)
+            && is_signed(
+                &self.admission.key,
+                Label::TopicKey,
+                &statement,
+                &self.signature,
+            )
     }
 
     /// Returns whether the signer may currently speak for the publisher.
@@ -75,13 +87,24 @@ fn statement(publisher: &str, key: &PublicKey, made: u64) -> Vec<u8> {
 }
 
 impl Topics {
-    pub(super) fn is_endorsed(&self, cx: &LayerContext<'_>, publisher: &str, key: &PublicKey) -> bool {
-        self.members.endorsements(publisher).iter().any(|it| it.key == *key && it.is_valid(cx))
+    pub(super) fn is_endorsed(
+        &self,
+        cx: &LayerContext<'_>,
+        publisher: &str,
+        key: &PublicKey,
+    ) -> bool {
+        self.members
+            .endorsements(publisher)
+            .iter()
+            .any(|it| it.key == *key && it.is_valid(cx))
     }
 
     /// Returns the identities that the retained messages of signed topics depend on.
     pub(crate) fn publisher_identities(&self, directory: &Directory) -> Vec<Admitted> {
-        let members = self.signed_publishers().into_iter().filter(|member| !is_authority(member));
+        let members = self
+            .signed_publishers()
+            .into_iter()
+            .filter(|member| !is_authority(member));
         let endorsements = members.flat_map(|member| self.members.endorsements(member));
         let valid = endorsements.filter(|it| directory.accepts_messages_of(&it.by, &it.admission));
         let identity = |Endorsement { by, admission, .. }: &Endorsement| Admitted {
@@ -89,7 +112,11 @@ impl Topics {
             key: admission.key,
             token: admission.token,
         };
-        valid.map(identity).collect::<BTreeSet<_>>().into_iter().collect()
+        valid
+            .map(identity)
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect()
     }
 
     /// Checks a signature against the publisher's endorsed keys. An endorsement may still be on its way, so the
@@ -100,7 +127,11 @@ impl Topics {
         publisher: &str,
         is_signed_by: impl Fn(&PublicKey) -> bool,
     ) -> Signed {
-        let mut valid = self.members.endorsements(publisher).iter().filter(|it| it.is_valid(cx));
+        let mut valid = self
+            .members
+            .endorsements(publisher)
+            .iter()
+            .filter(|it| it.is_valid(cx));
         match valid.find(|it| is_signed_by(&it.key)) {
             Some(it) if self.members.trust_in(publisher, &it.key) == Some(Trust::Distrusted) => {
                 Signed::Doubted
@@ -111,8 +142,14 @@ impl Topics {
     }
 
     /// Merges an endorsement from another member. Returns whether it is new.
-    pub(super) fn take_endorsement(&mut self, cx: &mut LayerContext<'_>, endorsement: &Endorsement) -> bool {
-        if cx.own_identity().is_none() || self.is_endorsed(cx, &endorsement.publisher, &endorsement.key) {
+    pub(super) fn take_endorsement(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        endorsement: &Endorsement,
+    ) -> bool {
+        if cx.own_identity().is_none()
+            || self.is_endorsed(cx, &endorsement.publisher, &endorsement.key)
+        {
             return false;
         }
         // Other members may not have learned yet that the signer is revoked, so an invalid endorsement does not
@@ -122,7 +159,10 @@ impl Topics {
         }
         if !endorsement.is_signed() {
             cx.drop_message("topic_endorsement", || {
-                format!("dropped a key for {:?}: its endorsement is forged", endorsement.publisher)
+                format!(
+                    "dropped a key for {:?}: its endorsement is forged",
+                    endorsement.publisher
+                )
             });
             return false;
         }
@@ -135,7 +175,9 @@ impl Topics {
 
     fn store_endorsement(&mut self, cx: &LayerContext<'_>, endorsement: Endorsement) -> bool {
         let publisher = endorsement.publisher.clone();
-        let is_stored = self.members.endorse(endorsement, |known| known.is_valid(cx));
+        let is_stored = self
+            .members
+            .endorse(endorsement, |known| known.is_valid(cx));
         if is_stored {
             self.persistence.member_changed(&publisher);
             self.unendorsed.forget(&publisher);
@@ -146,11 +188,21 @@ impl Topics {
     /// Endorses the keys that this member holds, unless they have a valid endorsement. An endorsement by another voter
     /// becomes invalid if that voter is revoked.
     pub(super) fn endorse_own_keys(&mut self, cx: &LayerContext<'_>) {
-        let Some(identity) = cx.own_identity() else { return };
-        let own = self.own_key.iter().filter(|own| self.members.knows(&own.claim.member));
+        let Some(identity) = cx.own_identity() else {
+            return;
+        };
+        let own = self
+            .own_key
+            .iter()
+            .filter(|own| self.members.knows(&own.claim.member));
         let mut missing = Vec::new();
-        for Claim { member, key, made, before, .. } in
-            own.chain(self.authority.values()).map(|own| &own.claim)
+        for Claim {
+            member,
+            key,
+            made,
+            before,
+            ..
+        } in own.chain(self.authority.values()).map(|own| &own.claim)
         {
             // Messages that were signed before the last rotation may still be in a topic.
             let earlier = before.map(|(key, _signature)| (key, made.saturating_sub(1)));
@@ -174,9 +226,14 @@ impl Topics {
         if cx.own_identity().is_none() || cx.live() < 2 {
             return;
         }
-        let claims = self.own_key.iter().chain(self.authority.values()).map(|own| &own.claim);
-        let is_due =
-            |claim: &&Claim| !self.spread_keys.contains(&claim.key) && self.members.knows(&claim.member);
+        let claims = self
+            .own_key
+            .iter()
+            .chain(self.authority.values())
+            .map(|own| &own.claim);
+        let is_due = |claim: &&Claim| {
+            !self.spread_keys.contains(&claim.key) && self.members.knows(&claim.member)
+        };
         for claim in claims.filter(is_due).cloned().collect::<Vec<_>>() {
             self.spread_keys.insert(claim.key);
             // If the endorsement does not fit in a packet, it travels with the first message that is fetched.
@@ -188,9 +245,15 @@ impl Topics {
     pub(super) fn list_keys(&mut self, cx: &LayerContext<'_>) -> Vec<MemberKey> {
         self.endorse_own_keys(cx);
         let mut keys = self.members.all();
-        for key in keys.iter_mut().filter(|key| key.trust != Trust::Distrusted && cx.requires_identities()) {
-            key.trust =
-                if self.is_endorsed(cx, &key.member, &key.key) { Trust::Trusted } else { Trust::Doubted };
+        for key in keys
+            .iter_mut()
+            .filter(|key| key.trust != Trust::Distrusted && cx.requires_identities())
+        {
+            key.trust = if self.is_endorsed(cx, &key.member, &key.key) {
+                Trust::Trusted
+            } else {
+                Trust::Doubted
+            };
         }
         keys
     }
@@ -198,8 +261,16 @@ impl Topics {
     /// Encodes the packet that announces a key, followed by its endorsement.
     pub(super) fn claim_packet(&mut self, cx: &LayerContext<'_>, claim: &Claim) -> Vec<u8> {
         self.endorse_own_keys(cx);
-        let endorsement = self.members.endorsements(&claim.member).iter().find(|it| it.key == claim.key);
-        [Packet::claim(claim), endorsement.map(wire::encode).unwrap_or_default()].concat()
+        let endorsement = self
+            .members
+            .endorsements(&claim.member)
+            .iter()
+            .find(|it| it.key == claim.key);
+        [
+            Packet::claim(claim),
+            endorsement.map(wire::encode).unwrap_or_default(),
+        ]
+        .concat()
     }
 
     /// Returns the endorsements with which a peer can verify these publishers, as many as fit in one message.
@@ -213,8 +284,13 @@ impl Topics {
         }
         self.endorse_own_keys(cx);
         let mut seen = BTreeSet::new();
-        let distinct = publishers.iter().filter(|publisher| seen.insert(*publisher));
+        let distinct = publishers
+            .iter()
+            .filter(|publisher| seen.insert(*publisher));
         let all = distinct.flat_map(|publisher| self.members.endorsements(publisher));
-        all.filter(|it| it.is_valid(cx)).take(TURN_ENDORSEMENTS_MAX).cloned().collect()
+        all.filter(|it| it.is_valid(cx))
+            .take(TURN_ENDORSEMENTS_MAX)
+            .cloned()
+            .collect()
     }
 }

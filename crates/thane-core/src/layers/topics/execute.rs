@@ -4,7 +4,9 @@ use bytes::Bytes;
 
 use super::authority::{self};
 use super::batch::{BatchId, Content, MessageBatch, Proof, Sender, ShortId, is_topic_name};
-use super::command::{Cursor, Moved, OVERLAP, REDEFINED, StartAt, Summary, TopicAnswer, TopicCommand};
+use super::command::{
+    Cursor, Moved, OVERLAP, REDEFINED, StartAt, Summary, TopicAnswer, TopicCommand,
+};
 use super::forgetting::Compared;
 use super::generations::{self, Generations};
 use super::keys::{KeySeed, OwnKey, PublicKey, Signed};
@@ -32,7 +34,11 @@ impl Command for TopicCommand {
 }
 
 impl Topics {
-    fn execute(&mut self, cx: &mut LayerContext<'_>, command: TopicCommand) -> Result<TopicAnswer, Error> {
+    fn execute(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        command: TopicCommand,
+    ) -> Result<TopicAnswer, Error> {
         Ok(match command {
             TopicCommand::Create { name, settings } => self.create(cx, name, &settings)?,
             TopicCommand::Delete { name } => self.delete(cx, &name)?,
@@ -65,19 +71,33 @@ impl Topics {
             TopicCommand::Publish { topic, .. } if self.order_of(&topic) == Some(Order::Total) => {
                 TopicAnswer::Ordered
             }
-            TopicCommand::Publish { topic, time, payloads }
-            | TopicCommand::PublishUnordered { topic, time, payloads } => {
-                self.publish(cx, &topic, time, payloads)?
+            TopicCommand::Publish {
+                topic,
+                time,
+                payloads,
             }
-            TopicCommand::Authority(request) => TopicAnswer::Authority(self.handle_authority(cx, request)?),
+            | TopicCommand::PublishUnordered {
+                topic,
+                time,
+                payloads,
+            } => self.publish(cx, &topic, time, payloads)?,
+            TopicCommand::Authority(request) => {
+                TopicAnswer::Authority(self.handle_authority(cx, request)?)
+            }
             TopicCommand::Doubters { topic } => self.doubters(cx, topic.as_deref()),
             TopicCommand::Locate { topic, cursor } => self.locate(cx, &topic, &cursor)?,
-            TopicCommand::Read { topic, from, count, bytes } => {
-                self.read(cx, &topic, from, count as usize, bytes as usize)?
-            }
-            TopicCommand::Resume { topic, from, count, bytes } => {
-                self.resume(cx, &topic, from, count as usize, bytes as usize)?
-            }
+            TopicCommand::Read {
+                topic,
+                from,
+                count,
+                bytes,
+            } => self.read(cx, &topic, from, count as usize, bytes as usize)?,
+            TopicCommand::Resume {
+                topic,
+                from,
+                count,
+                bytes,
+            } => self.resume(cx, &topic, from, count as usize, bytes as usize)?,
         })
     }
 
@@ -105,8 +125,10 @@ impl Topics {
         }
         let known = self.registry.find(&name);
         if let Some(known) = known.filter(|it: &&Definition| !it.is_deleted) {
-            let theirs =
-                self.topic(&name).map_or_else(|| known.settings.clone(), |it: &Topic| it.settings.to_words());
+            let theirs = self.topic(&name).map_or_else(
+                || known.settings.clone(),
+                |it: &Topic| it.settings.to_words(),
+            );
             let differing: Vec<String> = settings
                 .to_words()
                 .into_iter()
@@ -130,7 +152,13 @@ impl Topics {
         }
         let version = known.map_or(1, |definition: &Definition| definition.version + 1);
         let by = cx.own_name().to_string();
-        let definition = Definition { name, version, by, is_deleted: false, settings: settings.to_words() };
+        let definition = Definition {
+            name,
+            version,
+            by,
+            is_deleted: false,
+            settings: settings.to_words(),
+        };
         let others = cx.choose(1);
         if self.knows_others && !others.is_empty() {
             self.announce(cx, &definition);
@@ -150,10 +178,16 @@ impl Topics {
     fn delete(&mut self, cx: &mut LayerContext<'_>, name: &str) -> Result<TopicAnswer, Error> {
         let known = self
             .definition(name)
-            .ok_or_else(|| Error::coded(ErrorCode::UnknownTopic, format!("there is no topic {name:?}")))?
+            .ok_or_else(|| {
+                Error::coded(
+                    ErrorCode::UnknownTopic,
+                    format!("there is no topic {name:?}"),
+                )
+            })?
             .clone();
         let tombstone = known.deleted(cx.own_name().to_string(), self.clock(cx.now()));
-        let is_numbered = |topic: &Topic| topic.settings.order == Order::Total && topic.log.is_used();
+        let is_numbered =
+            |topic: &Topic| topic.settings.order == Order::Total && topic.log.is_used();
         if self.registry.is_draft(name) && self.topic(name).is_some_and(is_numbered) {
             // The voters have numbered messages under this topic's ID, so a re-created topic needs a different one.
             self.define_draft(cx, &tombstone);
@@ -174,7 +208,10 @@ impl Topics {
 
     /// Applies a definition, but withholds it from other members.
     fn define_draft(&mut self, cx: &mut LayerContext<'_>, definition: &Definition) {
-        let first_version = self.registry.release_draft(&definition.name).unwrap_or(definition.version);
+        let first_version = self
+            .registry
+            .release_draft(&definition.name)
+            .unwrap_or(definition.version);
         self.define(cx, definition, false);
         self.registry.mark_draft(&definition.name, first_version);
     }
@@ -232,9 +269,11 @@ impl Topics {
     fn list(&self, now: Time) -> Vec<Summary> {
         let summary = |definition: &Definition| {
             let topic = self.by_id.get(&definition.id());
-            let differs =
-                topic.and_then(|topic: &Topic| Some(now.since(topic.differs?.max(topic.news)).as_secs()));
-            let (messages, bytes, waiting) = topic.map(|it: &Topic| it.log.held()).unwrap_or_default();
+            let differs = topic.and_then(|topic: &Topic| {
+                Some(now.since(topic.differs?.max(topic.news)).as_secs())
+            });
+            let (messages, bytes, waiting) =
+                topic.map(|it: &Topic| it.log.held()).unwrap_or_default();
             Summary {
                 name: definition.name.clone(),
                 by: definition.by.clone(),
@@ -247,8 +286,13 @@ impl Topics {
         };
         let is_topic =
             |definition: &&Definition| !definition.is_deleted && definition.name != authority::NAME;
-        let mut all: Vec<Summary> =
-            self.registry.all().filter(is_topic).chain(self.archive.all()).map(summary).collect();
+        let mut all: Vec<Summary> = self
+            .registry
+            .all()
+            .filter(is_topic)
+            .chain(self.archive.all())
+            .map(summary)
+            .collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all
     }
@@ -264,7 +308,10 @@ impl Topics {
         time: u64,
         payloads: Vec<Bytes>,
     ) -> Result<TopicAnswer, Error> {
-        if let Some(long) = payloads.iter().find(|payload: &&Bytes| payload.len() > MESSAGE_BYTES_MAX) {
+        if let Some(long) = payloads
+            .iter()
+            .find(|payload: &&Bytes| payload.len() > MESSAGE_BYTES_MAX)
+        {
             return Err(Error::invalid(format!(
                 "a message has {} bytes, but the limit is {MESSAGE_BYTES_MAX}",
                 long.len()
@@ -283,17 +330,17 @@ impl Topics {
         if self.is_congested() {
             return Ok(TopicAnswer::Busy);
         }
-        if self
-            .by_id
-            .get(&id)
-            .is_some_and(|topic: &Topic| topic.next + payloads.len() as u64 > u64::from(u32::MAX) / 2)
-        {
+        if self.by_id.get(&id).is_some_and(|topic: &Topic| {
+            topic.next + payloads.len() as u64 > u64::from(u32::MAX) / 2
+        }) {
             self.renew_publisher();
             return self.publish(cx, name, time, payloads);
         }
         let mut causal_deps = Vec::new();
-        if let Some(topic) =
-            self.by_id.get(&id).filter(|topic: &&Topic| topic.settings.order == Order::Causal)
+        if let Some(topic) = self
+            .by_id
+            .get(&id)
+            .filter(|topic: &&Topic| topic.settings.order == Order::Causal)
         {
             causal_deps = topic.log.causal_frontier(&sender);
         }
@@ -310,12 +357,20 @@ impl Topics {
             let mut size = 0;
             while let Some(payload) = rest.next_if(|next: &Bytes| {
                 together.is_empty()
-                    || together.len() < BATCH_MESSAGES_MAX && size + next.len() <= MESSAGE_BYTES_MAX / 2
+                    || together.len() < BATCH_MESSAGES_MAX
+                        && size + next.len() <= MESSAGE_BYTES_MAX / 2
             }) {
                 size += payload.len();
                 together.push(payload);
             }
-            self.send(cx, &sender, id, time, std::mem::take(&mut causal_deps), together)?;
+            self.send(
+                cx,
+                &sender,
+                id,
+                time,
+                std::mem::take(&mut causal_deps),
+                together,
+            )?;
         }
         Ok(TopicAnswer::Published { sender, first })
     }
@@ -329,12 +384,26 @@ impl Topics {
         causal_deps: Vec<ShortId>,
         payloads: Vec<Bytes>,
     ) -> Result<(), Error> {
-        let Some(it) = self.by_id.get_mut(&topic) else { return Ok(()) };
-        let id = BatchId { topic, sender: sender.clone(), first: it.next };
+        let Some(it) = self.by_id.get_mut(&topic) else {
+            return Ok(());
+        };
+        let id = BatchId {
+            topic,
+            sender: sender.clone(),
+            first: it.next,
+        };
         let token = it.settings.token;
-        let proof = Proof { token, keyring: cx.keyring(), own_key: self.own_key.as_ref() };
-        let content =
-            Content { causal_deps, payloads, previous_digest: it.last.clone(), origins: Vec::new() };
+        let proof = Proof {
+            token,
+            keyring: cx.keyring(),
+            own_key: self.own_key.as_ref(),
+        };
+        let content = Content {
+            causal_deps,
+            payloads,
+            previous_digest: it.last.clone(),
+            origins: Vec::new(),
+        };
         let batch = MessageBatch::write(id, time, content, proof).ok_or_else(|| {
             Error::disabled(if token == Token::Hmac {
                 "the topic requires token=hmac, but this member has no gossip key; start it with the cluster's key"
@@ -346,8 +415,11 @@ impl Topics {
         it.log.publishes(sender, batch.id.first);
         if token == Token::Ed25519 {
             it.last = batch.digest();
-            if let Some(claim) =
-                self.own_key.as_ref().filter(|_| !self.own_key_is_announced).map(|own| own.claim.clone())
+            if let Some(claim) = self
+                .own_key
+                .as_ref()
+                .filter(|_| !self.own_key_is_announced)
+                .map(|own| own.claim.clone())
             {
                 // Gossip delivers the claim to most members before the message. If it does not fit in a packet,
                 // anti-entropy delivers it.
@@ -365,8 +437,12 @@ impl Topics {
         if self.by_id.contains_key(&definition.id()) {
             return Ok(definition.id());
         }
-        let problem = Settings::from_words(&definition.settings).err().unwrap_or_default();
-        Err(Error::disabled(format!("topic {name:?} requires a newer version: {problem}")))
+        let problem = Settings::from_words(&definition.settings)
+            .err()
+            .unwrap_or_default();
+        Err(Error::disabled(format!(
+            "topic {name:?} requires a newer version: {problem}"
+        )))
     }
 
     /// Returns the ID of a topic that is about to be read, after trimming its expired messages.
@@ -375,7 +451,11 @@ impl Topics {
             self.begin_generation(cx);
         }
         let id = self.id_to_use(name)?;
-        if self.by_id.get_mut(&id).is_some_and(|topic| topic.log.trim(cx.now())) {
+        if self
+            .by_id
+            .get_mut(&id)
+            .is_some_and(|topic| topic.log.trim(cx.now()))
+        {
             self.persistence.topic_changed(id);
         }
         Ok(id)
@@ -396,14 +476,18 @@ impl Topics {
             StartAt::Now => (topic.log.now(), clock),
             StartAt::Fresh => (topic.log.first_position() | WITHOUT_HISTORY, 0),
             StartAt::Oldest => (topic.log.first_position(), 0),
-            StartAt::Cursor(cursor) => {
-                (find_position(&self.generations, id, &topic.log, &cursor, clock).0, cursor.time.min(clock))
-            }
+            StartAt::Cursor(cursor) => (
+                find_position(&self.generations, id, &topic.log, &cursor, clock).0,
+                cursor.time.min(clock),
+            ),
         };
         let (items, next) = topic.log.read(position, count, bytes);
         let read = position & !WITHOUT_HISTORY..next & !WITHOUT_HISTORY;
         let time = topic.log.latest_time(&read).unwrap_or_default().max(before);
-        Ok(TopicAnswer::Read { items, next: self.generations.cursor(id, next, time) })
+        Ok(TopicAnswer::Read {
+            items,
+            next: self.generations.cursor(id, next, time),
+        })
     }
 
     /// Resumes reading from any member's cursor, skipping the messages in its version vector.
@@ -422,15 +506,18 @@ impl Topics {
         let generations = &self.generations;
         let PortableCursor { cursor, read } = from;
         let (mut position, mut moved) = find_position(generations, id, log, &cursor, clock);
-        let has_vector =
-            moved != Some(Moved::OtherTopic) && generations::position(&cursor) & WITHOUT_HISTORY == 0;
+        let has_vector = moved != Some(Moved::OtherTopic)
+            && generations::position(&cursor) & WITHOUT_HISTORY == 0;
         let mut read = read.filter(|_| has_vector);
         let mut missed = 0;
         if let Some(read) = &mut read {
             if moved.is_some() {
                 // If this member's clock is behind, do not skip any message as too old.
-                let since =
-                    if cursor.time > clock + OVERLAP { 0 } else { cursor.time.saturating_sub(OVERLAP) };
+                let since = if cursor.time > clock + OVERLAP {
+                    0
+                } else {
+                    cursor.time.saturating_sub(OVERLAP)
+                };
                 let is_exact;
                 (position, is_exact) = log.first_unread(read, since);
                 missed = log.skip_trimmed(read);
@@ -446,22 +533,38 @@ impl Topics {
         if read.is_none() && can_begin && position & WITHOUT_HISTORY == 0 {
             read = Some(log.version_vector(position, None));
         }
-        if let Some(read) = read.as_mut().filter(|read| position >= log.front() && log.can_improve(read))
+        if let Some(read) = read
+            .as_mut()
+            .filter(|read| position >= log.front() && log.can_improve(read))
             && Compared::in_cluster(cx) == Compared::LiveState
         {
             *read = log.version_vector(position, Some(read));
         }
         let mut time = cursor.time.min(clock);
-        let start = PortableCursor { cursor: generations.cursor(id, position, time), read };
-        let trimmed = Delivery::Gap { sender: None, count: missed, why: GapReason::Trimmed };
-        let mut items = Vec::from_iter((missed > 0 && count > 0).then_some((trimmed, start.cursor)));
-        let (found, next) = log.read_unread(position, count - items.len(), bytes, start.read.as_ref());
+        let start = PortableCursor {
+            cursor: generations.cursor(id, position, time),
+            read,
+        };
+        let trimmed = Delivery::Gap {
+            sender: None,
+            count: missed,
+            why: GapReason::Trimmed,
+        };
+        let mut items =
+            Vec::from_iter((missed > 0 && count > 0).then_some((trimmed, start.cursor)));
+        let (found, next) =
+            log.read_unread(position, count - items.len(), bytes, start.read.as_ref());
         items.extend(found.into_iter().map(|found| {
             time = time.max(found.time.min(clock));
             (found.item, generations.cursor(id, found.end, time))
         }));
         let next = generations.cursor(id, next, time);
-        Ok(TopicAnswer::Resumed { start, moved, items, next })
+        Ok(TopicAnswer::Resumed {
+            start,
+            moved,
+            items,
+            next,
+        })
     }
 
     /// Translates a cursor into a local cursor.
@@ -479,7 +582,9 @@ impl Topics {
         let topic = self.by_id.get(&id).ok_or_else(|| no_such(name))?;
         let (position, moved) = find_position(&self.generations, id, &topic.log, cursor, clock);
         Ok(TopicAnswer::Located {
-            cursor: self.generations.cursor(id, position, cursor.time.min(clock)),
+            cursor: self
+                .generations
+                .cursor(id, position, cursor.time.min(clock)),
             moved,
         })
     }
@@ -501,7 +606,11 @@ fn find_position(
     if let Some(generation) = generations.generation_of(cursor, topic) {
         // Restored entries also count as history, so the flag is valid only within the same process.
         let is_same = generations.ordinal() == Some(generation);
-        let history = if is_same { position & WITHOUT_HISTORY } else { 0 };
+        let history = if is_same {
+            position & WITHOUT_HISTORY
+        } else {
+            0
+        };
         let position = position & !WITHOUT_HISTORY;
         let end = log.end_of_generation(generation);
         return if position > end {
@@ -514,9 +623,15 @@ fn find_position(
         // The cursor is from the future, or this member's clock is behind.
         return (log.first_position(), Some(Moved::OtherMember));
     }
-    (log.position_of_time(cursor.time.saturating_sub(OVERLAP)), Some(Moved::OtherMember))
+    (
+        log.position_of_time(cursor.time.saturating_sub(OVERLAP)),
+        Some(Moved::OtherMember),
+    )
 }
 
 pub(super) fn no_such(name: &str) -> Error {
-    Error::coded(ErrorCode::UnknownTopic, format!("there is no topic {name:?}; create it first"))
+    Error::coded(
+        ErrorCode::UnknownTopic,
+        format!("there is no topic {name:?}; create it first"),
+    )
 }

@@ -30,7 +30,11 @@ pub(super) struct Forgetting {
 
 impl Default for Forgetting {
     fn default() -> Self {
-        Self { swept: Time::ZERO, idle_keys_max: IDLE_KEYS_MAX, evicts_voters_key: false }
+        Self {
+            swept: Time::ZERO,
+            idle_keys_max: IDLE_KEYS_MAX,
+            evicts_voters_key: false,
+        }
     }
 }
 
@@ -54,9 +58,17 @@ impl Compared {
     pub(super) fn in_cluster(cx: &LayerContext<'_>) -> Self {
         // Thane 0.1.1 compares live state only if all members announce its own capability.
         let is_recorded_by_0_1_1 = cx.config().abilities.has(Capabilities::FORGETS);
-        let needed = if is_recorded_by_0_1_1 { Capabilities::FORGETS } else { Capabilities::KEEPS_WRITERS };
+        let needed = if is_recorded_by_0_1_1 {
+            Capabilities::FORGETS
+        } else {
+            Capabilities::KEEPS_WRITERS
+        };
         let all_forget = cx.entries().all(|entry| entry.abilities.has(needed));
-        if all_forget { Self::LiveState } else { Self::Everything }
+        if all_forget {
+            Self::LiveState
+        } else {
+            Self::Everything
+        }
     }
 }
 
@@ -75,13 +87,20 @@ impl Topics {
 
     /// Returns the members whose signed messages may be retained somewhere.
     pub(super) fn signed_publishers(&self) -> BTreeSet<&str> {
-        let signed = self.shared().filter(|(_, topic)| topic.settings.token == Token::Ed25519);
-        signed.flat_map(|(_, topic)| topic.log.recent_members()).collect()
+        let signed = self
+            .shared()
+            .filter(|(_, topic)| topic.settings.token == Token::Ed25519);
+        signed
+            .flat_map(|(_, topic)| topic.log.recent_members())
+            .collect()
     }
 
     /// Returns a test for whether a member's keys are in use: they belong to the voters, to a live member, or to a
     /// publisher whose signed messages may be retained somewhere.
-    pub(super) fn keys_in_use<'a>(&'a self, cx: &'a LayerContext<'_>) -> impl Fn(&str) -> bool + 'a {
+    pub(super) fn keys_in_use<'a>(
+        &'a self,
+        cx: &'a LayerContext<'_>,
+    ) -> impl Fn(&str) -> bool + 'a {
         let publishers = self.signed_publishers();
         move |member| {
             if is_group_name(member) {
@@ -94,7 +113,9 @@ impl Topics {
     /// Forgets what is no longer needed. This runs before comparisons, so it needs no timer of its own.
     pub(super) fn sweep(&mut self, cx: &mut LayerContext<'_>) {
         let now = cx.now();
-        if now.since(self.forgetting.swept) < SWEEP_GAP || self.by_id.is_empty() && self.members.len() == 0 {
+        if now.since(self.forgetting.swept) < SWEEP_GAP
+            || self.by_id.is_empty() && self.members.len() == 0
+        {
             return;
         }
         self.forgetting.swept = now;
@@ -103,7 +124,11 @@ impl Topics {
         // A member that counted eras alone would make its cluster appear to have been away.
         let is_unanimous = all_forget && cx.peers().next().is_some();
         let mut has_advanced = false;
-        for (id, topic) in self.by_id.iter_mut().filter(|(_, topic)| !topic.is_archived) {
+        for (id, topic) in self
+            .by_id
+            .iter_mut()
+            .filter(|(_, topic)| !topic.is_archived)
+        {
             let is_trimmed = topic.log.limit_publishers();
             if is_trimmed {
                 cx.notice(Level::Info, "topic_publishers", || {
@@ -113,7 +138,9 @@ impl Topics {
                     )
                 });
             }
-            let is_new_era = topic.log.advance_era(now, is_unanimous, |member| cx.is_live(member));
+            let is_new_era = topic
+                .log
+                .advance_era(now, is_unanimous, |member| cx.is_live(member));
             let forgotten = topic.log.forget_publishers();
             cx.counters().topic_publishers_forgotten += forgotten as u64;
             if is_trimmed || is_new_era || forgotten > 0 {

@@ -68,7 +68,12 @@ impl Topics {
     }
 
     /// Records that this member has all the definitions that `peer` had.
-    pub(super) fn caught_up_with(&mut self, cx: &mut LayerContext<'_>, peer: &str, state: PeerState) {
+    pub(super) fn caught_up_with(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        peer: &str,
+        state: PeerState,
+    ) {
         self.with_judge(|judge, judged| {
             judge.compared(peer, state);
             judge.review_comparisons(cx, judged);
@@ -78,7 +83,11 @@ impl Topics {
     /// Like [`Topics::caught_up_with`], but for a stream, which carries neither the peer's name nor its state. Two newcomers
     /// are equally empty, so a comparison without definitions only brings the next round forward.
     pub(super) fn caught_up_on_stream(&mut self, cx: &mut LayerContext<'_>) {
-        let state = if self.registry.all().next().is_some() { PeerState::Current } else { PeerState::Behind };
+        let state = if self.registry.all().next().is_some() {
+            PeerState::Current
+        } else {
+            PeerState::Behind
+        };
         self.caught_up_with(cx, "", state);
     }
 

@@ -68,7 +68,12 @@ impl Generations {
         }
         let ordinal = self.next;
         self.next += 1;
-        self.all.push(Generation { ordinal, number, began: clock, last: clock });
+        self.all.push(Generation {
+            ordinal,
+            number,
+            began: clock,
+            last: clock,
+        });
         if self.all.len() > GENERATIONS_MAX {
             self.all.remove(0);
         }
@@ -97,7 +102,11 @@ impl Generations {
     /// Creates a cursor in the latest generation.
     pub(super) fn cursor(&self, topic: u64, position: u64, time: u64) -> Cursor {
         let number = self.all.last().map_or(0, |generation| generation.number);
-        Cursor { log: log(number, topic), position: position | mark(topic), time }
+        Cursor {
+            log: log(number, topic),
+            position: position | mark(topic),
+            time,
+        }
     }
 
     /// Returns whether a cursor could belong to this topic. Cursors in the first format do not identify their topic.
@@ -110,27 +119,50 @@ impl Generations {
     pub(super) fn generation_of(&self, cursor: &Cursor, topic: u64) -> Option<u32> {
         let is_first_form = cursor.position & !(POSITION | WITHOUT_HISTORY) == 0;
         let gave = |generation: &&Generation| {
-            cursor.log == if is_first_form { generation.number } else { log(generation.number, topic) }
+            cursor.log
+                == if is_first_form {
+                    generation.number
+                } else {
+                    log(generation.number, topic)
+                }
         };
-        self.all.iter().rev().find(gave).map(|generation| generation.ordinal)
+        self.all
+            .iter()
+            .rev()
+            .find(gave)
+            .map(|generation| generation.ordinal)
     }
 
     // ---- age ----
 
     /// Returns how long this member ran between a time in one generation and the start of the latest generation.
     pub(super) fn age(&self, ordinal: u32, at: u64) -> u64 {
-        let before = self.all.split_last().map_or(&[][..], |(_latest, before)| before);
-        let since = before.iter().filter(|generation| generation.ordinal >= ordinal).map(|generation| {
-            let from = if generation.ordinal == ordinal { at } else { generation.began };
-            generation.last.saturating_sub(from)
-        });
+        let before = self
+            .all
+            .split_last()
+            .map_or(&[][..], |(_latest, before)| before);
+        let since = before
+            .iter()
+            .filter(|generation| generation.ordinal >= ordinal)
+            .map(|generation| {
+                let from = if generation.ordinal == ordinal {
+                    at
+                } else {
+                    generation.began
+                };
+                generation.last.saturating_sub(from)
+            });
         since.sum()
     }
 
     /// Returns the ordinal of the generation that was running at this time.
     pub(super) fn at(&self, at: u64) -> u32 {
         let began = |generation: &&Generation| generation.began <= at;
-        self.all.iter().rev().find(began).map_or(0, |generation| generation.ordinal)
+        self.all
+            .iter()
+            .rev()
+            .find(began)
+            .map_or(0, |generation| generation.ordinal)
     }
 
     // ---- persistence ----
@@ -142,34 +174,63 @@ impl Generations {
 
     pub(super) fn restore_first_form(&mut self, number: u32) {
         // The log entries show when it ran.
-        self.all = vec![Generation { ordinal: 0, number, began: 0, last: 0 }];
+        self.all = vec![Generation {
+            ordinal: 0,
+            number,
+            began: 0,
+            last: 0,
+        }];
         self.next = 1;
     }
 
     pub(super) fn write(&self, w: &mut Writer<'_>) {
         w.array(self.all.len());
-        for Generation { ordinal, number, began, last } in &self.all {
-            w.array(4).uint(*ordinal).uint(*number).uint(*began).uint(*last);
+        for Generation {
+            ordinal,
+            number,
+            began,
+            last,
+        } in &self.all
+        {
+            w.array(4)
+                .uint(*ordinal)
+                .uint(*number)
+                .uint(*began)
+                .uint(*last);
         }
     }
 
     pub(super) fn restore(&mut self, r: &mut Reader<'_>) -> Result<(), DecodeError> {
         self.all = r.list(|r| {
             if r.array("life")? != Some(4) {
-                return Err(DecodeError::Malformed("a member's run must have four fields"));
+                return Err(DecodeError::Malformed(
+                    "a member's run must have four fields",
+                ));
             }
             let ordinal = r.u32("ordinal")?;
             let number = r.u32("number")?;
-            Ok(Generation { ordinal, number, began: r.u64("began")?, last: r.u64("last")? })
+            Ok(Generation {
+                ordinal,
+                number,
+                began: r.u64("began")?,
+                last: r.u64("last")?,
+            })
         })?;
-        self.next = self.all.last().map_or(0, |generation| generation.ordinal.saturating_add(1));
+        self.next = self
+            .all
+            .last()
+            .map_or(0, |generation| generation.ordinal.saturating_add(1));
         Ok(())
     }
 
     /// Records that a generation was running at this time.
     pub(super) fn ran_at(&mut self, ordinal: u32, at: u64) {
         self.next = self.next.max(ordinal.saturating_add(1));
-        if let Some(generation) = self.all.iter_mut().find(|generation| generation.ordinal == ordinal) {
+        if let Some(generation) = self
+            .all
+            .iter_mut()
+            .find(|generation| generation.ordinal == ordinal)
+        {
             generation.last = generation.last.max(at);
         }
     }
@@ -185,15 +246,37 @@ mod tests {
         generations.begin(7, 1000);
         let cursor = generations.cursor(1, 5 | WITHOUT_HISTORY, 9);
         assert_eq!((position(&cursor), cursor.time), (5 | WITHOUT_HISTORY, 9));
-        assert_eq!((Generations::is_of(&cursor, 1), generations.generation_of(&cursor, 1)), (true, Some(0)));
-        assert_eq!((Generations::is_of(&cursor, 2), generations.generation_of(&cursor, 2)), (false, None));
+        assert_eq!(
+            (
+                Generations::is_of(&cursor, 1),
+                generations.generation_of(&cursor, 1)
+            ),
+            (true, Some(0))
+        );
+        assert_eq!(
+            (
+                Generations::is_of(&cursor, 2),
+                generations.generation_of(&cursor, 2)
+            ),
+            (false, None)
+        );
         generations.begin(8, 2000);
         assert_eq!(generations.generation_of(&cursor, 1), Some(0));
-        assert_eq!(generations.generation_of(&generations.cursor(1, 5, 9), 1), Some(1));
-        // The first format, which had one number for all topics.
-        let first_form = Cursor { log: 7, position: 5, time: 9 };
         assert_eq!(
-            (Generations::is_of(&first_form, 2), generations.generation_of(&first_form, 2)),
+            generations.generation_of(&generations.cursor(1, 5, 9), 1),
+            Some(1)
+        );
+        // The first format, which had one number for all topics.
+        let first_form = Cursor {
+            log: 7,
+            position: 5,
+            time: 9,
+        };
+        assert_eq!(
+            (
+                Generations::is_of(&first_form, 2),
+                generations.generation_of(&first_form, 2)
+            ),
             (true, Some(0))
         );
     }
@@ -220,16 +303,30 @@ mod tests {
     fn age_is_how_long_the_member_ran() {
         let mut generations = Generations::default();
         // The second generation's clock was reset to zero, and the third generation's is a year ahead.
-        for (number, (began, last)) in
-            [(100_000, 160_000), (0, 5_000), (31_536_000_000, 31_536_000_000)].into_iter().enumerate()
+        for (number, (began, last)) in [
+            (100_000, 160_000),
+            (0, 5_000),
+            (31_536_000_000, 31_536_000_000),
+        ]
+        .into_iter()
+        .enumerate()
         {
             let mut bytes = Vec::new();
             generations.write(&mut Writer::rpc(&mut bytes));
             generations.restore(&mut Reader::new(&bytes)).unwrap();
-            generations.all.push(Generation { ordinal: number as u32, number: 7, began, last });
+            generations.all.push(Generation {
+                ordinal: number as u32,
+                number: 7,
+                began,
+                last,
+            });
         }
         assert_eq!(
-            [generations.age(0, 150_000), generations.age(1, 1_000), generations.age(2, 31_536_000_000)],
+            [
+                generations.age(0, 150_000),
+                generations.age(1, 1_000),
+                generations.age(2, 31_536_000_000)
+            ],
             [15_000, 4_000, 0]
         );
     }

@@ -33,7 +33,9 @@ impl Topics {
     pub(super) fn proof(&self, cx: &LayerContext<'_>, batch: &MessageBatch) -> Signed {
         match self.token_of(&batch.id) {
             Some(Token::Ed25519) if cx.requires_identities() => {
-                self.is_signed_by_endorsed(cx, &batch.id.sender.member, |key| batch.is_signed_by(key))
+                self.is_signed_by_endorsed(cx, &batch.id.sender.member, |key| {
+                    batch.is_signed_by(key)
+                })
             }
             Some(token) => batch.is_proven(token, cx.keyring(), &self.members),
             None => Signed::Unknown,
@@ -54,8 +56,13 @@ impl Topics {
                 || self.has_early(&batch.id)
         };
         // Duplicates are not verified again.
-        let proofs =
-            proofs(batches, |batch| if is_here(batch) { Signed::Unknown } else { self.proof(cx, batch) });
+        let proofs = proofs(batches, |batch| {
+            if is_here(batch) {
+                Signed::Unknown
+            } else {
+                self.proof(cx, batch)
+            }
+        });
         for ((batch, hops), proof) in batches.iter().zip(hops).zip(&proofs) {
             self.accept(cx, batch, by, *hops, *proof);
         }
@@ -75,7 +82,10 @@ impl Topics {
         let id = &batch.id;
         let announced = self.rumors.arrived(id);
         let topic = self.by_id.get_mut(&id.topic);
-        if topic.as_ref().is_some_and(|topic| topic.log.has(&id.sender, &batch.numbers())) {
+        if topic
+            .as_ref()
+            .is_some_and(|topic| topic.log.has(&id.sender, &batch.numbers()))
+        {
             cx.counters().topic_posts_again += 1;
             self.rumors.heard_again(id, by);
             self.compare_duplicate(cx, batch, by);
@@ -127,10 +137,14 @@ impl Topics {
         {
             send_parts(cx, by, &[Part::Ask(wanted)]);
         }
-        let Some(topic) = self.by_id.get_mut(&id.topic) else { return };
+        let Some(topic) = self.by_id.get_mut(&id.topic) else {
+            return;
+        };
         topic.news = now;
         self.persistence.topic_changed(id.topic);
-        topic.log.takes_history(by.is_none() && hops == DO_NOT_FORWARD);
+        topic
+            .log
+            .takes_history(by.is_none() && hops == DO_NOT_FORWARD);
         let taken = topic.log.insert(batch, now);
         let expires_in = topic.log.expires_in(now);
         for waited in topic.log.take_waited() {
@@ -156,14 +170,22 @@ impl Topics {
         if hops != DO_NOT_FORWARD
             && let Some(topic) = self.by_id.get(&id.topic)
         {
-            self.rumors.begin(cx, rumor(batch), topic.rule(batch.whole.len()), by, hops);
+            self.rumors
+                .begin(cx, rumor(batch), topic.rule(batch.whole.len()), by, hops);
         }
         self.has_news(cx);
     }
 
     /// Briefly holds a batch whose topic or publisher key may still be in flight.
-    pub(super) fn hold_unresolved(&mut self, now: Time, batch: &Arc<MessageBatch>, by: &str, hops: u32) {
-        self.unresolved.push_back((now, Arc::clone(batch), by.to_owned(), hops));
+    pub(super) fn hold_unresolved(
+        &mut self,
+        now: Time,
+        batch: &Arc<MessageBatch>,
+        by: &str,
+        hops: u32,
+    ) {
+        self.unresolved
+            .push_back((now, Arc::clone(batch), by.to_owned(), hops));
         if self.unresolved.len() > UNRESOLVED_MAX {
             self.unresolved.pop_front();
         }
@@ -179,14 +201,30 @@ impl Topics {
 
     /// Fetches a missing dependency from the member that sent the batch. If this request or its response is lost too,
     /// anti-entropy repairs it.
-    fn ask_for_missing(&mut self, cx: &mut LayerContext<'_>, id: &BatchId, missing: ShortId, by: &str) {
+    fn ask_for_missing(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        id: &BatchId,
+        missing: ShortId,
+        by: &str,
+    ) {
         let last = missing.number;
         let known = match self.by_id.get(&id.topic) {
-            Some(topic) if missing.sender == id.sender.short() => topic.log.delivered_until(&id.sender),
+            Some(topic) if missing.sender == id.sender.short() => {
+                topic.log.delivered_until(&id.sender)
+            }
             _ => last,
         };
         let numbers = known.min(last)..last + 1;
-        send_parts(cx, by, &[Part::Ask(MessageRange { topic: id.topic, sender: missing.sender, numbers })]);
+        send_parts(
+            cx,
+            by,
+            &[Part::Ask(MessageRange {
+                topic: id.topic,
+                sender: missing.sender,
+                numbers,
+            })],
+        );
     }
 
     pub(super) fn parcel(
@@ -202,10 +240,21 @@ impl Topics {
             match part {
                 Part::Batch { hops, whole } => {
                     // Copy the bytes, since a slice would keep the whole packet in memory.
-                    batches.push(Arc::new(MessageBatch::read(&Bytes::copy_from_slice(&whole))?));
-                    all_hops.push(if hops >= DO_NOT_FORWARD { DO_NOT_FORWARD } else { hops + 1 });
+                    batches.push(Arc::new(MessageBatch::read(&Bytes::copy_from_slice(
+                        &whole,
+                    ))?));
+                    all_hops.push(if hops >= DO_NOT_FORWARD {
+                        DO_NOT_FORWARD
+                    } else {
+                        hops + 1
+                    });
                 }
-                Part::Offer { hops, id, count, size } => {
+                Part::Offer {
+                    hops,
+                    id,
+                    count,
+                    size,
+                } => {
                     self.offered(cx, by, hops, id, count, size as usize);
                 }
                 Part::Release { hops, header } => {
@@ -215,7 +264,11 @@ impl Topics {
                     match self.complete(header) {
                         Some(batch) => {
                             batches.push(Arc::new(batch));
-                            all_hops.push(if hops >= DO_NOT_FORWARD { DO_NOT_FORWARD } else { hops + 1 });
+                            all_hops.push(if hops >= DO_NOT_FORWARD {
+                                DO_NOT_FORWARD
+                            } else {
+                                hops + 1
+                            });
                         }
                         None => self.offered(cx, by, hops, id, count, size as usize),
                     }
@@ -255,10 +308,22 @@ impl Topics {
             return;
         }
         let is_short = size < cx.room() / 2;
-        let timeout =
-            if is_short { cx.config().gossip_interval / SHORT_TIMEOUT_DIVISOR } else { REQUEST_TIMEOUT };
-        let wanted = MessageRange { topic: id.topic, sender: id.sender.short(), numbers };
-        if !self.rumors.request(id, hops.saturating_add(1).min(DO_NOT_FORWARD), cx.now(), timeout) {
+        let timeout = if is_short {
+            cx.config().gossip_interval / SHORT_TIMEOUT_DIVISOR
+        } else {
+            REQUEST_TIMEOUT
+        };
+        let wanted = MessageRange {
+            topic: id.topic,
+            sender: id.sender.short(),
+            numbers,
+        };
+        if !self.rumors.request(
+            id,
+            hops.saturating_add(1).min(DO_NOT_FORWARD),
+            cx.now(),
+            timeout,
+        ) {
             return;
         }
         if is_short {
@@ -274,7 +339,10 @@ impl Topics {
         for batch in self.wanted(wanted).into_iter().take(ROUND_PACKETS_MAX) {
             let token = self.token_of(&batch.id).unwrap_or(Token::None);
             let batch = batch.vouched(token, cx.keyring());
-            let hops = self.rumors.get(&batch.id).map_or(DO_NOT_FORWARD, |(_, hops)| hops);
+            let hops = self
+                .rumors
+                .get(&batch.id)
+                .map_or(DO_NOT_FORWARD, |(_, hops)| hops);
             let part = part_of(&batch, hops, room);
             cx.counters().topic_posts_sent += u64::from(matches!(part, Part::Batch { .. }));
             send_parts(cx, by, &[part]);
@@ -307,27 +375,44 @@ impl Topics {
         // Voters already have the batches that the authority has sequenced.
         let voters = self.card().map(|card| card.voters).unwrap_or_default();
         let header = Packet::parcel(&cx.own_name());
-        let copies = self.rumors.round(cx, header, |Rumor { body: batch, .. }, turn, hops| {
-            let part = header_part(batch, hops, room).unwrap_or_else(|| match turn {
-                Turn::Offer(_) => offer(batch, hops),
-                _ => part_of(batch, hops, room),
+        let copies = self
+            .rumors
+            .round(cx, header, |Rumor { body: batch, .. }, turn, hops| {
+                let part = header_part(batch, hops, room).unwrap_or_else(|| match turn {
+                    Turn::Offer(_) => offer(batch, hops),
+                    _ => part_of(batch, hops, room),
+                });
+                let bytes = encoded(|out| wire::write_part(&part, out));
+                let known_by = if batch.id.sender.group().is_some() {
+                    &voters[..]
+                } else {
+                    &[]
+                };
+                Encoded {
+                    bytes,
+                    is_whole: matches!(part, Part::Batch { .. }),
+                    known_by,
+                }
             });
-            let bytes = encoded(|out| wire::write_part(&part, out));
-            let known_by = if batch.id.sender.group().is_some() { &voters[..] } else { &[] };
-            Encoded { bytes, is_whole: matches!(part, Part::Batch { .. }), known_by }
-        });
         cx.counters().topic_posts_sent += copies;
     }
 }
 
 pub(super) fn rumor(batch: &Arc<MessageBatch>) -> Rumor<BatchId, Arc<MessageBatch>> {
-    Rumor { id: batch.id.clone(), body: Arc::clone(batch), size: batch.whole.len() }
+    Rumor {
+        id: batch.id.clone(),
+        body: Arc::clone(batch),
+        size: batch.whole.len(),
+    }
 }
 
 /// Returns a batch as a packet part, or an offer if it does not fit.
 fn part_of(batch: &MessageBatch, hops: u32, room: usize) -> Part {
     if batch.whole.len() + PACKET_OVERHEAD <= room {
-        Part::Batch { hops, whole: batch.whole.clone() }
+        Part::Batch {
+            hops,
+            whole: batch.whole.clone(),
+        }
     } else {
         offer(batch, hops)
     }
@@ -336,7 +421,10 @@ fn part_of(batch: &MessageBatch, hops: u32, room: usize) -> Part {
 /// Returns just the header of a batch whose messages were already sent ahead of their ordering, if it fits in
 /// a packet.
 fn header_part(batch: &MessageBatch, hops: u32, room: usize) -> Option<Part> {
-    let header = Part::Release { hops, header: batch.header()? };
+    let header = Part::Release {
+        hops,
+        header: batch.header()?,
+    };
     let bytes = encoded(|out| wire::write_part(&header, out));
     (bytes.len() + PACKET_OVERHEAD <= room).then_some(header)
 }

@@ -49,16 +49,29 @@ impl Claim {
     fn statement(member: &str, key: &PublicKey, made: u64, before: Option<&PublicKey>) -> Vec<u8> {
         let mut out = Vec::new();
         let before: &[u8] = before.map_or(&[], |key: &PublicKey| key);
-        Writer::rpc(&mut out).str(CLAIM).str(member).bytes(key).uint(made).bytes(before);
+        Writer::rpc(&mut out)
+            .str(CLAIM)
+            .str(member)
+            .bytes(key)
+            .uint(made)
+            .bytes(before);
         out
     }
 
     /// Verifies the claim's signatures: by its own key, and by the previous key if there is one.
     fn is_true(&self) -> bool {
-        let Self { member, key, made, before, signature } = self;
+        let Self {
+            member,
+            key,
+            made,
+            before,
+            signature,
+        } = self;
         let statement = Self::statement(member, key, *made, before.as_ref().map(|(key, _)| key));
         is_signed(key, &statement, signature)
-            && before.as_ref().is_none_or(|(key, signature)| is_signed(key, &statement, signature))
+            && before
+                .as_ref()
+                .is_none_or(|(key, signature)| is_signed(key, &statement, signature))
     }
 
     pub(crate) fn digest(&self) -> u64 {
@@ -77,7 +90,9 @@ wire! {
 }
 
 pub(super) fn is_signed(key: &PublicKey, what: &[u8], signature: &[u8]) -> bool {
-    UnparsedPublicKey::new(&ED25519, key).verify(what, signature).is_ok()
+    UnparsedPublicKey::new(&ED25519, key)
+        .verify(what, signature)
+        .is_ok()
 }
 
 /// This member's own key pair.
@@ -90,22 +105,40 @@ pub(crate) struct OwnKey {
 /// Hides the private key from logs.
 impl fmt::Debug for OwnKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OwnKey").field("claim", &self.claim).finish_non_exhaustive()
+        f.debug_struct("OwnKey")
+            .field("claim", &self.claim)
+            .finish_non_exhaustive()
     }
 }
 
 impl OwnKey {
     /// Derives a key pair from its seed. The previous key signs it, so that other members trust it.
-    pub(crate) fn new(seed: KeySeed, member: &Arc<str>, made: u64, before: Option<&Self>) -> Option<Self> {
+    pub(crate) fn new(
+        seed: KeySeed,
+        member: &Arc<str>,
+        made: u64,
+        before: Option<&Self>,
+    ) -> Option<Self> {
         let pair = Ed25519KeyPair::from_seed_unchecked(&seed).ok()?;
         let key = public(&pair)?;
-        let statement = Claim::statement(member, &key, made, before.map(|before| &before.claim.key));
+        let statement =
+            Claim::statement(member, &key, made, before.map(|before| &before.claim.key));
         let before = match before {
             Some(before) => Some((before.claim.key, before.sign(&statement)?)),
             None => None,
         };
         let signature = pair.sign(&statement).as_ref().try_into().ok()?;
-        Some(Self { seed, pair, claim: Claim { member: Arc::clone(member), key, made, before, signature } })
+        Some(Self {
+            seed,
+            pair,
+            claim: Claim {
+                member: Arc::clone(member),
+                key,
+                made,
+                before,
+                signature,
+            },
+        })
     }
 
     pub(crate) fn sign(&self, what: &[u8]) -> Option<Signature> {
@@ -121,13 +154,19 @@ impl OwnKey {
     /// Decodes a key pair. If the member has been renamed, it claims the same key under the new name.
     pub(crate) fn read(r: &mut Reader<'_>, member: &Arc<str>) -> Result<Self, DecodeError> {
         if r.array("own key")?.is_none_or(|fields| fields < 2) {
-            return Err(DecodeError::Malformed("a member's own key has too few fields"));
+            return Err(DecodeError::Malformed(
+                "a member's own key has too few fields",
+            ));
         }
         let seed = KeySeed::read(r, "seed")?;
         let claim = Claim::read(r, "claim")?;
         let own = Self::new(seed, member, claim.made, None)
             .ok_or(DecodeError::Malformed("a member's own key is invalid"))?;
-        Ok(if claim.member == *member && claim.key == own.claim.key { Self { claim, ..own } } else { own })
+        Ok(if claim.member == *member && claim.key == own.claim.key {
+            Self { claim, ..own }
+        } else {
+            own
+        })
     }
 }
 
@@ -226,7 +265,9 @@ impl Keys {
                 let is_refused = link.iter().any(|key| self.refused.contains(key));
                 (before != after && !is_refused).then(|| link[usize::from(before)])
             });
-            let Some(next) = next.filter(|_| self.believed.len() < BELIEVED_MAX) else { return };
+            let Some(next) = next.filter(|_| self.believed.len() < BELIEVED_MAX) else {
+                return;
+            };
             self.believed.push(next);
         }
     }
@@ -278,7 +319,8 @@ impl KeyDirectory {
         let keys = self.0.entry(Arc::clone(&claim.member)).or_default();
         keys.claims.reserve_exact(1);
         keys.claims.push(claim.clone());
-        keys.claims.sort_by_key(|claim| std::cmp::Reverse((claim.made, claim.digest())));
+        keys.claims
+            .sort_by_key(|claim| std::cmp::Reverse((claim.made, claim.digest())));
         keys.claims.truncate(CLAIMS_MAX);
         if !keys.claims.contains(claim) {
             return Claimed::Again;
@@ -287,7 +329,11 @@ impl KeyDirectory {
             keys.believed.push(claim.key);
         }
         keys.follow();
-        if keys.believed.contains(&claim.key) { Claimed::Believed } else { Claimed::Doubted }
+        if keys.believed.contains(&claim.key) {
+            Claimed::Believed
+        } else {
+            Claimed::Doubted
+        }
     }
 
     /// Stores a verified endorsement, and trusts its key unless an operator has revoked it. Returns whether it was kept.
@@ -303,7 +349,8 @@ impl KeyDirectory {
         let key = endorsement.key;
         keys.endorsements.retain(is_valid);
         keys.endorsements.push(endorsement);
-        keys.endorsements.sort_by_key(|it| std::cmp::Reverse((it.made, it.key)));
+        keys.endorsements
+            .sort_by_key(|it| std::cmp::Reverse((it.made, it.key)));
         keys.endorsements.truncate(BELIEVED_MAX);
         let is_retained = keys.endorsements.iter().any(|it| it.key == key);
         if is_retained && !keys.refused.contains(&key) {
@@ -328,8 +375,12 @@ impl KeyDirectory {
         for (member, keys) in &mut self.0 {
             let is_pinned =
                 !keys.refused.is_empty() || keys.claims.is_empty() && keys.endorsements.is_empty();
-            keys.idle_since = (!is_pinned && !is_needed(member)).then(|| keys.idle_since.unwrap_or(now));
-            if let Some(since) = keys.idle_since.filter(|since| now.since(*since) >= IDLE_MIN) {
+            keys.idle_since =
+                (!is_pinned && !is_needed(member)).then(|| keys.idle_since.unwrap_or(now));
+            if let Some(since) = keys
+                .idle_since
+                .filter(|since| now.since(*since) >= IDLE_MIN)
+            {
                 idle.push((since, keys.claims.first().map(|claim| claim.made), member));
             }
         }
@@ -337,23 +388,42 @@ impl KeyDirectory {
         if surplus > 0 {
             idle.select_nth_unstable(surplus - 1);
         }
-        let forgotten: Vec<_> = idle[..surplus].iter().map(|(_, _, member)| Arc::clone(member)).collect();
-        forgotten.into_iter().filter(|member| self.0.remove(member).is_some()).collect()
+        let forgotten: Vec<_> = idle[..surplus]
+            .iter()
+            .map(|(_, _, member)| Arc::clone(member))
+            .collect();
+        forgotten
+            .into_iter()
+            .filter(|member| self.0.remove(member).is_some())
+            .collect()
     }
 
     /// Trusts a member's key, by default its newest untrusted key. Returns that key.
     ///
     /// # Errors
     /// Fails if there is no such key.
-    pub(crate) fn believe(&mut self, member: &str, key: Option<PublicKey>) -> Result<PublicKey, Error> {
+    pub(crate) fn believe(
+        &mut self,
+        member: &str,
+        key: Option<PublicKey>,
+    ) -> Result<PublicKey, Error> {
         let known = self.0.get(member);
-        let doubted = known.and_then(|Keys { believed, claims, .. }| {
-            claims.iter().map(|it| it.key).find(|key| !believed.contains(key))
-        });
+        let doubted = known.and_then(
+            |Keys {
+                 believed, claims, ..
+             }| {
+                claims
+                    .iter()
+                    .map(|it| it.key)
+                    .find(|key| !believed.contains(key))
+            },
+        );
         let Some(key) = key.or(doubted) else {
             return Err(match known {
                 Some(_) => Error::conflict(format!("the keys of {member:?} are already trusted")),
-                None => Error::not_found(format!("no key is known for {member:?}; specify the key to trust")),
+                None => Error::not_found(format!(
+                    "no key is known for {member:?}; specify the key to trust"
+                )),
             });
         };
         if !self.has_room_for(member) {
@@ -373,7 +443,9 @@ impl KeyDirectory {
         let keys = self.0.get_mut(member);
         let keys = keys
             .filter(|keys| keys.believed.contains(&key))
-            .ok_or_else(|| Error::conflict(format!("this key of {member:?} is not currently trusted")))?;
+            .ok_or_else(|| {
+                Error::conflict(format!("this key of {member:?} is not currently trusted"))
+            })?;
         keys.believed.retain(|other| *other != key);
         keys.refused.push(key);
         let surplus = keys.refused.len().saturating_sub(BELIEVED_MAX);
@@ -383,7 +455,9 @@ impl KeyDirectory {
 
     /// Returns whether no peer has ever sent a key for this member.
     pub(crate) fn is_new(&self, member: &str, own_key: Option<&OwnKey>) -> bool {
-        self.0.get(member).is_none_or(|keys| own_key.is_some_and(|own| keys.claims == [own.claim.clone()]))
+        self.0
+            .get(member)
+            .is_none_or(|keys| own_key.is_some_and(|own| keys.claims == [own.claim.clone()]))
     }
 
     /// Whether a member has started a chain of keys other than the one that begins with `first`.
@@ -399,12 +473,27 @@ impl KeyDirectory {
 
     /// Checks a member's signature.
     pub(crate) fn is_signed(&self, member: &str, what: &[u8], signature: &[u8]) -> Signed {
-        let Some(keys) = self.0.get(member) else { return Signed::Unknown };
-        if keys.believed.iter().rev().any(|key| is_signed(key, what, signature)) {
+        let Some(keys) = self.0.get(member) else {
+            return Signed::Unknown;
+        };
+        if keys
+            .believed
+            .iter()
+            .rev()
+            .any(|key| is_signed(key, what, signature))
+        {
             return Signed::Yes;
         }
-        let mut others = keys.claims.iter().map(|it| &it.key).filter(|key| !keys.believed.contains(*key));
-        if others.any(|key| is_signed(key, what, signature)) { Signed::Doubted } else { Signed::No }
+        let mut others = keys
+            .claims
+            .iter()
+            .map(|it| &it.key)
+            .filter(|key| !keys.believed.contains(*key));
+        if others.any(|key| is_signed(key, what, signature)) {
+            Signed::Doubted
+        } else {
+            Signed::No
+        }
     }
 
     /// Returns the trust in a member's latest key, or `None` if it has no key.
@@ -424,10 +513,15 @@ impl KeyDirectory {
 
     pub(crate) fn all(&self) -> Vec<MemberKey> {
         let all = self.0.iter().flat_map(|(member, keys)| {
-            let named =
-                keys.believed.iter().filter(|key| !keys.claims.iter().any(|claim| claim.key == **key));
-            let all =
-                keys.claims.iter().map(|claim| (claim.key, claim.made)).chain(named.map(|key| (*key, 0)));
+            let named = keys
+                .believed
+                .iter()
+                .filter(|key| !keys.claims.iter().any(|claim| claim.key == **key));
+            let all = keys
+                .claims
+                .iter()
+                .map(|claim| (claim.key, claim.made))
+                .chain(named.map(|key| (*key, 0)));
             all.map(|(key, made)| MemberKey {
                 member: member.to_string(),
                 key,
@@ -441,16 +535,24 @@ impl KeyDirectory {
     // ---- anti-entropy ----
 
     fn claims(&self, of: impl Fn(&str) -> bool) -> impl Iterator<Item = &Claim> {
-        self.0.iter().filter(move |(member, _)| of(member)).flat_map(|(_, keys)| &keys.claims)
+        self.0
+            .iter()
+            .filter(move |(member, _)| of(member))
+            .flat_map(|(_, keys)| &keys.claims)
     }
 
     /// A digest of these members' claims. Trust is a local decision, so it is not included.
     pub(crate) fn digest(&self, of: impl Fn(&str) -> bool) -> u64 {
-        self.claims(of).map(|claim| crate::util::digest::mix(claim.digest())).fold(0, u64::wrapping_add)
+        self.claims(of)
+            .map(|claim| crate::util::digest::mix(claim.digest()))
+            .fold(0, u64::wrapping_add)
     }
 
     pub(crate) fn digests(&self) -> Vec<u64> {
-        self.claims(|_| true).take(MEMBERS_MAX * CLAIMS_MAX).map(Claim::digest).collect()
+        self.claims(|_| true)
+            .take(MEMBERS_MAX * CLAIMS_MAX)
+            .map(Claim::digest)
+            .collect()
     }
 
     /// These members' claims that are not among the digests, each with whether it is trusted here.
@@ -459,9 +561,14 @@ impl KeyDirectory {
         than: &BTreeSet<u64>,
         of: impl Fn(&str) -> bool,
     ) -> impl Iterator<Item = (bool, Claim)> {
-        let is_believed =
-            |claim: &Claim| self.0.get(&claim.member).is_some_and(|keys| keys.believed.contains(&claim.key));
-        let others = self.claims(of).filter(|claim| !than.contains(&claim.digest()));
+        let is_believed = |claim: &Claim| {
+            self.0
+                .get(&claim.member)
+                .is_some_and(|keys| keys.believed.contains(&claim.key))
+        };
+        let others = self
+            .claims(of)
+            .filter(|claim| !than.contains(&claim.digest()));
         others.map(move |claim| (is_believed(claim), claim.clone()))
     }
 
@@ -472,8 +579,20 @@ impl KeyDirectory {
     }
 
     pub(crate) fn write(&self, member: &str, w: &mut Writer<'_>) {
-        let Some(Keys { believed, refused, claims, endorsements, .. }) = self.0.get(member) else { return };
-        w.array(3).bytes(&believed.concat()).bytes(&refused.concat()).array(claims.len());
+        let Some(Keys {
+            believed,
+            refused,
+            claims,
+            endorsements,
+            ..
+        }) = self.0.get(member)
+        else {
+            return;
+        };
+        w.array(3)
+            .bytes(&believed.concat())
+            .bytes(&refused.concat())
+            .array(claims.len());
         for claim in claims {
             claim.write(w);
         }
@@ -482,14 +601,27 @@ impl KeyDirectory {
 
     pub(crate) fn restore(&mut self, member: &str, r: &mut Reader<'_>) -> Result<(), DecodeError> {
         if r.array("keys")?.is_none_or(|fields| fields < 3) {
-            return Err(DecodeError::Malformed("the keys of a member have too few fields"));
+            return Err(DecodeError::Malformed(
+                "the keys of a member have too few fields",
+            ));
         }
         let [believed, refused] = [r.bytes("believed")?, r.bytes("refused")?]
             .map(|keys| keys.unwrap_or_default().as_chunks::<32>().0.to_vec());
         let count = r.array("claims")?.unwrap_or_default().min(CLAIMS_MAX);
-        let claims = (0..count).map(|_| Claim::read(r, "claim")).collect::<Result<_, DecodeError>>()?;
+        let claims = (0..count)
+            .map(|_| Claim::read(r, "claim"))
+            .collect::<Result<_, DecodeError>>()?;
         let endorsements = StoredEndorsements::read(r, "endorsements")?;
-        self.0.insert(member.into(), Keys { believed, refused, claims, endorsements, idle_since: None });
+        self.0.insert(
+            member.into(),
+            Keys {
+                believed,
+                refused,
+                claims,
+                endorsements,
+                idle_since: None,
+            },
+        );
         Ok(())
     }
 }
@@ -518,12 +650,23 @@ mod tests {
         let second = own(2, 20, Some(&first));
         let thief = own(3, 30, None);
         let (book, taken) = book(&[&first, &thief, &second, &first]);
-        assert_eq!(taken, [Claimed::Believed, Claimed::Doubted, Claimed::Believed, Claimed::Again]);
+        assert_eq!(
+            taken,
+            [
+                Claimed::Believed,
+                Claimed::Doubted,
+                Claimed::Believed,
+                Claimed::Again
+            ]
+        );
         assert_eq!(
             [&first, &second, &thief].map(|key| signed(&book, key)),
             [Signed::Yes, Signed::Yes, Signed::Doubted]
         );
-        assert_eq!(book.is_signed("ben", b"hello", &first.sign(b"hello").unwrap()), Signed::Unknown);
+        assert_eq!(
+            book.is_signed("ben", b"hello", &first.sign(b"hello").unwrap()),
+            Signed::Unknown
+        );
     }
 
     #[test]
@@ -532,15 +675,23 @@ mod tests {
         let thief = own(3, 30, None);
         let second = own(2, 20, Some(&first));
         let (known, _) = book(&[&first, &thief, &second]);
-        let others =
-            |than: &[u64]| known.others(&than.iter().copied().collect(), |_| true).collect::<Vec<_>>();
+        let others = |than: &[u64]| {
+            known
+                .others(&than.iter().copied().collect(), |_| true)
+                .collect::<Vec<_>>()
+        };
         let told = others(&[]);
         assert_eq!(
-            told.iter().map(|(is_believed, _)| *is_believed).collect::<Vec<bool>>(),
+            told.iter()
+                .map(|(is_believed, _)| *is_believed)
+                .collect::<Vec<bool>>(),
             [false, true, true]
         );
         let (late, _) = book(&[&second, &first]);
-        assert_eq!([signed(&late, &first), signed(&late, &second)], [Signed::Yes; 2]);
+        assert_eq!(
+            [signed(&late, &first), signed(&late, &second)],
+            [Signed::Yes; 2]
+        );
         assert_eq!(others(&known.digests()), []);
         assert_eq!(others(&[thief.claim.digest()])[0], (true, second.claim));
     }
@@ -552,20 +703,45 @@ mod tests {
         let (mut book, taken) = book(&[&old, &new]);
         assert_eq!(taken[1], Claimed::Doubted);
         assert_eq!(book.believe("ada", None), Ok(new.claim.key));
-        assert_eq!([signed(&book, &old), signed(&book, &new)], [Signed::Yes; 2], "old messages still verify");
-        assert!(book.believe("ada", None).unwrap_err().message().contains("are already trusted"));
-        assert!(book.believe("ben", None).unwrap_err().message().contains("no key is known for \"ben\""));
+        assert_eq!(
+            [signed(&book, &old), signed(&book, &new)],
+            [Signed::Yes; 2],
+            "old messages still verify"
+        );
+        assert!(
+            book.believe("ada", None)
+                .unwrap_err()
+                .message()
+                .contains("are already trusted")
+        );
+        assert!(
+            book.believe("ben", None)
+                .unwrap_err()
+                .message()
+                .contains("no key is known for \"ben\"")
+        );
         // A stolen key must not be able to sign a successor.
         assert_eq!(book.refuse("ada", old.claim.key), Ok(()));
         assert!(book.refuse("ada", old.claim.key).is_err());
         assert_eq!(book.take(&own(3, 30, Some(&old)).claim), Claimed::Doubted);
-        assert_eq!([signed(&book, &old), signed(&book, &new)], [Signed::Doubted, Signed::Yes]);
+        assert_eq!(
+            [signed(&book, &old), signed(&book, &new)],
+            [Signed::Doubted, Signed::Yes]
+        );
         // An operator may trust a key before it is announced.
         let ben = OwnKey::new([4; 32], &"ben".into(), 1, None).unwrap();
         assert_eq!(book.believe("ben", Some(ben.claim.key)), Ok(ben.claim.key));
         assert_eq!(book.take(&ben.claim), Claimed::Believed);
         let states: Vec<_> = book.all().iter().map(|key| key.trust).collect();
-        assert_eq!(states, [Trust::Doubted, Trust::Trusted, Trust::Distrusted, Trust::Trusted]);
+        assert_eq!(
+            states,
+            [
+                Trust::Doubted,
+                Trust::Trusted,
+                Trust::Distrusted,
+                Trust::Trusted
+            ]
+        );
     }
 
     #[test]
@@ -581,15 +757,24 @@ mod tests {
     #[test]
     fn only_keys_that_nothing_needs_are_forgotten() {
         let mut book = KeyDirectory::default();
-        let key = |name: &str, made| OwnKey::new([made as u8; 32], &name.into(), made, None).unwrap().claim;
+        let key = |name: &str, made| {
+            OwnKey::new([made as u8; 32], &name.into(), made, None)
+                .unwrap()
+                .claim
+        };
         for (made, name) in (1..).zip(["needed", "distrusted", "left later", "old", "new"]) {
             book.take(&key(name, made));
         }
         book.refuse("distrusted", key("distrusted", 2).key).unwrap();
         book.believe("expected", Some([9; 32])).unwrap();
-        assert_eq!(book.forget_idle(Time::ZERO, 0, |name| ["needed", "left later"].contains(&name)), []);
+        assert_eq!(
+            book.forget_idle(Time::ZERO, 0, |name| ["needed", "left later"]
+                .contains(&name)),
+            []
+        );
         book.forget_idle(Time::ZERO + IDLE_MIN / 2, 0, |name| name == "needed");
-        let mut forget = |most| book.forget_idle(Time::ZERO + IDLE_MIN * 2, most, |name| name == "needed");
+        let mut forget =
+            |most| book.forget_idle(Time::ZERO + IDLE_MIN * 2, most, |name| name == "needed");
         assert_eq!(
             [forget(2), forget(1), forget(0)],
             ["old", "new", "left later"].map(|name| vec![name.into()])
@@ -605,9 +790,18 @@ mod tests {
         let first = own(1, 10, None);
         let stranger = own(2, 20, None);
         for forged in [
-            Claim { member: "ben".into(), ..first.claim.clone() },
-            Claim { made: 11, ..first.claim.clone() },
-            Claim { before: Some((first.claim.key, [7; 64])), ..stranger.claim.clone() },
+            Claim {
+                member: "ben".into(),
+                ..first.claim.clone()
+            },
+            Claim {
+                made: 11,
+                ..first.claim.clone()
+            },
+            Claim {
+                before: Some((first.claim.key, [7; 64])),
+                ..stranger.claim.clone()
+            },
         ] {
             assert_eq!(KeyDirectory::default().take(&forged), Claimed::False);
         }
@@ -620,8 +814,15 @@ mod tests {
         let back: Vec<_> = keys.iter().rev().collect();
         let (one, _) = book(&forth);
         let (other, _) = book(&back);
-        assert_eq!((one.digest(|_| true), one.digests().len()), (other.digest(|_| true), CLAIMS_MAX));
-        assert_eq!(signed(&one, &keys[0]), Signed::Yes, "a trusted key stays trusted");
+        assert_eq!(
+            (one.digest(|_| true), one.digests().len()),
+            (other.digest(|_| true), CLAIMS_MAX)
+        );
+        assert_eq!(
+            signed(&one, &keys[0]),
+            Signed::Yes,
+            "a trusted key stays trusted"
+        );
     }
 
     #[test]
@@ -632,7 +833,10 @@ mod tests {
         second.write(&mut Writer::rpc(&mut bytes));
         let read = |name: &str| OwnKey::read(&mut Reader::new(&bytes), &name.into()).unwrap();
         assert_eq!(read("ada").claim, second.claim);
-        assert_eq!((read("new").claim.key, read("new").claim.before), (second.claim.key, None));
+        assert_eq!(
+            (read("new").claim.key, read("new").claim.before),
+            (second.claim.key, None)
+        );
         assert!(read("new").claim.is_true());
         let (mut book, _) = book(&[&first, &second]);
         book.believe("ada", Some(second.claim.key)).unwrap();
@@ -642,7 +846,11 @@ mod tests {
         again.restore("ada", &mut Reader::new(&bytes)).unwrap();
         assert_eq!(again.0, book.0);
         for cut in 0..bytes.len() {
-            assert!(KeyDirectory::default().restore("ada", &mut Reader::new(&bytes[..cut])).is_err());
+            assert!(
+                KeyDirectory::default()
+                    .restore("ada", &mut Reader::new(&bytes[..cut]))
+                    .is_err()
+            );
         }
     }
 }

@@ -155,13 +155,24 @@ pub(crate) enum Insertion {
 impl PublisherState {
     /// The first number that is still in the history.
     fn retained_from(&self) -> u64 {
-        let first = self.batches.first_key_value().map_or(self.known.end(), |(first, _)| *first);
-        self.rejected.ranges().first().map_or(first, |rejected| rejected.start.min(first))
+        let first = self
+            .batches
+            .first_key_value()
+            .map_or(self.known.end(), |(first, _)| *first);
+        self.rejected
+            .ranges()
+            .first()
+            .map_or(first, |rejected| rejected.start.min(first))
     }
 
     /// The numbers that have arrived or have been given up.
     fn accounted_for(&self) -> IntervalSet {
-        self.known.ranges().iter().chain(self.lost.ranges()).cloned().collect()
+        self.known
+            .ranges()
+            .iter()
+            .chain(self.lost.ranges())
+            .cloned()
+            .collect()
     }
 
     /// The first range of missing numbers that is followed by numbers that have arrived.
@@ -179,7 +190,11 @@ impl PublisherState {
             let Some(range) = ranges.find(|range| range.contains(&self.delivered)) else {
                 return;
             };
-            let next = self.batches.range(self.delivered..).next().map_or(u64::MAX, |(first, _)| *first);
+            let next = self
+                .batches
+                .range(self.delivered..)
+                .next()
+                .map_or(u64::MAX, |(first, _)| *first);
             let until = range.end.min(next);
             if until == self.delivered {
                 return;
@@ -250,11 +265,21 @@ impl Log {
 
     /// Returns all batches: the delivered batches in order, then the waiting batches.
     pub(crate) fn into_batches(self) -> Vec<Arc<MessageBatch>> {
-        let delivered = self.entries.into_iter().filter_map(|entry| match entry.what {
-            EntryKind::Batch(batch) | EntryKind::Late(batch) => Some(batch),
-            EntryKind::Gap { .. } => None,
-        });
-        delivered.chain(self.blocked.into_values().flatten().map(|waiting| waiting.batch)).collect()
+        let delivered = self
+            .entries
+            .into_iter()
+            .filter_map(|entry| match entry.what {
+                EntryKind::Batch(batch) | EntryKind::Late(batch) => Some(batch),
+                EntryKind::Gap { .. } => None,
+            });
+        delivered
+            .chain(
+                self.blocked
+                    .into_values()
+                    .flatten()
+                    .map(|waiting| waiting.batch),
+            )
+            .collect()
     }
 
     /// The position after the last entry.
@@ -264,7 +289,11 @@ impl Log {
 
     /// The starting position for a subscriber that wants only new messages.
     pub(crate) fn now(&self) -> u64 {
-        if self.has_compared { self.next } else { self.next | WITHOUT_HISTORY }
+        if self.has_compared {
+            self.next
+        } else {
+            self.next | WITHOUT_HISTORY
+        }
     }
 
     /// Notes that the topic was created here, so no other member has any history.
@@ -289,7 +318,11 @@ impl Log {
 
     /// The number of messages in the history, their size in bytes, and the number of waiting batches.
     pub(crate) fn held(&self) -> (u64, u64, u64) {
-        (self.held.1.min(self.keep.messages), self.held.0, self.waiting as u64)
+        (
+            self.held.1.min(self.keep.messages),
+            self.held.0,
+            self.waiting as u64,
+        )
     }
 
     fn clock(&self, now: Time) -> u64 {
@@ -297,7 +330,9 @@ impl Log {
     }
 
     pub(crate) fn has(&self, sender: &Sender, numbers: &Range<u64>) -> bool {
-        self.senders.get(sender).is_some_and(|publisher| publisher.known.has_all(numbers))
+        self.senders
+            .get(sender)
+            .is_some_and(|publisher| publisher.known.has_all(numbers))
     }
 
     // ---- delivery ----
@@ -312,7 +347,8 @@ impl Log {
             return Insertion::Duplicate;
         }
         let has_gaps = publisher.known.ranges().len() > GAPS_MAX;
-        let is_full = has_gaps || self.waiting >= WAITING_MAX || self.waiting_bytes > self.keep.bytes;
+        let is_full =
+            has_gaps || self.waiting >= WAITING_MAX || self.waiting_bytes > self.keep.bytes;
         if is_full && self.missing(batch).is_some() {
             return Insertion::TooEarly;
         }
@@ -335,7 +371,13 @@ impl Log {
             self.give_up_first_gap(&batch.id.sender, now);
         }
         let taken = if let Some(missing) = self.missing(batch) {
-            self.wait(BlockedBatch { batch: Arc::clone(batch), since: now }, missing);
+            self.wait(
+                BlockedBatch {
+                    batch: Arc::clone(batch),
+                    since: now,
+                },
+                missing,
+            );
             Insertion::Blocked(missing)
         } else {
             self.deliver(batch, now);
@@ -350,7 +392,10 @@ impl Log {
 
     fn sender(&mut self, sender: &Sender) -> &mut PublisherState {
         if !self.senders.contains_key(sender) {
-            self.by_short.entry(sender.short()).or_default().push(sender.clone());
+            self.by_short
+                .entry(sender.short())
+                .or_default()
+                .push(sender.clone());
         }
         let era = self.era();
         self.senders.entry(sender.clone()).or_insert_with(|| {
@@ -364,30 +409,44 @@ impl Log {
         if self.order == Order::None {
             return None;
         }
-        let before = ShortId { sender: batch.id.sender.short(), number: batch.id.first - 1 };
-        if self.delivered_until(&batch.id.sender) < batch.id.first && !self.lost_deps.contains(&before) {
+        let before = ShortId {
+            sender: batch.id.sender.short(),
+            number: batch.id.first - 1,
+        };
+        if self.delivered_until(&batch.id.sender) < batch.id.first
+            && !self.lost_deps.contains(&before)
+        {
             return Some(before);
         }
         if self.order != Order::Causal {
             return None;
         }
-        batch.causal_deps.iter().copied().find(|name| !self.is_delivered(*name))
+        batch
+            .causal_deps
+            .iter()
+            .copied()
+            .find(|name| !self.is_delivered(*name))
     }
 
     fn is_delivered(&self, id: ShortId) -> bool {
-        self.lost_deps.contains(&id) || self.of(id.sender).any(|publisher| publisher.delivered > id.number)
+        self.lost_deps.contains(&id)
+            || self
+                .of(id.sender)
+                .any(|publisher| publisher.delivered > id.number)
     }
 
     /// Returns whether a message has arrived, even if it is still waiting.
     fn is_here(&self, ShortId { sender, number }: ShortId) -> bool {
         let numbers = number..number + 1;
-        self.of(sender).any(|publisher| publisher.known.has_all(&numbers))
+        self.of(sender)
+            .any(|publisher| publisher.known.has_all(&numbers))
     }
 
     /// The publishers with this short name. There is almost always just one.
     fn of(&self, sender: u32) -> impl Iterator<Item = &PublisherState> {
         let same: &[Sender] = self.by_short.get(&sender).map_or(&[], Vec::as_slice);
-        same.iter().filter_map(|publisher| self.senders.get(publisher))
+        same.iter()
+            .filter_map(|publisher| self.senders.get(publisher))
     }
 
     fn wait(&mut self, waiting: BlockedBatch, missing: ShortId) {
@@ -425,13 +484,20 @@ impl Log {
             return;
         }
         for ShortId { sender, number } in &batch.causal_deps {
-            if self.causal_frontier.get(sender).is_some_and(|last| last <= number) {
+            if self
+                .causal_frontier
+                .get(sender)
+                .is_some_and(|last| last <= number)
+            {
                 self.causal_frontier.remove(sender);
             }
         }
         let short = batch.id.sender.short();
         let last = batch.numbers().end - 1;
-        self.causal_frontier.entry(short).and_modify(|number| *number = last.max(*number)).or_insert(last);
+        self.causal_frontier
+            .entry(short)
+            .and_modify(|number| *number = last.max(*number))
+            .or_insert(last);
     }
 
     /// Returns the batches that can be delivered now that these messages have been delivered or declared lost.
@@ -439,9 +505,18 @@ impl Log {
         if self.blocked.is_empty() || numbers.is_empty() {
             return Vec::new();
         }
-        let [first, last] = [numbers.start, numbers.end - 1].map(|number| ShortId { sender, number });
-        let ids: Vec<_> = self.blocked.range(first..=last).map(|(id, _)| *id).collect();
-        let free: Vec<_> = ids.iter().filter_map(|id| self.blocked.remove(id)).flatten().collect();
+        let [first, last] =
+            [numbers.start, numbers.end - 1].map(|number| ShortId { sender, number });
+        let ids: Vec<_> = self
+            .blocked
+            .range(first..=last)
+            .map(|(id, _)| *id)
+            .collect();
+        let free: Vec<_> = ids
+            .iter()
+            .filter_map(|id| self.blocked.remove(id))
+            .flatten()
+            .collect();
         let mut ready = Vec::new();
         for waiting in free {
             self.waits_no_longer(&waiting.batch);
@@ -470,7 +545,14 @@ impl Log {
         let is_history = self.takes_history && is_old;
         let arrived = at.cast_signed();
         let generation = self.generation;
-        let entry = Entry { position: self.next, at, arrived, generation, is_history, what };
+        let entry = Entry {
+            position: self.next,
+            at,
+            arrived,
+            generation,
+            is_history,
+            what,
+        };
         self.next += entry.length();
         self.held.0 += entry.cost();
         self.held.1 += entry.length();
@@ -486,15 +568,32 @@ impl Log {
         let publisher = self.sender(sender);
         let is_delivered = publisher.lost.has_all(&numbers);
         // If this member received earlier messages, it was present when these were published.
-        let has_earlier = publisher.known.ranges().first().is_some_and(|range| range.start < numbers.start);
-        let gone = if why == GapReason::Lost { &mut publisher.lost } else { &mut publisher.known };
+        let has_earlier = publisher
+            .known
+            .ranges()
+            .first()
+            .is_some_and(|range| range.start < numbers.start);
+        let gone = if why == GapReason::Lost {
+            &mut publisher.lost
+        } else {
+            &mut publisher.known
+        };
         gone.add(numbers.clone());
         let from = publisher.delivered.min(numbers.start);
         publisher.skip_given_up();
         let until = publisher.delivered.max(numbers.end);
         self.changed(sender);
-        if !is_delivered && (why == GapReason::Lost || self.has_compared || self.is_restored || has_earlier) {
-            self.append(EntryKind::Gap { sender: Some(sender.clone()), count, why }, now);
+        if !is_delivered
+            && (why == GapReason::Lost || self.has_compared || self.is_restored || has_earlier)
+        {
+            self.append(
+                EntryKind::Gap {
+                    sender: Some(sender.clone()),
+                    count,
+                    why,
+                },
+                now,
+            );
         }
         for batch in self.unblock(short, &(from..until), now) {
             self.deliver(&batch, now);
@@ -518,11 +617,22 @@ impl Log {
         }
         // The remaining batches depend on unknown publishers, or on each other in a cycle, which only a forger can
         // create.
-        while let Some(missing) =
-            self.blocked.keys().find(|id| !self.is_here(**id)).or_else(|| self.blocked.keys().next()).copied()
+        while let Some(missing) = self
+            .blocked
+            .keys()
+            .find(|id| !self.is_here(**id))
+            .or_else(|| self.blocked.keys().next())
+            .copied()
         {
             self.lost_deps.insert(missing);
-            self.append(EntryKind::Gap { sender: None, count: 1, why: GapReason::Lost }, now);
+            self.append(
+                EntryKind::Gap {
+                    sender: None,
+                    count: 1,
+                    why: GapReason::Lost,
+                },
+                now,
+            );
             let last = missing.number;
             for batch in self.unblock(missing.sender, &(last..last + 1), now) {
                 self.deliver(&batch, now);
@@ -538,7 +648,9 @@ impl Log {
     }
 
     pub(crate) fn gaps(&self) -> impl Iterator<Item = (&Sender, Range<u64>)> {
-        self.senders.iter().filter_map(|(sender, publisher)| Some((sender, publisher.first_gap()?)))
+        self.senders
+            .iter()
+            .filter_map(|(sender, publisher)| Some((sender, publisher.first_gap()?)))
     }
 
     /// Counts a finished comparison. Returns true if it was the last attempt and messages were declared lost.
@@ -550,7 +662,10 @@ impl Log {
         }
         // Several comparisons may finish at once while the only member with the messages is briefly away, so count only
         // comparisons that are far enough apart.
-        if self.counted.is_some_and(|last| now.since(last) < FRUITLESS_GAP) {
+        if self
+            .counted
+            .is_some_and(|last| now.since(last) < FRUITLESS_GAP)
+        {
             return false;
         }
         self.counted = Some(now);
@@ -571,7 +686,9 @@ impl Log {
     /// subscribers get only [its last messages](Log::first_position).
     pub(crate) fn trim(&mut self, now: Time) -> bool {
         let now = self.clock(now).cast_signed();
-        let Keep { messages, bytes, .. } = self.keep;
+        let Keep {
+            messages, bytes, ..
+        } = self.keep;
         let age = self.age();
         while let Some(oldest) = self.entries.get(self.lingering)
             && (now.saturating_sub(oldest.arrived) > age
@@ -593,7 +710,9 @@ impl Log {
 
     /// Hides the oldest entry of the history from new subscribers.
     fn linger_oldest(&mut self) {
-        let Some(oldest) = self.entries.get(self.lingering) else { return };
+        let Some(oldest) = self.entries.get(self.lingering) else {
+            return;
+        };
         self.lingering += 1;
         self.lingering_bytes += oldest.cost();
         self.held.0 -= oldest.cost();
@@ -607,7 +726,8 @@ impl Log {
         self.lingering -= 1;
         self.lingering_bytes -= entry.cost();
         if entry.is_history {
-            self.trimmed_history.add(entry.position..entry.position + entry.length());
+            self.trimmed_history
+                .add(entry.position..entry.position + entry.length());
             if self.trimmed_history.ranges().len() > HISTORY_MAX {
                 self.trimmed_history.remove_first();
             }
@@ -615,7 +735,9 @@ impl Log {
         match &entry.what {
             EntryKind::Batch(batch) | EntryKind::Late(batch) => {
                 let batches = &mut self.senders.get_mut(&batch.id.sender)?.batches;
-                batches.get(&batch.id.first).filter(|retained| Arc::ptr_eq(retained, batch))?;
+                batches
+                    .get(&batch.id.first)
+                    .filter(|retained| Arc::ptr_eq(retained, batch))?;
                 batches.remove(&batch.id.first);
                 if batches.is_empty() {
                     // An emptied map keeps its last node, which is larger than the rest of the publisher's state.
@@ -623,7 +745,11 @@ impl Log {
                 }
                 Some(batch.id.sender.clone())
             }
-            EntryKind::Gap { sender: Some(sender), why: GapReason::Lost, .. } => {
+            EntryKind::Gap {
+                sender: Some(sender),
+                why: GapReason::Lost,
+                ..
+            } => {
                 self.expire_rejected(sender);
                 None
             }
@@ -640,11 +766,20 @@ impl Log {
     pub(crate) fn expires_in(&self, now: Time) -> Option<Duration> {
         let now = self.clock(now).cast_signed();
         let left = |entry: &Entry, age: i64| {
-            entry.arrived.saturating_add(age).saturating_sub(now).max(0).saturating_add(1)
+            entry
+                .arrived
+                .saturating_add(age)
+                .saturating_sub(now)
+                .max(0)
+                .saturating_add(1)
         };
         let oldest = left(
             self.entries.front()?,
-            if self.lingering > 0 { LINGER.as_millis() as i64 } else { i64::MAX - 1 },
+            if self.lingering > 0 {
+                LINGER.as_millis() as i64
+            } else {
+                i64::MAX - 1
+            },
         );
         let retained = self
             .entries
@@ -657,8 +792,10 @@ impl Log {
 
     /// The digest of the batch that precedes this number, if it is in the log.
     pub(crate) fn digest_before(&self, sender: &Sender, first: u64) -> Bytes {
-        let before =
-            self.senders.get(sender).and_then(|publisher| publisher.batches.range(..first).next_back());
+        let before = self
+            .senders
+            .get(sender)
+            .and_then(|publisher| publisher.batches.range(..first).next_back());
         let before = before.filter(|(_, batch)| batch.numbers().end == first);
         before.map(|(_, batch)| batch.digest()).unwrap_or_default()
     }
@@ -667,15 +804,25 @@ impl Log {
     /// from `own`.
     pub(crate) fn causal_frontier(&self, own: &Sender) -> Vec<ShortId> {
         let own = own.short();
-        let others = self.causal_frontier.iter().filter(|(sender, _)| **sender != own);
-        others.map(|(sender, number)| ShortId { sender: *sender, number: *number }).collect()
+        let others = self
+            .causal_frontier
+            .iter()
+            .filter(|(sender, _)| **sender != own);
+        others
+            .map(|(sender, number)| ShortId {
+                sender: *sender,
+                number: *number,
+            })
+            .collect()
     }
 
     /// Returns different batches with the same sequence numbers, which only a rolled-back publisher can create.
     pub(crate) fn others_than(&self, batch: &Arc<MessageBatch>) -> Vec<Arc<MessageBatch>> {
         // Fast path: it is almost always an exact duplicate.
-        let retained =
-            self.senders.get(&batch.id.sender).and_then(|publisher| publisher.batches.get(&batch.id.first));
+        let retained = self
+            .senders
+            .get(&batch.id.sender)
+            .and_then(|publisher| publisher.batches.get(&batch.id.first));
         if retained.is_some_and(|stored| stored.whole == batch.whole) {
             return Vec::new();
         }
@@ -686,7 +833,12 @@ impl Log {
 
     /// Replaces conflicting local batches with the batch that all other members have for the same sequence numbers. The
     /// replacement is not delivered, since subscribers are already past it.
-    pub(crate) fn replace(&mut self, others: &[Arc<MessageBatch>], batch: &Arc<MessageBatch>, now: Time) {
+    pub(crate) fn replace(
+        &mut self,
+        others: &[Arc<MessageBatch>],
+        batch: &Arc<MessageBatch>,
+        now: Time,
+    ) {
         let publisher = self.sender(&batch.id.sender);
         for other in others {
             publisher.batches.remove(&other.id.first);

@@ -44,7 +44,12 @@ pub(crate) enum Part {
     /// A batch, with its hop count.
     Batch { hops: u32, whole: Bytes },
     /// An offer of a batch, with its message count and size in bytes.
-    Offer { hops: u32, id: BatchId, count: u32, size: u32 },
+    Offer {
+        hops: u32,
+        id: BatchId,
+        count: u32,
+        size: u32,
+    },
     /// The header of a batch whose messages were sent early.
     Release { hops: u32, header: BatchHeader },
     /// A request for messages.
@@ -139,12 +144,16 @@ impl Packet {
         r.skip()?;
         match message[0] {
             kind::DEFINITION => Definition::read(r, "definition").map(Self::Definition),
-            kind::CLAIM => {
-                Ok(Self::Claim(Claim::read(r, "claim")?, <Last as wire::Form<_>>::read(r, "endorsement")?))
-            }
+            kind::CLAIM => Ok(Self::Claim(
+                Claim::read(r, "claim")?,
+                <Last as wire::Form<_>>::read(r, "endorsement")?,
+            )),
             kind::PARCEL => {
                 let by = r.str("by")?.to_owned();
-                Ok(Self::Parcel { by, parts: wire::read_parts(r)? })
+                Ok(Self::Parcel {
+                    by,
+                    parts: wire::read_parts(r)?,
+                })
             }
             _ => Err(DecodeError::Malformed("unknown topic packet type")),
         }
@@ -202,7 +211,9 @@ impl SyncMessage {
     }
 
     fn is_bounded(&self) -> bool {
-        self.known.iter().all(|(_topic, senders)| senders.len() <= SENDERS_MAX)
+        self.known
+            .iter()
+            .all(|(_topic, senders)| senders.len() <= SENDERS_MAX)
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -223,31 +234,56 @@ mod tests {
 
     fn definition() -> Definition {
         let settings = [("order".to_owned(), "none".to_owned())].into();
-        Definition { name: "deploys".into(), version: 1, by: "a".into(), is_deleted: false, settings }
+        Definition {
+            name: "deploys".into(),
+            version: 1,
+            by: "a".into(),
+            is_deleted: false,
+            settings,
+        }
     }
 
     fn claim() -> Claim {
         let [first, second] = [7, 8].map(|byte| [byte; 32]);
         let before = OwnKey::new(first, &"ada".into(), 1, None).unwrap();
-        OwnKey::new(second, &"ada".into(), 2, Some(&before)).unwrap().claim
+        OwnKey::new(second, &"ada".into(), 2, Some(&before))
+            .unwrap()
+            .claim
     }
 
     #[test]
     fn packets_are_read_as_they_are_written() {
-        let sender = Sender { member: "ada".into(), life: 7 };
-        let wanted = MessageRange { topic: 1, sender: 2, numbers: 3..4 };
+        let sender = Sender {
+            member: "ada".into(),
+            life: 7,
+        };
+        let wanted = MessageRange {
+            topic: 1,
+            sender: 2,
+            numbers: 3..4,
+        };
         let parts = vec![
-            Part::Batch { hops: 2, whole: Bytes::from_static(b"batch") },
+            Part::Batch {
+                hops: 2,
+                whole: Bytes::from_static(b"batch"),
+            },
             Part::Offer {
                 hops: 1,
-                id: BatchId { topic: u64::MAX, sender, first: 9 },
+                id: BatchId {
+                    topic: u64::MAX,
+                    sender,
+                    first: 9,
+                },
                 count: 1,
                 size: 70_000,
             },
             Part::Ask(wanted),
             Part::Compare([1, 2, u64::MAX]),
             Part::Same,
-            Part::Key { verdict: KeyVerdict::Doubted, key: [7; 32] },
+            Part::Key {
+                verdict: KeyVerdict::Doubted,
+                key: [7; 32],
+            },
         ];
         let mut bytes = Packet::parcel("ben");
         for part in &parts {
@@ -255,19 +291,32 @@ mod tests {
         }
         // A kind from a later release.
         Writer::rpc(&mut bytes).array(2).uint(200_u32).str("news");
-        let parcel = Packet::Parcel { by: "ben".into(), parts };
+        let parcel = Packet::Parcel {
+            by: "ben".into(),
+            parts,
+        };
         assert_eq!(Packet::read(&bytes.into()), Ok(parcel));
         assert_eq!(
             Packet::read(&Packet::definition(&definition()).into()),
             Ok(Packet::Definition(definition()))
         );
-        assert_eq!(Packet::read(&Packet::claim(&claim()).into()), Ok(Packet::Claim(claim(), None)));
+        assert_eq!(
+            Packet::read(&Packet::claim(&claim()).into()),
+            Ok(Packet::Claim(claim(), None))
+        );
     }
 
     #[test]
     fn an_inverted_range_is_malformed() {
         let mut bytes = Packet::parcel("ben");
-        wire::write_part(&Part::Ask(MessageRange { topic: 1, sender: 2, numbers: 4..4 }), &mut bytes);
+        wire::write_part(
+            &Part::Ask(MessageRange {
+                topic: 1,
+                sender: 2,
+                numbers: 4..4,
+            }),
+            &mut bytes,
+        );
         assert!(Packet::read(&bytes.clone().into()).is_ok());
         if let Some(end) = bytes.last_mut() {
             *end = 3;
@@ -277,39 +326,76 @@ mod tests {
 
     #[test]
     fn numbers_that_no_message_can_have_are_malformed() {
-        for (end, is_good) in [(NUMBER_MAX, true), (NUMBER_MAX + 1, false), (u64::MAX, false)] {
+        for (end, is_good) in [
+            (NUMBER_MAX, true),
+            (NUMBER_MAX + 1, false),
+            (u64::MAX, false),
+        ] {
             let numbers = std::iter::once(1..end).collect();
             let known = KnownMessages {
-                sender: Sender { member: "ada".into(), life: 7 },
+                sender: Sender {
+                    member: "ada".into(),
+                    life: 7,
+                },
                 numbers,
                 retained_from: end,
             };
-            let turn = SyncMessage { known: vec![(1, vec![known])], ..SyncMessage::default() };
-            assert_eq!(SyncMessage::decode(&turn.encode().into()).is_ok(), is_good, "{end}");
+            let turn = SyncMessage {
+                known: vec![(1, vec![known])],
+                ..SyncMessage::default()
+            };
+            assert_eq!(
+                SyncMessage::decode(&turn.encode().into()).is_ok(),
+                is_good,
+                "{end}"
+            );
         }
     }
 
     #[test]
     fn turns_are_read_as_they_are_written() {
         let numbers = [1..4, 6..9].into_iter().collect();
-        let known =
-            KnownMessages { sender: Sender { member: "ada".into(), life: 7 }, numbers, retained_from: 2 };
+        let known = KnownMessages {
+            sender: Sender {
+                member: "ada".into(),
+                life: 7,
+            },
+            numbers,
+            retained_from: 2,
+        };
         let turn = SyncMessage {
             digests: Some([1, 2, 3]),
             definitions: vec![definition()],
             topics: Some(vec![(1, 2)]),
             known: vec![(1, vec![known])],
-            wanted: vec![MessageRange { topic: 1, sender: 2, numbers: 3..4 }],
+            wanted: vec![MessageRange {
+                topic: 1,
+                sender: 2,
+                numbers: 3..4,
+            }],
             batches: vec![Bytes::from_static(b"batch")],
             has_more: true,
             known_claims: Some(vec![1, u64::MAX]),
             claims: vec![(true, claim())],
             trailer: Trailer::default(),
         };
-        let stamps = Stamps { era: 300, ages: Bytes::from_static(&[2]) };
+        let stamps = Stamps {
+            era: 300,
+            ages: Bytes::from_static(&[2]),
+        };
         let topics = vec![(Slice { index: 1, count: 3 }, stamps)];
-        let lists = Some(Lists { is_second_known: true, is_second_claims: false, topics });
-        let stamped = SyncMessage { trailer: Trailer { endorsements: Vec::new(), lists }, ..turn.clone() };
+        let lists = Some(Lists {
+            is_second_known: true,
+            is_second_claims: false,
+            topics,
+        });
+        let stamped = SyncMessage {
+            trailer: Trailer {
+                endorsements: Vec::new(),
+                lists,
+            },
+            ..turn.clone()
+        };
         // The first code that stamped lists wrote these bytes. Older releases read an empty list of endorsements.
         let trailer = b"\x90\x93\xc3\xc2\x91\x94\x01\x03\xcd\x01\x2c\xc4\x01\x02";
         assert_eq!(stamped.encode(), [&turn.encode()[..], trailer].concat());

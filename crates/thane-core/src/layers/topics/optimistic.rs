@@ -57,7 +57,9 @@ impl EarlyBatches {
 impl Topics {
     /// Returns the topic of an early batch, or `None` for any other batch.
     pub(super) fn optimistic_topic(&self, id: &BatchId) -> Option<&Topic> {
-        self.by_id.get(&(id.topic ^ AHEAD)).filter(|topic| topic.settings.start == Start::Optimistic)
+        self.by_id
+            .get(&(id.topic ^ AHEAD))
+            .filter(|topic| topic.settings.start == Start::Optimistic)
     }
 
     pub(super) fn has_early(&self, id: &BatchId) -> bool {
@@ -72,15 +74,28 @@ impl Topics {
         payloads: Vec<Bytes>,
     ) -> Reply {
         let sender = self.sender(cx);
-        let id = BatchId { topic: topic ^ AHEAD, sender, first: self.early.last + 1 };
+        let id = BatchId {
+            topic: topic ^ AHEAD,
+            sender,
+            first: self.early.last + 1,
+        };
         let Some(token) = self.optimistic_topic(&id).map(|it| it.settings.token) else {
             return Reply::Ahead(0);
         };
         let time = self.epoch + cx.now().since_start().as_millis() as u64;
-        let proof = Proof { token, keyring: cx.keyring(), own_key: self.own_key.as_ref() };
-        let content = Content { payloads, ..Content::default() };
+        let proof = Proof {
+            token,
+            keyring: cx.keyring(),
+            own_key: self.own_key.as_ref(),
+        };
+        let content = Content {
+            payloads,
+            ..Content::default()
+        };
         // Without a key, the messages are sent with the ordered batch instead.
-        let Some(batch) = MessageBatch::write(id, time, content, proof) else { return Reply::Ahead(0) };
+        let Some(batch) = MessageBatch::write(id, time, content, proof) else {
+            return Reply::Ahead(0);
+        };
         self.early.last = batch.numbers().end - 1;
         let first = batch.id.first;
         self.claim_key(cx);
@@ -100,7 +115,10 @@ impl Topics {
             cx.counters().topic_posts_again += 1;
             return self.rumors.heard_again(&batch.id, by);
         }
-        let Some(rule) = self.optimistic_topic(&batch.id).map(|topic| topic.rule(batch.whole.len())) else {
+        let Some(rule) = self
+            .optimistic_topic(&batch.id)
+            .map(|topic| topic.rule(batch.whole.len()))
+        else {
             return;
         };
         self.early.hold(batch, cx.now());
@@ -112,27 +130,60 @@ impl Topics {
     /// Returns the batches with these numbers, including early batches.
     pub(super) fn wanted(
         &self,
-        MessageRange { topic, sender, numbers }: &MessageRange,
+        MessageRange {
+            topic,
+            sender,
+            numbers,
+        }: &MessageRange,
     ) -> Vec<Arc<MessageBatch>> {
         if let Some(it) = self.by_id.get(topic) {
             return it.log.batches_of(*sender, numbers);
         }
-        let first = |topic: u64| BatchId { topic, sender: Sender { member: "".into(), life: 0 }, first: 0 };
+        let first = |topic: u64| BatchId {
+            topic,
+            sender: Sender {
+                member: "".into(),
+                life: 0,
+            },
+            first: 0,
+        };
         let is_wanted = |batch: &&Arc<MessageBatch>| {
             let theirs = batch.numbers();
-            batch.id.sender.short() == *sender && theirs.start < numbers.end && numbers.start < theirs.end
+            batch.id.sender.short() == *sender
+                && theirs.start < numbers.end
+                && numbers.start < theirs.end
         };
-        let of_topic = self.early.batches.range(first(*topic)..).take_while(|(id, _)| id.topic == *topic);
-        of_topic.map(|(_, batch)| batch).filter(is_wanted).cloned().collect()
+        let of_topic = self
+            .early
+            .batches
+            .range(first(*topic)..)
+            .take_while(|(id, _)| id.topic == *topic);
+        of_topic
+            .map(|(_, batch)| batch)
+            .filter(is_wanted)
+            .cloned()
+            .collect()
     }
 
     /// Combines a header with its early messages, if all of them have arrived.
     pub(super) fn complete(&self, header: BatchHeader) -> Option<MessageBatch> {
         let mut payloads = Vec::new();
-        for Origin { sender, count, ahead } in &header.origins {
-            let id = BatchId { topic: header.id.topic ^ AHEAD, sender: sender.clone(), first: *ahead };
-            let batch =
-                self.early.batches.get(&id).filter(|batch| batch.payloads.len() == *count as usize)?;
+        for Origin {
+            sender,
+            count,
+            ahead,
+        } in &header.origins
+        {
+            let id = BatchId {
+                topic: header.id.topic ^ AHEAD,
+                sender: sender.clone(),
+                first: *ahead,
+            };
+            let batch = self
+                .early
+                .batches
+                .get(&id)
+                .filter(|batch| batch.payloads.len() == *count as usize)?;
             payloads.extend_from_slice(&batch.payloads);
         }
         Some(header.with(payloads))
@@ -140,7 +191,10 @@ impl Topics {
 
     /// The token that a batch needs, if its topic is known.
     pub(super) fn token_of(&self, id: &BatchId) -> Option<Token> {
-        let topic = self.by_id.get(&id.topic).or_else(|| self.optimistic_topic(id));
+        let topic = self
+            .by_id
+            .get(&id.topic)
+            .or_else(|| self.optimistic_topic(id));
         topic.map(|it| it.settings.token)
     }
 }
@@ -155,12 +209,29 @@ mod tests {
     fn an_expired_batch_does_not_take_newer_ones_with_it() {
         let mut early = EarlyBatches::default();
         for (first, seconds) in [(1, 0), (2, 20), (3, 40)] {
-            let id = BatchId { topic: 7, sender: Sender { member: "a".into(), life: 1 }, first };
-            let content = Content { payloads: vec!["message".into()], ..Content::default() };
-            let proof = Proof { token: Token::None, keyring: &Keyring::default(), own_key: None };
+            let id = BatchId {
+                topic: 7,
+                sender: Sender {
+                    member: "a".into(),
+                    life: 1,
+                },
+                first,
+            };
+            let content = Content {
+                payloads: vec!["message".into()],
+                ..Content::default()
+            };
+            let proof = Proof {
+                token: Token::None,
+                keyring: &Keyring::default(),
+                own_key: None,
+            };
             let batch = Arc::new(MessageBatch::write(id, 0, content, proof).unwrap());
             early.hold(&batch, Time::from_start(Duration::from_secs(seconds)));
         }
-        assert_eq!(early.batches.keys().map(|id| id.first).collect::<Vec<_>>(), [2, 3]);
+        assert_eq!(
+            early.batches.keys().map(|id| id.first).collect::<Vec<_>>(),
+            [2, 3]
+        );
     }
 }

@@ -21,7 +21,11 @@ use crate::layers::replication::{Journal, Notices, OnDisk, RECORD_BYTES_MAX, VER
 
 /// Maximum backlog of unwritten changes. Beyond it, deleted topics' rows stay on disk and are skipped on restore.
 const BACKLOG_MAX: usize = 16 * TOPICS_MAX;
-const NOTICES: Notices = Notices { what: "topics", failed: "topic_disk", recovered: "topic_disk_again" };
+const NOTICES: Notices = Notices {
+    what: "topics",
+    failed: "topic_disk",
+    recovered: "topic_disk_again",
+};
 
 /// The first byte of each kind of key. Logs have [more](super::log::disk).
 pub(super) mod row {
@@ -129,7 +133,9 @@ impl Topics {
             self.generations.forget();
         }
         let generations = &self.generations;
-        self.by_id.values_mut().for_each(|topic| topic.log.name_generations(|at| generations.at(at)));
+        self.by_id
+            .values_mut()
+            .for_each(|topic| topic.log.name_generations(|at| generations.at(at)));
         for (generation, at) in self.by_id.values().flat_map(|topic| topic.log.times()) {
             self.generations.ran_at(generation, at);
         }
@@ -138,11 +144,15 @@ impl Topics {
         self.begin_generation(cx);
         let now = cx.now();
         let generations = &self.generations;
+        self.by_id.values_mut().for_each(|topic| {
+            topic
+                .log
+                .ages(now, |generation, at| generations.age(generation, at))
+        });
+        self.trim_in(cx, Some(Duration::ZERO));
         self.by_id
             .values_mut()
-            .for_each(|topic| topic.log.ages(now, |generation, at| generations.age(generation, at)));
-        self.trim_in(cx, Some(Duration::ZERO));
-        self.by_id.values_mut().for_each(|topic| topic.log.keep_on_disk(true));
+            .for_each(|topic| topic.log.keep_on_disk(true));
         for id in damaged {
             self.persistence.topic_is_gone(id);
             self.persistence.topic_changed(id);
@@ -155,7 +165,16 @@ impl Topics {
     /// Writes a record with all changes, unless one is already in flight.
     pub(super) fn persist(&mut self, cx: &mut LayerContext<'_>) {
         let clock = self.clock(cx.now());
-        let Self { persistence, generations, own_key, registry, archive, members, by_id, .. } = self;
+        let Self {
+            persistence,
+            generations,
+            own_key,
+            registry,
+            archive,
+            members,
+            by_id,
+            ..
+        } = self;
         let has_all = persistence.journal.flush(cx, |item, changes| {
             match item {
                 Item::Own => {
@@ -171,19 +190,24 @@ impl Topics {
                 Item::Definition(name) => {
                     let definition = registry.find(name);
                     let first_version = registry.first_version(name);
-                    for (kind, definition) in
-                        [(row::DEFINITION, definition), (row::ARCHIVED, archive.find(name))]
-                    {
+                    for (kind, definition) in [
+                        (row::DEFINITION, definition),
+                        (row::ARCHIVED, archive.find(name)),
+                    ] {
                         match definition {
-                            Some(definition) => changes.put_with(&key(kind, name), |w| definition.write(w)),
+                            Some(definition) => {
+                                changes.put_with(&key(kind, name), |w| definition.write(w))
+                            }
                             None => changes.remove_one(&key(kind, name)),
                         }
                     }
                     match definition.zip(first_version) {
-                        Some((draft, first_version)) => changes.put_with(&key(row::DRAFT, name), |w| {
-                            draft.write(w);
-                            w.uint(first_version);
-                        }),
+                        Some((draft, first_version)) => {
+                            changes.put_with(&key(row::DRAFT, name), |w| {
+                                draft.write(w);
+                                w.uint(first_version);
+                            })
+                        }
                         None => changes.remove_one(&key(row::DRAFT, name)),
                     }
                 }
@@ -193,7 +217,8 @@ impl Topics {
                 Item::Member(name) => changes.remove_one(&key(row::MEMBER, name)),
                 Item::Log(id) => {
                     let topic = by_id.get_mut(id);
-                    return topic.is_none_or(|topic| topic.log.write(*id, changes, RECORD_BYTES_MAX));
+                    return topic
+                        .is_none_or(|topic| topic.log.write(*id, changes, RECORD_BYTES_MAX));
                 }
                 Item::Clock { is_due } => {
                     if *is_due || !changes.is_empty() {
@@ -215,13 +240,18 @@ impl Topics {
         if let Some(items) = self.persistence.journal.written(cx, result, &NOTICES) {
             for item in items {
                 if let Item::Log(id) = item
-                    && self.by_id.get_mut(&id).is_some_and(|topic| topic.log.written())
+                    && self
+                        .by_id
+                        .get_mut(&id)
+                        .is_some_and(|topic| topic.log.written())
                 {
                     self.to_notify.insert(id);
                 }
             }
             if !was_healthy {
-                self.by_id.values_mut().for_each(|topic| topic.log.keep_on_disk(true));
+                self.by_id
+                    .values_mut()
+                    .for_each(|topic| topic.log.keep_on_disk(true));
             }
             return;
         }
@@ -240,8 +270,13 @@ impl Topics {
         let mut settings = definition.settings.clone();
         settings.remove(archive::WAS);
         // The settings were valid when they were written.
-        let Ok(settings) = Settings::from_words(&settings) else { return };
-        let topic = Topic { is_archived: true, ..self.new_topic(cx, &definition.name, settings) };
+        let Ok(settings) = Settings::from_words(&settings) else {
+            return;
+        };
+        let topic = Topic {
+            is_archived: true,
+            ..self.new_topic(cx, &definition.name, settings)
+        };
         self.by_id.insert(definition.id(), topic);
         self.archive.restore(definition);
     }
@@ -253,47 +288,77 @@ impl Topics {
         key: &[u8],
         value: &Bytes,
     ) -> Result<(), Error> {
-        let Some((kind, name)) = key.split_first() else { return Ok(()) };
-        let r = &mut Reader::new(value);
-        let restored = match *kind {
-            VERSION_ROW => self.persistence.journal.restore_version(value, NOTICES.what)?,
-            row::PLACES => r.u32("places").map(|places| self.generations.restore_first_form(places)),
-            row::LIVES => self.generations.restore(r),
-            row::CLOCK => r.u64("clock").map(|clock| self.generations.runs_at(clock)),
-            row::ARCHIVED => {
-                Definition::read(r, "definition").map(|definition| self.restore_archived(cx, definition))
-            }
-            row::DRAFT => Definition::read(r, "definition").map(|draft| {
-                self.registry.mark_draft(&draft.name, r.u32("first version").unwrap_or(draft.version));
-            }),
-            row::OWN_KEY => OwnKey::read(r, &cx.own_name()).map(|own_key| self.own_key = Some(own_key)),
-            row::DEFINITION => {
-                Definition::read(r, "definition").map(|definition| _ = self.define(cx, &definition, false))
-            }
-            row::MEMBER => self.members.restore(&String::from_utf8_lossy(name), r),
-            ENTRY => disk::entry_of(name).ok_or(DecodeError::Truncated).and_then(|(topic, number)| {
-                let Some(it) = self.by_id.get_mut(&topic) else { return Ok(()) };
-                it.log
-                    .restore(number, value)
-                    .inspect_err(|_damage| _ = self.persistence.damaged.insert(topic))
-            }),
-            SENDER => disk::sender_of(name).ok_or(DecodeError::Truncated).and_then(|(topic, sender)| {
-                // This row would mark dropped messages as known. Skip it, so that they are fetched from other members.
-                let it = self.by_id.get_mut(&topic).filter(|_| !self.persistence.damaged.contains(&topic));
-                it.map_or(Ok(()), |topic| topic.log.restore_sender(&sender, value))
-            }),
-            FORGOTTEN => disk::entry_of(name).ok_or(DecodeError::Truncated).and_then(|(topic, digest)| {
-                self.by_id.get_mut(&topic).map_or(Ok(()), |topic| topic.log.restore_forgotten(digest, value))
-            }),
-            ERA => disk::topic_of(name).ok_or(DecodeError::Truncated).and_then(|topic| {
-                self.by_id.get_mut(&topic).map_or(Ok(()), |topic| topic.log.restore_era(value))
-            }),
-            NEXT => disk::topic_of(name).ok_or(DecodeError::Truncated).and_then(|topic| {
-                self.by_id.get_mut(&topic).map_or(Ok(()), |topic| topic.log.restore_next(value))
-            }),
-            // Ignore unknown rows, since later releases still write every row that this release reads.
-            _ => Ok(()),
+        let Some((kind, name)) = key.split_first() else {
+            return Ok(());
         };
+        let r = &mut Reader::new(value);
+        let restored =
+            match *kind {
+                VERSION_ROW => self
+                    .persistence
+                    .journal
+                    .restore_version(value, NOTICES.what)?,
+                row::PLACES => r
+                    .u32("places")
+                    .map(|places| self.generations.restore_first_form(places)),
+                row::LIVES => self.generations.restore(r),
+                row::CLOCK => r.u64("clock").map(|clock| self.generations.runs_at(clock)),
+                row::ARCHIVED => Definition::read(r, "definition")
+                    .map(|definition| self.restore_archived(cx, definition)),
+                row::DRAFT => Definition::read(r, "definition").map(|draft| {
+                    self.registry
+                        .mark_draft(&draft.name, r.u32("first version").unwrap_or(draft.version));
+                }),
+                row::OWN_KEY => {
+                    OwnKey::read(r, &cx.own_name()).map(|own_key| self.own_key = Some(own_key))
+                }
+                row::DEFINITION => Definition::read(r, "definition")
+                    .map(|definition| _ = self.define(cx, &definition, false)),
+                row::MEMBER => self.members.restore(&String::from_utf8_lossy(name), r),
+                ENTRY => disk::entry_of(name).ok_or(DecodeError::Truncated).and_then(
+                    |(topic, number)| {
+                        let Some(it) = self.by_id.get_mut(&topic) else {
+                            return Ok(());
+                        };
+                        it.log
+                            .restore(number, value)
+                            .inspect_err(|_damage| _ = self.persistence.damaged.insert(topic))
+                    },
+                ),
+                SENDER => disk::sender_of(name)
+                    .ok_or(DecodeError::Truncated)
+                    .and_then(|(topic, sender)| {
+                        // This row would mark dropped messages as known. Skip it, so that they are fetched from other members.
+                        let it = self
+                            .by_id
+                            .get_mut(&topic)
+                            .filter(|_| !self.persistence.damaged.contains(&topic));
+                        it.map_or(Ok(()), |topic| topic.log.restore_sender(&sender, value))
+                    }),
+                FORGOTTEN => disk::entry_of(name).ok_or(DecodeError::Truncated).and_then(
+                    |(topic, digest)| {
+                        self.by_id
+                            .get_mut(&topic)
+                            .map_or(Ok(()), |topic| topic.log.restore_forgotten(digest, value))
+                    },
+                ),
+                ERA => disk::topic_of(name)
+                    .ok_or(DecodeError::Truncated)
+                    .and_then(|topic| {
+                        self.by_id
+                            .get_mut(&topic)
+                            .map_or(Ok(()), |topic| topic.log.restore_era(value))
+                    }),
+                NEXT => disk::topic_of(name)
+                    .ok_or(DecodeError::Truncated)
+                    .and_then(|topic| {
+                        self.by_id
+                            .get_mut(&topic)
+                            .map_or(Ok(()), |topic| topic.log.restore_next(value))
+                    }),
+                // Ignore unknown rows, since later releases still write every row that this release reads.
+                _ => Ok(()),
+            };
         let Err(error) = restored else { return Ok(()) };
         let row = String::from_utf8_lossy(key).into_owned();
         if matches!(*kind, VERSION_ROW | row::OWN_KEY) {

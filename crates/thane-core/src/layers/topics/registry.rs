@@ -44,7 +44,13 @@ impl Definition {
     /// The tombstone of this topic.
     pub(crate) fn deleted(&self, by: String, time: u64) -> Self {
         let settings = [(DELETED.to_owned(), time.to_string())].into();
-        Self { name: self.name.clone(), version: self.version + 1, by, is_deleted: true, settings }
+        Self {
+            name: self.name.clone(),
+            version: self.version + 1,
+            by,
+            is_deleted: true,
+            settings,
+        }
     }
 
     /// The topic's ID in messages. A re-created topic gets a different ID.
@@ -60,7 +66,8 @@ impl Definition {
     /// The settings in normal form, including all defaults. Settings that this release cannot parse are returned
     /// unchanged.
     pub(crate) fn meaning(&self) -> Words {
-        Settings::from_words(&self.settings).map_or_else(|_unknown| self.settings.clone(), Settings::to_words)
+        Settings::from_words(&self.settings)
+            .map_or_else(|_unknown| self.settings.clone(), Settings::to_words)
     }
 
     fn is_signed(&self) -> bool {
@@ -69,7 +76,11 @@ impl Definition {
 
     /// Returns whether this definition was raised above another, which implies that its topic has messages.
     fn is_raised(&self) -> bool {
-        NUMBERS.iter().any(|name| self.settings.get(*name).is_some_and(|value| value.starts_with('0')))
+        NUMBERS.iter().any(|name| {
+            self.settings
+                .get(*name)
+                .is_some_and(|value| value.starts_with('0'))
+        })
     }
 
     /// The tiebreak between two topics that both have messages. A signed topic wins, since any member can create an
@@ -91,17 +102,25 @@ impl Definition {
             let mut settings = meaning.clone();
             let mut rest = spelling;
             for name in NUMBERS {
-                settings.get_mut(name)?.insert_str(0, &"0".repeat(rest % ZEROS_MAX));
+                settings
+                    .get_mut(name)?
+                    .insert_str(0, &"0".repeat(rest % ZEROS_MAX));
                 rest /= ZEROS_MAX;
             }
-            let raised = Self { settings, ..self.clone() };
+            let raised = Self {
+                settings,
+                ..self.clone()
+            };
             (raised.rank() > other && raised.is_short()).then_some(raised)
         })
     }
 
     /// When the topic was deleted, or 0 if an older release deleted it.
     fn deleted_at(&self) -> u64 {
-        self.settings.get(DELETED).and_then(|time| time.parse().ok()).unwrap_or_default()
+        self.settings
+            .get(DELETED)
+            .and_then(|time| time.parse().ok())
+            .unwrap_or_default()
     }
 
     /// Returns whether the encoding is short enough for other members to accept.
@@ -113,8 +132,19 @@ impl Definition {
 /// Implemented by hand, because members compare the hash of these bytes and their size is limited.
 impl Wire for Definition {
     fn write(&self, w: &mut Writer<'_>) {
-        let Self { name, version, by, is_deleted, settings } = self;
-        w.array(5).str(name).uint(*version).str(by).bool(*is_deleted).map(settings.len());
+        let Self {
+            name,
+            version,
+            by,
+            is_deleted,
+            settings,
+        } = self;
+        w.array(5)
+            .str(name)
+            .uint(*version)
+            .str(by)
+            .bool(*is_deleted)
+            .map(settings.len());
         for (setting, value) in settings {
             w.str(setting).str(value);
         }
@@ -123,7 +153,9 @@ impl Wire for Definition {
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
         let begin = r.position();
         if r.array(field)? != Some(5) {
-            return Err(DecodeError::Malformed("a topic definition must have five fields"));
+            return Err(DecodeError::Malformed(
+                "a topic definition must have five fields",
+            ));
         }
         let name = r.str("name")?;
         let version = r.u32("version")?;
@@ -139,9 +171,17 @@ impl Wire for Definition {
         }
         // No honest member reaches such a version, and there must always be a next version.
         if r.position() - begin > DEFINITION_BYTES_MAX || version > u32::MAX / 2 {
-            return Err(DecodeError::Malformed("a topic definition is too long, or has an invalid version"));
+            return Err(DecodeError::Malformed(
+                "a topic definition is too long, or has an invalid version",
+            ));
         }
-        Ok(Self { name: name.to_owned(), version, by: by.to_owned(), is_deleted, settings })
+        Ok(Self {
+            name: name.to_owned(),
+            version,
+            by: by.to_owned(),
+            is_deleted,
+            settings,
+        })
     }
 }
 
@@ -194,12 +234,16 @@ impl Registry {
     /// The next tombstone to evict, which is the same on all members.
     fn oldest_tombstone(&self) -> Option<(u64, Reverse<&str>)> {
         let deleted = self.all.values().filter(|it| it.is_deleted);
-        deleted.map(|tombstone| (tombstone.deleted_at(), Reverse(tombstone.name.as_str()))).min()
+        deleted
+            .map(|tombstone| (tombstone.deleted_at(), Reverse(tombstone.name.as_str())))
+            .min()
     }
 
     /// Forgets the oldest tombstone if there are too many definitions. Returns its name.
     pub(crate) fn prune(&mut self) -> Option<String> {
-        let (_, Reverse(name)) = self.oldest_tombstone().filter(|_| self.all.len() > TOPICS_MAX)?;
+        let (_, Reverse(name)) = self
+            .oldest_tombstone()
+            .filter(|_| self.all.len() > TOPICS_MAX)?;
         let name = name.to_owned();
         self.all.remove(&name);
         self.drafts.remove(&name);
@@ -230,13 +274,23 @@ impl Registry {
     /// Deletes a draft, and returns whether there was one. No other member knows it, so it leaves a tombstone only if it had
     /// replaced one.
     pub(crate) fn discard(&mut self, name: &str, tombstone: &Definition) -> bool {
-        let Some(first_version) = self.release_draft(name) else { return false };
-        let Some(draft) = self.all.remove(name) else { return false };
+        let Some(first_version) = self.release_draft(name) else {
+            return false;
+        };
+        let Some(draft) = self.all.remove(name) else {
+            return false;
+        };
         if draft.version > first_version {
             self.mark_draft(name, first_version);
         }
         if draft.version > 1 {
-            self.all.insert(draft.name, Definition { version: draft.version - 1, ..tombstone.clone() });
+            self.all.insert(
+                draft.name,
+                Definition {
+                    version: draft.version - 1,
+                    ..tombstone.clone()
+                },
+            );
         }
         true
     }
@@ -284,20 +338,30 @@ impl Registry {
             return Change::Later;
         }
         let is_draft = self.is_draft(&new.name);
-        let ours = used.ours || !is_draft && (old.is_raised() || old.is_signed() && !new.is_signed());
+        let ours =
+            used.ours || !is_draft && (old.is_raised() || old.is_signed() && !new.is_signed());
         let theirs = used.theirs || new.is_raised() || is_draft && !used.ours;
         let is_replaced = match (ours, theirs) {
             (true, true) => new.merit() > old.merit(),
             (false, false) => new.rank() > old.rank(),
             (_, theirs) => theirs,
         };
-        let (winner, loser) = if is_replaced { (new, &old) } else { (&old, new) };
+        let (winner, loser) = if is_replaced {
+            (new, &old)
+        } else {
+            (&old, new)
+        };
         // No other member has the draft, so nothing has to rank above it.
         let is_above = winner.rank() > loser.rank() || is_draft && is_replaced;
-        let raised = if is_above { None } else { winner.raised_above(loser) };
+        let raised = if is_above {
+            None
+        } else {
+            winner.raised_above(loser)
+        };
         if is_replaced {
             self.drafts.remove(&new.name);
-            self.all.insert(new.name.clone(), raised.unwrap_or_else(|| new.clone()));
+            self.all
+                .insert(new.name.clone(), raised.unwrap_or_else(|| new.clone()));
             return Change::Instead(old);
         }
         match raised {
@@ -310,15 +374,22 @@ impl Registry {
     }
 
     pub(crate) fn digest(&self) -> u64 {
-        self.all.values().map(|definition| mix(definition.rank().1)).fold(0, u64::wrapping_add)
+        self.all
+            .values()
+            .map(|definition| mix(definition.rank().1))
+            .fold(0, u64::wrapping_add)
     }
 
     /// Returns the definitions that outrank the peer's, or that the peer does not have.
     pub(crate) fn later_than(&self, theirs: &[Definition]) -> Vec<Definition> {
-        let theirs: BTreeMap<_, _> =
-            theirs.iter().map(|definition| (definition.name.as_str(), definition)).collect();
+        let theirs: BTreeMap<_, _> = theirs
+            .iter()
+            .map(|definition| (definition.name.as_str(), definition))
+            .collect();
         let is_later = |ours: &&Definition| {
-            theirs.get(ours.name.as_str()).is_none_or(|other| other.rank() < ours.rank())
+            theirs
+                .get(ours.name.as_str())
+                .is_none_or(|other| other.rank() < ours.rank())
         };
         self.all.values().filter(is_later).cloned().collect()
     }
@@ -328,7 +399,10 @@ impl Registry {
 mod tests {
     use super::*;
 
-    const UNUSED: Used = Used { ours: false, theirs: false };
+    const UNUSED: Used = Used {
+        ours: false,
+        theirs: false,
+    };
 
     fn definition(version: u32, by: &str, order: &str) -> Definition {
         let settings = [("order".to_owned(), order.to_owned())].into();
@@ -362,8 +436,14 @@ mod tests {
             assert_eq!(one.later_than(&all[..2]), [all[3].clone()]);
         }
         let mut registry = Registry::default();
-        let changes = [registry.take(&all[0], UNUSED), registry.take(&all[1], UNUSED)];
-        assert!(matches!(changes, [Change::Later, Change::Instead(_) | Change::None]), "{changes:?}");
+        let changes = [
+            registry.take(&all[0], UNUSED),
+            registry.take(&all[1], UNUSED),
+        ];
+        assert!(
+            matches!(changes, [Change::Later, Change::Instead(_) | Change::None]),
+            "{changes:?}"
+        );
     }
 
     /// Chooses a definition as older releases do.
@@ -378,7 +458,13 @@ mod tests {
             let made = definition(1, &format!("new{by}"), "none");
             let mut holder = Registry::default();
             holder.take(&used, UNUSED);
-            let change = holder.take(&made, Used { ours: true, theirs: false });
+            let change = holder.take(
+                &made,
+                Used {
+                    ours: true,
+                    theirs: false,
+                },
+            );
             let stays = holder.find("deploys").unwrap().clone();
             assert_eq!(stays.meaning(), used.meaning());
             assert_eq!(old_member([&used, &made, &stays]), &stays);
@@ -386,27 +472,46 @@ mod tests {
             // A member that received the other definition first makes the same choice.
             let mut other = Registry::default();
             other.take(&made, UNUSED);
-            other.take(&stays, Used { ours: false, theirs: true });
+            other.take(
+                &stays,
+                Used {
+                    ours: false,
+                    theirs: true,
+                },
+            );
             let theirs = other.find("deploys").unwrap();
             assert_eq!(theirs.meaning(), used.meaning());
             // Both still agree after they exchange definitions.
-            holder.take(&theirs.clone(), Used { ours: true, theirs: false });
+            holder.take(
+                &theirs.clone(),
+                Used {
+                    ours: true,
+                    theirs: false,
+                },
+            );
             assert_eq!(holder.digest(), other.digest());
         }
     }
 
     #[test]
     fn two_definitions_with_messages_do_not_outrank_each_other_forever() {
-        let both = Used { ours: true, theirs: false };
+        let both = Used {
+            ours: true,
+            theirs: false,
+        };
         for by in 0..50 {
-            let definitions = [definition(1, "a", "causal"), definition(1, &format!("b{by}"), "none")];
+            let definitions = [
+                definition(1, "a", "causal"),
+                definition(1, &format!("b{by}"), "none"),
+            ];
             let mut members = [Registry::default(), Registry::default()];
             for (member, definition) in members.iter_mut().zip(&definitions) {
                 member.take(definition, UNUSED);
             }
             for _ in 0..3 {
-                let [one, other] =
-                    members.each_ref().map(|registry| registry.find("deploys").unwrap().clone());
+                let [one, other] = members
+                    .each_ref()
+                    .map(|registry| registry.find("deploys").unwrap().clone());
                 members[0].take(&other, both);
                 members[1].take(&one, both);
             }
@@ -418,7 +523,10 @@ mod tests {
     fn an_unsigned_topic_does_not_take_the_place_of_a_signed_one() {
         let token = |by: &str, token: &str| {
             let settings = [("token".to_owned(), token.to_owned())].into();
-            Definition { settings, ..definition(1, by, "") }
+            Definition {
+                settings,
+                ..definition(1, by, "")
+            }
         };
         for by in 0..50 {
             let signed = token("a", "ed25519");
@@ -426,7 +534,13 @@ mod tests {
             for theirs in [false, true] {
                 let mut registry = Registry::default();
                 registry.take(&signed, UNUSED);
-                registry.take(&unsigned, Used { ours: false, theirs });
+                registry.take(
+                    &unsigned,
+                    Used {
+                        ours: false,
+                        theirs,
+                    },
+                );
                 assert!(registry.find("deploys").unwrap().is_signed(), "{by}");
             }
         }
@@ -441,13 +555,19 @@ mod tests {
             registry.take(&draft, UNUSED);
             registry.mark_draft("deploys", 1);
             assert_eq!(registry.take(&theirs, UNUSED), Change::Instead(draft));
-            assert_eq!((registry.find("deploys"), registry.has_drafts()), (Some(&theirs), false));
+            assert_eq!(
+                (registry.find("deploys"), registry.has_drafts()),
+                (Some(&theirs), false)
+            );
         }
     }
 
     #[test]
     fn deleted_topics_make_room_and_all_forget_the_same_ones() {
-        let topic = |at: usize| Definition { name: format!("job-{at}"), ..definition(1, "a", "none") };
+        let topic = |at: usize| Definition {
+            name: format!("job-{at}"),
+            ..definition(1, "a", "none")
+        };
         let mut members = [Registry::default(), Registry::default()];
         for at in 0..2 * TOPICS_MAX {
             for (member, registry) in members.iter_mut().enumerate() {
@@ -480,9 +600,17 @@ mod tests {
             definition.write(&mut Writer::rpc(&mut bytes));
             Definition::read(&mut Reader::new(&bytes), "definition").is_ok()
         };
-        let longest = Definition { name: "n".repeat(128), by: "b".repeat(255), ..definition(1, "a", "none") };
+        let longest = Definition {
+            name: "n".repeat(128),
+            by: "b".repeat(255),
+            ..definition(1, "a", "none")
+        };
         assert!(is_read(&longest));
-        assert!(!is_read(&definition(1, "a", &"x".repeat(DEFINITION_BYTES_MAX))));
+        assert!(!is_read(&definition(
+            1,
+            "a",
+            &"x".repeat(DEFINITION_BYTES_MAX)
+        )));
         assert!(!is_read(&definition(u32::MAX, "a", "none")));
     }
 

@@ -30,7 +30,9 @@ pub(crate) fn persisted_voters(rows: &[(Bytes, Bytes)]) -> Option<Vec<String>> {
 
 /// Returns the members whose signing keys are stored in these rows.
 pub(crate) fn persisted_members(rows: &[(Bytes, Bytes)]) -> BTreeSet<&str> {
-    rows.iter().filter_map(|(key, _)| str::from_utf8(key.strip_prefix(&[row::MEMBER])?).ok()).collect()
+    rows.iter()
+        .filter_map(|(key, _)| str::from_utf8(key.strip_prefix(&[row::MEMBER])?).ok())
+        .collect()
 }
 
 /// Removes the voters' names, their keys and the messages that they ordered. The topics themselves remain.
@@ -52,6 +54,8 @@ pub(crate) fn remove_authority(rows: &[(Bytes, Bytes)]) -> Changes {
 }
 
 fn definitions(rows: &[(Bytes, Bytes)]) -> impl Iterator<Item = Definition> {
-    let rows = rows.iter().filter(|(key, _)| key.first() == Some(&row::DEFINITION));
+    let rows = rows
+        .iter()
+        .filter(|(key, _)| key.first() == Some(&row::DEFINITION));
     rows.filter_map(|(_, value)| Definition::read(&mut Reader::new(value), "definition").ok())
 }

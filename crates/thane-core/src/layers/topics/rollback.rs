@@ -27,7 +27,9 @@ impl Topics {
     /// Starts a new sequence, as after a restart.
     pub(super) fn renew_publisher(&mut self) {
         self.life = 0;
-        self.by_id.values_mut().for_each(|topic| (topic.next, topic.last) = (1, Bytes::new()));
+        self.by_id
+            .values_mut()
+            .for_each(|topic| (topic.next, topic.last) = (1, Bytes::new()));
     }
 
     /// Detects a rollback, given that a peer has this member's messages up to `end`. Returns the range to fetch and
@@ -50,7 +52,11 @@ impl Topics {
         self.renew_publisher();
         self.begin_generation(cx);
         let numbers = next.saturating_sub(CHECKED).max(1)..next;
-        (!numbers.is_empty()).then(|| MessageRange { topic: id, sender: sender.short(), numbers })
+        (!numbers.is_empty()).then(|| MessageRange {
+            topic: id,
+            sender: sender.short(),
+            numbers,
+        })
     }
 
     /// Compares a duplicate with the stored batch, to detect a publisher that has used a number twice.
@@ -61,8 +67,13 @@ impl Topics {
         by: Option<&str>,
     ) {
         let sender = &batch.id.sender;
-        let topic = self.by_id.get(&batch.id.topic).filter(|_| sender.group().is_none());
-        let others = topic.map(|topic| topic.log.others_than(batch)).unwrap_or_default();
+        let topic = self
+            .by_id
+            .get(&batch.id.topic)
+            .filter(|_| sender.group().is_none());
+        let others = topic
+            .map(|topic| topic.log.others_than(batch))
+            .unwrap_or_default();
         // An identical duplicate does not need its signature checked.
         if others.is_empty() || self.proof(cx, batch) != Signed::Yes {
             return;
@@ -85,11 +96,20 @@ impl Topics {
             self.begin_generation(cx);
         }
         let own = self.sender(cx);
-        for MessageBatch { time, payloads, .. } in
-            others.iter().map(|it| &**it).filter(|it| !it.payloads.is_empty())
+        for MessageBatch { time, payloads, .. } in others
+            .iter()
+            .map(|it| &**it)
+            .filter(|it| !it.payloads.is_empty())
         {
             // The batch was within the limits before, so this cannot fail.
-            _ = self.send(cx, &own, batch.id.topic, *time, Vec::new(), payloads.clone());
+            _ = self.send(
+                cx,
+                &own,
+                batch.id.topic,
+                *time,
+                Vec::new(),
+                payloads.clone(),
+            );
         }
     }
 }
@@ -97,10 +117,23 @@ impl Topics {
 /// Sends a batch to one member.
 fn show(cx: &mut LayerContext<'_>, to: &str, batch: &Arc<MessageBatch>) {
     if batch.whole.len() + PACKET_OVERHEAD <= cx.room() {
-        send_parts(cx, to, &[Part::Batch { hops: DO_NOT_FORWARD, whole: batch.whole.clone() }]);
+        send_parts(
+            cx,
+            to,
+            &[Part::Batch {
+                hops: DO_NOT_FORWARD,
+                whole: batch.whole.clone(),
+            }],
+        );
     } else {
         // If too many streams are open, another duplicate will come soon.
-        _ = cx
-            .open(to, &SyncMessage { batches: vec![batch.whole.clone()], ..SyncMessage::default() }.encode());
+        _ = cx.open(
+            to,
+            &SyncMessage {
+                batches: vec![batch.whole.clone()],
+                ..SyncMessage::default()
+            }
+            .encode(),
+        );
     }
 }

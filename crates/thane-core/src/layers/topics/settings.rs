@@ -80,7 +80,11 @@ pub struct Keep {
 
 impl Default for Keep {
     fn default() -> Self {
-        Self { messages: 10_000, bytes: 16 << 20, age: Duration::from_secs(24 * 3600) }
+        Self {
+            messages: 10_000,
+            bytes: 16 << 20,
+            age: Duration::from_secs(24 * 3600),
+        }
     }
 }
 
@@ -135,13 +139,20 @@ impl Settings {
                     settings.stop = None;
                     Ok(())
                 }
-                "stop" => stop::named(value).map(|rule| settings.stop = Some(rule)).ok_or_else(|| {
-                    Expected::OneOf(
-                        [AUTO].into_iter().chain(stop::RULES.iter().map(|rule| rule.name())).collect(),
-                    )
-                }),
+                "stop" => stop::named(value)
+                    .map(|rule| settings.stop = Some(rule))
+                    .ok_or_else(|| {
+                        Expected::OneOf(
+                            [AUTO]
+                                .into_iter()
+                                .chain(stop::RULES.iter().map(|rule| rule.name()))
+                                .collect(),
+                        )
+                    }),
                 "keep" => number(value, u64::MAX).map(|messages| settings.keep.messages = messages),
-                "keep-bytes" => number(value, KEEP_BYTES_MAX).map(|bytes| settings.keep.bytes = bytes),
+                "keep-bytes" => {
+                    number(value, KEEP_BYTES_MAX).map(|bytes| settings.keep.bytes = bytes)
+                }
                 "keep-seconds" => number(value, u64::from(u32::MAX))
                     .map(|seconds| settings.keep.age = Duration::from_secs(seconds)),
                 "authority" if value == "off" && !is_total => Ok(()),
@@ -153,7 +164,9 @@ impl Settings {
                         "order=total requires the authority; set authority to required or preferred".into()
                     );
                 }
-                "authority" => one_of(value, &AUTHORITIES).map(|authority| settings.authority = authority),
+                "authority" => {
+                    one_of(value, &AUTHORITIES).map(|authority| settings.authority = authority)
+                }
                 "start" => one_of(value, &STARTS).map(|start| settings.start = start),
                 "shard" => one_of(value, &SHARDS).map(|shard| settings.shard = shard),
                 _ => return Err(format!("unknown topic setting {name:?}")),
@@ -165,7 +178,20 @@ impl Settings {
 
     /// Returns all settings as strings, including defaults.
     pub fn to_words(self) -> Words {
-        let Self { order, token, stop, keep: Keep { messages, bytes, age }, authority, start, shard } = self;
+        let Self {
+            order,
+            token,
+            stop,
+            keep:
+                Keep {
+                    messages,
+                    bytes,
+                    age,
+                },
+            authority,
+            start,
+            shard,
+        } = self;
         let of_total = [
             ("authority", name_of(&authority, &AUTHORITIES)),
             ("start", name_of(&start, &STARTS)),
@@ -182,20 +208,41 @@ impl Settings {
             ("keep-seconds", age.as_secs().to_string()),
         ];
         let of_total = of_total.map(|(name, value)| (name, value.to_owned()));
-        words.into_iter().chain(of_total).map(|(name, value)| (name.to_owned(), value)).collect()
+        words
+            .into_iter()
+            .chain(of_total)
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect()
     }
 }
 
 /// The value of `stop` that chooses the rule by message size.
 pub const AUTO: &str = "auto";
-const ORDERS: [(&str, Order); 4] =
-    [("none", Order::None), ("sender", Order::Sender), ("causal", Order::Causal), ("total", Order::Total)];
-const AUTHORITIES: [(&str, Authority); 2] =
-    [("required", Authority::Required), ("preferred", Authority::Preferred)];
-const STARTS: [(&str, Start); 2] = [("committed", Start::Committed), ("optimistic", Start::Optimistic)];
-const SHARDS: [(&str, Shard); 3] = [("topic", Shard::Topic), ("sender", Shard::Sender), ("key", Shard::Key)];
-const TOKENS: [(&str, Token); 4] =
-    [("none", Token::None), ("hash", Token::Hash), ("hmac", Token::Hmac), ("ed25519", Token::Ed25519)];
+const ORDERS: [(&str, Order); 4] = [
+    ("none", Order::None),
+    ("sender", Order::Sender),
+    ("causal", Order::Causal),
+    ("total", Order::Total),
+];
+const AUTHORITIES: [(&str, Authority); 2] = [
+    ("required", Authority::Required),
+    ("preferred", Authority::Preferred),
+];
+const STARTS: [(&str, Start); 2] = [
+    ("committed", Start::Committed),
+    ("optimistic", Start::Optimistic),
+];
+const SHARDS: [(&str, Shard); 3] = [
+    ("topic", Shard::Topic),
+    ("sender", Shard::Sender),
+    ("key", Shard::Key),
+];
+const TOKENS: [(&str, Token); 4] = [
+    ("none", Token::None),
+    ("hash", Token::Hash),
+    ("hmac", Token::Hmac),
+    ("ed25519", Token::Ed25519),
+];
 
 /// The values that a setting accepts.
 #[derive(Debug, thiserror::Error)]
@@ -211,16 +258,27 @@ enum Expected {
 /// Looks up a value by name. The error lists all valid names.
 fn one_of<T: Copy>(name: &str, all: &[(&'static str, T)]) -> Result<T, Expected> {
     let found = all.iter().find(|(known, _)| *known == name);
-    found.map(|(_, value)| *value).ok_or_else(|| Expected::OneOf(all.iter().map(|(name, _)| *name).collect()))
+    found
+        .map(|(_, value)| *value)
+        .ok_or_else(|| Expected::OneOf(all.iter().map(|(name, _)| *name).collect()))
 }
 
 fn name_of<T: PartialEq>(value: &T, all: &[(&'static str, T)]) -> &'static str {
-    all.iter().find(|(_, other)| other == value).map_or("", |(name, _)| name)
+    all.iter()
+        .find(|(_, other)| other == value)
+        .map_or("", |(name, _)| name)
 }
 
 fn number(text: &str, max: u64) -> Result<u64, Expected> {
-    let number = text.parse().ok().filter(|number| (1..=max).contains(number));
-    number.ok_or(if max == u64::MAX { Expected::Positive } else { Expected::UpTo(max) })
+    let number = text
+        .parse()
+        .ok()
+        .filter(|number| (1..=max).contains(number));
+    number.ok_or(if max == u64::MAX {
+        Expected::Positive
+    } else {
+        Expected::UpTo(max)
+    })
 }
 
 impl fmt::Display for Order {
@@ -240,42 +298,91 @@ mod tests {
     use super::*;
 
     fn words(pairs: &[(&str, &str)]) -> Words {
-        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+        pairs
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect()
     }
 
     #[test]
     fn settings_are_read_as_they_are_written() {
-        let given = words(&[("order", "causal"), ("token", "hmac"), ("keep", "7"), ("stop", "saturation")]);
+        let given = words(&[
+            ("order", "causal"),
+            ("token", "hmac"),
+            ("keep", "7"),
+            ("stop", "saturation"),
+        ]);
         let settings = Settings::from_words(&given).unwrap();
-        assert_eq!((settings.order, settings.token, settings.keep.messages), (Order::Causal, Token::Hmac, 7));
+        assert_eq!(
+            (settings.order, settings.token, settings.keep.messages),
+            (Order::Causal, Token::Hmac, 7)
+        );
         assert_eq!(Settings::from_words(&settings.to_words()), Ok(settings));
-        assert_eq!(Settings::from_words(&Words::new()).unwrap().to_words()["stop"], "auto");
+        assert_eq!(
+            Settings::from_words(&Words::new()).unwrap().to_words()["stop"],
+            "auto"
+        );
     }
 
     #[test]
     fn total_order_requires_the_authority() {
-        let total =
-            |name: &str, value: &str| Settings::from_words(&words(&[("order", "total"), (name, value)]));
+        let total = |name: &str, value: &str| {
+            Settings::from_words(&words(&[("order", "total"), (name, value)]))
+        };
         let settings = total("authority", "preferred").unwrap();
-        assert_eq!((settings.authority, settings.token), (Authority::Preferred, Token::Ed25519));
+        assert_eq!(
+            (settings.authority, settings.token),
+            (Authority::Preferred, Token::Ed25519)
+        );
         assert_eq!(Settings::from_words(&settings.to_words()), Ok(settings));
         assert_eq!(total("token", "hash").unwrap().token, Token::Hash);
-        assert!(total("authority", "off").unwrap_err().contains("requires the authority"));
+        assert!(
+            total("authority", "off")
+                .unwrap_err()
+                .contains("requires the authority")
+        );
         assert!(Settings::from_words(&words(&[("order", "causal"), ("authority", "off")])).is_ok());
     }
 
     #[test]
     fn an_invalid_setting_is_reported_with_its_valid_values() {
         for (name, value, problem) in [
-            ("order", "any", r#"order is "any", but it must be none, sender, causal, total"#),
-            ("authority", "required", "authority applies only to topics with order=total"),
-            ("start", "optimistic", "start applies only to topics with order=total"),
-            ("keep", "0", r#"keep is "0", but it must be a number of at least 1"#),
-            ("keep-bytes", "1e9", r#"keep-bytes is "1e9", but it must be a number from 1 to 1073741824"#),
+            (
+                "order",
+                "any",
+                r#"order is "any", but it must be none, sender, causal, total"#,
+            ),
+            (
+                "authority",
+                "required",
+                "authority applies only to topics with order=total",
+            ),
+            (
+                "start",
+                "optimistic",
+                "start applies only to topics with order=total",
+            ),
+            (
+                "keep",
+                "0",
+                r#"keep is "0", but it must be a number of at least 1"#,
+            ),
+            (
+                "keep-bytes",
+                "1e9",
+                r#"keep-bytes is "1e9", but it must be a number from 1 to 1073741824"#,
+            ),
             ("colour", "blue", r#"unknown topic setting "colour""#),
         ] {
-            assert_eq!(Settings::from_words(&words(&[(name, value)])).unwrap_err(), problem);
+            assert_eq!(
+                Settings::from_words(&words(&[(name, value)])).unwrap_err(),
+                problem
+            );
         }
-        assert!(Settings::from_words(&words(&[("stop", "never")])).unwrap_err().contains("auto, saturation"));
+        assert!(
+            Settings::from_words(&words(&[("stop", "never")]))
+                .unwrap_err()
+                .contains("auto, saturation")
+        );
     }
 }

@@ -56,21 +56,35 @@ impl Topic {
 }
 
 impl Topics {
-    pub(super) fn cannot_accept(&mut self, cx: &mut LayerContext<'_>, batch: &MessageBatch, why: Obstacle) {
-        let Some(topic) = self.by_id.get_mut(&batch.id.topic) else { return };
+    pub(super) fn cannot_accept(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        batch: &MessageBatch,
+        why: Obstacle,
+    ) {
+        let Some(topic) = self.by_id.get_mut(&batch.id.topic) else {
+            return;
+        };
         if !topic.is_stalled_by(&batch.id, cx.now()) {
             return;
         }
         let publisher = &batch.id.sender.member;
         let reason = match why {
-            Obstacle::UnknownKey if cx.requires_identities() => "no valid identity has signed its key",
+            Obstacle::UnknownKey if cx.requires_identities() => {
+                "no valid identity has signed its key"
+            }
             Obstacle::UnknownKey => "no member has supplied its signing key",
-            Obstacle::UntrustedKey => "its signing key is not trusted here; see 'thane topics keys'",
+            Obstacle::UntrustedKey => {
+                "its signing key is not trusted here; see 'thane topics keys'"
+            }
             Obstacle::TooManyPublishers => "the topic has too many publishers",
         };
         cx.counters().topic_posts_undelivered += 1;
         cx.notice(Level::Warn, "topic_undelivered", || {
-            format!("cannot deliver messages from {publisher} to topic {:?}: {reason}", topic.name)
+            format!(
+                "cannot deliver messages from {publisher} to topic {:?}: {reason}",
+                topic.name
+            )
         });
     }
 }

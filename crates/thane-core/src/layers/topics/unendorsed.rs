@@ -54,7 +54,15 @@ impl Unendorsed {
             if self.0.len() >= SENDERS_MAX {
                 return Step::Wait;
             }
-            self.0.insert(key, Attempts { count: 1, first: now, last: now, has_given_up: false });
+            self.0.insert(
+                key,
+                Attempts {
+                    count: 1,
+                    first: now,
+                    last: now,
+                    has_given_up: false,
+                },
+            );
             return Step::Retry { is_first: true };
         };
         if attempts.has_given_up {
@@ -66,8 +74,13 @@ impl Unendorsed {
         }
         attempts.count = attempts.count + 1;
         attempts.last = now;
-        attempts.has_given_up = attempts.count >= ATTEMPTS_MIN && now.since(attempts.first) >= GIVE_UP_AFTER;
-        if attempts.has_given_up { Step::GiveUp { is_first: true } } else { Step::Retry { is_first: false } }
+        attempts.has_given_up =
+            attempts.count >= ATTEMPTS_MIN && now.since(attempts.first) >= GIVE_UP_AFTER;
+        if attempts.has_given_up {
+            Step::GiveUp { is_first: true }
+        } else {
+            Step::Retry { is_first: false }
+        }
     }
 
     /// Starts the count over for a publisher that has a new endorsement.
@@ -84,15 +97,20 @@ impl Topics {
         batches: impl Iterator<Item = &'a MessageBatch>,
     ) -> bool {
         let now = cx.now();
-        self.unendorsed.0.retain(|_, attempts| now.since(attempts.last) < FORGOTTEN_AFTER);
+        self.unendorsed
+            .0
+            .retain(|_, attempts| now.since(attempts.last) < FORGOTTEN_AFTER);
         let mut spans = BTreeMap::<_, Range<u64>>::new();
         // Any voter can endorse the authority's keys again, so totally ordered messages are worth waiting for.
         for batch in batches.filter(|batch| !is_authority(&batch.id.sender.member)) {
             let topic = self.by_id.get(&batch.id.topic);
             let numbers = batch.numbers();
-            let signed = topic.filter(|topic| topic.settings.token == Token::Ed25519 && !topic.is_archived);
+            let signed =
+                topic.filter(|topic| topic.settings.token == Token::Ed25519 && !topic.is_archived);
             if signed.is_some_and(|topic| !topic.log.has(&batch.id.sender, &numbers)) {
-                let span = spans.entry((batch.id.topic, batch.id.sender.clone())).or_insert(numbers.clone());
+                let span = spans
+                    .entry((batch.id.topic, batch.id.sender.clone()))
+                    .or_insert(numbers.clone());
                 *span = span.start.min(numbers.start)..span.end.max(numbers.end);
             }
         }
@@ -108,7 +126,15 @@ impl Topics {
                             format!("cannot verify messages from {publisher} yet: no valid identity is known to have signed its key")
                         });
                     }
-                    fetch(cx, publisher, MessageRange { topic, sender: sender.short(), numbers });
+                    fetch(
+                        cx,
+                        publisher,
+                        MessageRange {
+                            topic,
+                            sender: sender.short(),
+                            numbers,
+                        },
+                    );
                 }
                 Step::GiveUp { is_first } => {
                     has_given_up |= self.give_up_unendorsed(cx, topic, &sender, numbers, is_first);
@@ -126,7 +152,9 @@ impl Topics {
         numbers: Range<u64>,
         is_first: bool,
     ) -> bool {
-        let Some(topic) = self.by_id.get_mut(&id) else { return false };
+        let Some(topic) = self.by_id.get_mut(&id) else {
+            return false;
+        };
         if !topic.log.reject(sender, numbers, cx.now()) {
             return false;
         }
@@ -151,7 +179,13 @@ mod tests {
     use super::*;
 
     fn key(member: &str) -> (u64, Sender) {
-        (1, Sender { member: member.into(), life: 1 })
+        (
+            1,
+            Sender {
+                member: member.into(),
+                life: 1,
+            },
+        )
     }
 
     #[test]
@@ -159,15 +193,38 @@ mod tests {
         let mut unendorsed = Unendorsed::default();
         let mut now = Time::ZERO;
         while now.since_start() < GIVE_UP_AFTER {
-            assert_eq!(unendorsed.count(key("ada"), now), Step::Retry { is_first: now == Time::ZERO });
-            assert_eq!(unendorsed.count(key("ada"), now + FRUITLESS_GAP / 2), Step::Wait);
+            assert_eq!(
+                unendorsed.count(key("ada"), now),
+                Step::Retry {
+                    is_first: now == Time::ZERO
+                }
+            );
+            assert_eq!(
+                unendorsed.count(key("ada"), now + FRUITLESS_GAP / 2),
+                Step::Wait
+            );
             now += FRUITLESS_GAP;
         }
-        assert_eq!(unendorsed.count(key("ada"), now), Step::GiveUp { is_first: true });
-        assert_eq!(unendorsed.count(key("ada"), now), Step::GiveUp { is_first: false });
-        assert_eq!(unendorsed.count(key("ben"), now), Step::Retry { is_first: true });
+        assert_eq!(
+            unendorsed.count(key("ada"), now),
+            Step::GiveUp { is_first: true }
+        );
+        assert_eq!(
+            unendorsed.count(key("ada"), now),
+            Step::GiveUp { is_first: false }
+        );
+        assert_eq!(
+            unendorsed.count(key("ben"), now),
+            Step::Retry { is_first: true }
+        );
         unendorsed.forget("ada");
-        assert_eq!(unendorsed.count(key("ada"), now), Step::Retry { is_first: true });
-        assert_eq!(unendorsed.count(key("ben"), now + GIVE_UP_AFTER), Step::Retry { is_first: false });
+        assert_eq!(
+            unendorsed.count(key("ada"), now),
+            Step::Retry { is_first: true }
+        );
+        assert_eq!(
+            unendorsed.count(key("ben"), now + GIVE_UP_AFTER),
+            Step::Retry { is_first: false }
+        );
     }
 }

@@ -64,10 +64,18 @@ impl VersionVector {
         read.retain(|(_, _, numbers)| !numbers.ranges().is_empty());
         read.sort_by_key(|(publisher, newest, _)| (*newest, hash(publisher)));
         let others = read.len().saturating_sub(Self::capacity(era));
-        let others_until = read[..others].last().map_or(0, |(_, newest, _)| (*newest).max(1));
-        let publishers =
-            read.drain(others..).map(|(publisher, _, numbers)| (hash(publisher), bounded(numbers)));
-        Self { publishers: publishers.collect(), is_ordered, others_until, era }
+        let others_until = read[..others]
+            .last()
+            .map_or(0, |(_, newest, _)| (*newest).max(1));
+        let publishers = read
+            .drain(others..)
+            .map(|(publisher, _, numbers)| (hash(publisher), bounded(numbers)));
+        Self {
+            publishers: publishers.collect(),
+            is_ordered,
+            others_until,
+            era,
+        }
     }
 
     pub(crate) fn era(&self) -> Option<u32> {
@@ -75,7 +83,11 @@ impl VersionVector {
     }
 
     fn capacity(era: Option<u32>) -> usize {
-        if era.is_some() { PUBLISHERS_MAX } else { PUBLISHERS_V2_MAX }
+        if era.is_some() {
+            PUBLISHERS_MAX
+        } else {
+            PUBLISHERS_V2_MAX
+        }
     }
 
     /// Whether entries were evicted although there is room for more.
@@ -85,7 +97,11 @@ impl VersionVector {
 
     /// Adds what an earlier vector has read on other members. `is_obsolete` receives the [`hash`] of each publisher.
     pub(crate) fn include(&mut self, earlier: &Self, is_obsolete: impl Fn(u64) -> bool, time: u64) {
-        for (hash, numbers) in earlier.publishers.iter().filter(|(hash, _)| !is_obsolete(*hash)) {
+        for (hash, numbers) in earlier
+            .publishers
+            .iter()
+            .filter(|(hash, _)| !is_obsolete(*hash))
+        {
             self.extend(*hash, numbers.ranges().iter().cloned(), time);
         }
     }
@@ -101,7 +117,11 @@ impl VersionVector {
 
     pub(super) fn of(&self, publisher: &Sender) -> Option<&IntervalSet> {
         let hash = hash(publisher);
-        self.publishers.iter().rev().find(|(other, _)| *other == hash).map(|(_, numbers)| numbers)
+        self.publishers
+            .iter()
+            .rev()
+            .find(|(other, _)| *other == hash)
+            .map(|(_, numbers)| numbers)
     }
 
     /// Returns whether every publisher that has been read from has an entry.
@@ -131,8 +151,13 @@ impl VersionVector {
     }
 
     fn extend(&mut self, hash: u64, read: impl Iterator<Item = Range<u64>>, time: u64) {
-        let at = self.publishers.iter().rposition(|(other, _)| *other == hash);
-        let mut numbers = at.map(|at| self.publishers.remove(at).1).unwrap_or_default();
+        let at = self
+            .publishers
+            .iter()
+            .rposition(|(other, _)| *other == hash);
+        let mut numbers = at
+            .map(|at| self.publishers.remove(at).1)
+            .unwrap_or_default();
         read.for_each(|range| numbers.add(range));
         if self.publishers.len() >= Self::capacity(self.era) {
             self.publishers.remove(0);
@@ -147,7 +172,9 @@ impl Wire for VersionVector {
         if let Some(era) = self.era {
             w.nil().uint(era);
         }
-        w.bool(self.is_ordered).uint(self.others_until).array(self.publishers.len());
+        w.bool(self.is_ordered)
+            .uint(self.others_until)
+            .array(self.publishers.len());
         for (hash, numbers) in &self.publishers {
             numbers.write(w.uint(*hash));
         }
@@ -161,20 +188,40 @@ impl Wire for VersionVector {
         if count > Self::capacity(era) {
             let found = count as u64;
             let limit = Self::capacity(era) as u64;
-            return Err(DecodeError::TooLarge { what: "publishers in a cursor", found, limit });
+            return Err(DecodeError::TooLarge {
+                what: "publishers in a cursor",
+                found,
+                limit,
+            });
         }
-        let publisher = |_| Ok((r.u64("publisher")?, bounded(IntervalSet::read(r, "numbers")?)));
-        let publishers = (0..count).map(publisher).collect::<Result<_, DecodeError>>()?;
-        Ok(Self { publishers, is_ordered, others_until, era })
+        let publisher = |_| {
+            Ok((
+                r.u64("publisher")?,
+                bounded(IntervalSet::read(r, "numbers")?),
+            ))
+        };
+        let publishers = (0..count)
+            .map(publisher)
+            .collect::<Result<_, DecodeError>>()?;
+        Ok(Self {
+            publishers,
+            is_ordered,
+            others_until,
+            era,
+        })
     }
 }
 
 fn bounded(numbers: IntervalSet) -> IntervalSet {
     let surplus = numbers.ranges().len().saturating_sub(RANGES_MAX);
-    let Some(last) = numbers.ranges().get(surplus).filter(|_| surplus > 0) else { return numbers };
+    let Some(last) = numbers.ranges().get(surplus).filter(|_| surplus > 0) else {
+        return numbers;
+    };
     let start = numbers.ranges()[0].start;
     let end = last.end;
-    std::iter::once(start..end).chain(numbers.ranges()[surplus + 1..].iter().cloned()).collect()
+    std::iter::once(start..end)
+        .chain(numbers.ranges()[surplus + 1..].iter().cloned())
+        .collect()
 }
 
 /// A cursor with a version vector, which makes it exact on every member.
@@ -205,11 +252,22 @@ impl PortableCursor {
     /// Advances past an item that was read. `cursor` is the position after the item.
     pub fn advance(&mut self, item: &Delivery, cursor: Cursor) {
         self.cursor = cursor;
-        let (Delivery::Message { sender, number, placed, .. }, Some(read)) = (item, &mut self.read) else {
+        let (
+            Delivery::Message {
+                sender,
+                number,
+                placed,
+                ..
+            },
+            Some(read),
+        ) = (item, &mut self.read)
+        else {
             return;
         };
         match placed {
-            SequencedBy::ByAuthority { group } => read.add(&Sender::authority(*group), *number, cursor.time),
+            SequencedBy::ByAuthority { group } => {
+                read.add(&Sender::authority(*group), *number, cursor.time)
+            }
             SequencedBy::BySender | SequencedBy::Nowhere => read.add(sender, *number, cursor.time),
         }
     }
@@ -226,7 +284,10 @@ impl Wire for PortableCursor {
 
     fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
         let cursor = Cursor::read(r, "cursor")?;
-        let read = r.bool("vector")?.then(|| VersionVector::read(r, "vector")).transpose()?;
+        let read = r
+            .bool("vector")?
+            .then(|| VersionVector::read(r, "vector"))
+            .transpose()?;
         Ok(Self { cursor, read })
     }
 }
@@ -243,10 +304,18 @@ const VERSION_WITH_ERA: &str = "v3.";
 impl fmt::Display for PortableCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cursor = self.cursor.to_string();
-        let Some(VersionVector { publishers, is_ordered, others_until, era }) = &self.read else {
+        let Some(VersionVector {
+            publishers,
+            is_ordered,
+            others_until,
+            era,
+        }) = &self.read
+        else {
             return f.write_str(&cursor);
         };
-        let numbers = cursor.split_once('.').map_or("", |(_version, numbers)| numbers);
+        let numbers = cursor
+            .split_once('.')
+            .map_or("", |(_version, numbers)| numbers);
         match era {
             Some(era) => write!(f, "{VERSION_WITH_ERA}{numbers}_{era}")?,
             None => write!(f, "{VERSION}{numbers}")?,
@@ -254,7 +323,10 @@ impl fmt::Display for PortableCursor {
         write!(f, "_{}{others_until}", if *is_ordered { 'o' } else { 'u' })?;
         for (hash, numbers) in publishers {
             write!(f, "_{hash:x}")?;
-            let bounds = numbers.ranges().iter().flat_map(|range| [range.start, range.end]);
+            let bounds = numbers
+                .ranges()
+                .iter()
+                .flat_map(|range| [range.start, range.end]);
             for bound in bounds.skip_while(|bound| *bound == 1) {
                 write!(f, ".{bound}")?;
             }
@@ -267,37 +339,58 @@ impl FromStr for PortableCursor {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let Some(rest) = text.strip_prefix(VERSION).or(text.strip_prefix(VERSION_WITH_ERA)) else {
+        let Some(rest) = text
+            .strip_prefix(VERSION)
+            .or(text.strip_prefix(VERSION_WITH_ERA))
+        else {
             return text.parse().map(|cursor: Cursor| cursor.into());
         };
         let mut parts = rest.split('_');
-        let cursor = format!("v1.{}", parts.next().unwrap_or_default()).parse().ok();
-        let wrong = || format!("{text:?} is no cursor: take the whole of one that subscribing has shown");
-        let era = text.starts_with(VERSION_WITH_ERA).then(|| parts.next()?.parse().ok());
+        let cursor = format!("v1.{}", parts.next().unwrap_or_default())
+            .parse()
+            .ok();
+        let wrong =
+            || format!("{text:?} is no cursor: take the whole of one that subscribing has shown");
+        let era = text
+            .starts_with(VERSION_WITH_ERA)
+            .then(|| parts.next()?.parse().ok());
         let era = era.map(|era| era.ok_or_else(wrong)).transpose()?;
         let (cursor, read) = cursor.zip(read_vector(era, parts)).ok_or_else(wrong)?;
-        Ok(Self { cursor, read: Some(read) })
+        Ok(Self {
+            cursor,
+            read: Some(read),
+        })
     }
 }
 
-fn read_vector<'a>(era: Option<u32>, mut parts: impl Iterator<Item = &'a str>) -> Option<VersionVector> {
+fn read_vector<'a>(
+    era: Option<u32>,
+    mut parts: impl Iterator<Item = &'a str>,
+) -> Option<VersionVector> {
     let head = parts.next()?;
     let (is_ordered, others_until) = match head.strip_prefix('o') {
         Some(time) => (true, time),
         None => (false, head.strip_prefix('u')?),
     };
-    let mut read =
-        VersionVector { is_ordered, others_until: others_until.parse().ok()?, era, publishers: Vec::new() };
+    let mut read = VersionVector {
+        is_ordered,
+        others_until: others_until.parse().ok()?,
+        era,
+        publishers: Vec::new(),
+    };
     for part in parts {
         let mut pieces = part.split('.');
         let hash = u64::from_str_radix(pieces.next()?, 16).ok()?;
-        let bounds =
-            pieces.take(2 * RANGES_MAX + 1).map(|piece| piece.parse().ok()).collect::<Option<Vec<u64>>>()?;
+        let bounds = pieces
+            .take(2 * RANGES_MAX + 1)
+            .map(|piece| piece.parse().ok())
+            .collect::<Option<Vec<u64>>>()?;
         let first = (bounds.len() % 2 == 1).then_some(1);
         let bounds = first.into_iter().chain(bounds).collect::<Vec<_>>();
         let (pairs, _none) = bounds.as_chunks::<2>();
         let is_in_order = bounds.windows(2).all(|pair| pair[0] < pair[1]);
-        let is_within = bounds.last().is_some_and(|last| *last <= NUMBER_MAX) && pairs.len() <= RANGES_MAX;
+        let is_within =
+            bounds.last().is_some_and(|last| *last <= NUMBER_MAX) && pairs.len() <= RANGES_MAX;
         if !is_in_order
             || !is_within
             || bounds[0] == 0
@@ -305,7 +398,10 @@ fn read_vector<'a>(era: Option<u32>, mut parts: impl Iterator<Item = &'a str>) -
         {
             return None;
         }
-        read.publishers.push((hash, pairs.iter().map(|[start, end]| *start..*end).collect()));
+        read.publishers.push((
+            hash,
+            pairs.iter().map(|[start, end]| *start..*end).collect(),
+        ));
     }
     Some(read)
 }
@@ -326,21 +422,42 @@ mod tests {
     }
 
     fn publisher(life: u32) -> Sender {
-        Sender { member: "ada".into(), life }
+        Sender {
+            member: "ada".into(),
+            life,
+        }
     }
 
     fn item(life: u32, number: u64) -> Delivery {
         let sender = publisher(life);
         let placed = SequencedBy::BySender;
-        Delivery::Message { sender, number, time: number, payload: bytes::Bytes::new(), placed }
+        Delivery::Message {
+            sender,
+            number,
+            time: number,
+            payload: bytes::Bytes::new(),
+            placed,
+        }
     }
 
     fn after(is_ordered: bool, read: &[(u32, u64)]) -> PortableCursor {
-        let vector = VersionVector { is_ordered, ..VersionVector::default() };
-        let mut cursor = PortableCursor { cursor: Cursor::default(), read: Some(vector) };
+        let vector = VersionVector {
+            is_ordered,
+            ..VersionVector::default()
+        };
+        let mut cursor = PortableCursor {
+            cursor: Cursor::default(),
+            read: Some(vector),
+        };
         for (life, number) in read {
             let time = cursor.cursor.time + 1;
-            cursor.advance(&item(*life, *number), Cursor { time, ..cursor.cursor });
+            cursor.advance(
+                &item(*life, *number),
+                Cursor {
+                    time,
+                    ..cursor.cursor
+                },
+            );
         }
         cursor
     }
@@ -359,10 +476,23 @@ mod tests {
         // The first code that gave vectors an era wrote this cursor.
         let text = "v3.7.3.9_12_o0_5f3a9c0d1e2b.18";
         let cursor = text.parse::<PortableCursor>().unwrap();
-        assert_eq!((cursor.to_string(), cursor.read.as_ref().unwrap().era), (text.to_owned(), Some(12)));
-        assert_eq!(thane_wire::wire::decode(&thane_wire::wire::encode(&cursor).into()), Ok(cursor));
+        assert_eq!(
+            (cursor.to_string(), cursor.read.as_ref().unwrap().era),
+            (text.to_owned(), Some(12))
+        );
+        assert_eq!(
+            thane_wire::wire::decode(&thane_wire::wire::encode(&cursor).into()),
+            Ok(cursor)
+        );
         // The format of older releases.
-        assert_eq!("v1.7.3.9".parse(), Ok(PortableCursor::from(Cursor { log: 7, position: 3, time: 9 })));
+        assert_eq!(
+            "v1.7.3.9".parse(),
+            Ok(PortableCursor::from(Cursor {
+                log: 7,
+                position: 3,
+                time: 9
+            }))
+        );
     }
 
     #[test]
@@ -394,7 +524,10 @@ mod tests {
     #[test]
     fn a_vector_says_what_was_read() {
         let seen = |cursor: &PortableCursor, life, number, time| {
-            cursor.read.as_ref().map(|read| read.has(&publisher(life), number, time))
+            cursor
+                .read
+                .as_ref()
+                .map(|read| read.has(&publisher(life), number, time))
         };
         let in_order = after(true, &[(1, 3)]);
         assert_eq!(
@@ -408,17 +541,27 @@ mod tests {
             [Seen::No, Seen::Yes, Seen::No].map(Some)
         );
         // The first publisher is evicted. Anything it has written since then cannot have been read.
-        let read = (1..=PUBLISHERS_V2_MAX as u32 + 1).map(|life| (life, 1)).collect::<Vec<_>>();
+        let read = (1..=PUBLISHERS_V2_MAX as u32 + 1)
+            .map(|life| (life, 1))
+            .collect::<Vec<_>>();
         let full = after(true, &read);
-        assert_eq!([0, 1_000].map(|time| seen(&full, 1, 1, time)), [Seen::Unknown, Seen::No].map(Some));
+        assert_eq!(
+            [0, 1_000].map(|time| seen(&full, 1, 1, time)),
+            [Seen::Unknown, Seen::No].map(Some)
+        );
         assert_eq!(seen(&full, 2, 1, 0), Some(Seen::Yes));
     }
 
     #[test]
     fn the_oldest_gaps_give_way() {
-        let read = (0..40).map(|number| (1, 1 + 2 * number)).collect::<Vec<_>>();
+        let read = (0..40)
+            .map(|number| (1, 1 + 2 * number))
+            .collect::<Vec<_>>();
         let vector = after(false, &read).read.unwrap();
         let ranges = vector.of(&publisher(1)).unwrap().ranges();
-        assert_eq!((ranges.len(), &ranges[0], ranges.last()), (RANGES_MAX, &(1..50), Some(&(79..80))));
+        assert_eq!(
+            (ranges.len(), &ranges[0], ranges.last()),
+            (RANGES_MAX, &(1..50), Some(&(79..80)))
+        );
     }
 }

@@ -48,7 +48,12 @@ pub(in crate::node) enum Move {
 impl Move {
     /// Replies with an empty state, because an error reply would show up in the peer's log.
     fn nothing() -> Self {
-        Self::Last(Body::State(PushPull::new(false, 0, Bytes::new(), Bytes::new())))
+        Self::Last(Body::State(PushPull::new(
+            false,
+            0,
+            Bytes::new(),
+            Bytes::new(),
+        )))
     }
 }
 
@@ -56,7 +61,11 @@ impl Node {
     /// Handles a member that has closed the stream instead of responding to a digest, as Serf does. If Serf has replaced Thane
     /// on that host before any member noticed, only a full exchange makes it refute the capabilities of its predecessor.
     pub(in crate::node) fn rejoin_without_digest(&mut self, name: &Arc<str>, addr: SocketAddr) {
-        let purpose = Purpose::Ask { seq: self.cx.next_seq(), target: name.clone(), op: None };
+        let purpose = Purpose::Ask {
+            seq: self.cx.next_seq(),
+            target: name.clone(),
+            op: None,
+        };
         self.cx.dial(addr, Receiver::Named(name), purpose);
     }
 
@@ -82,12 +91,20 @@ impl Node {
     /// Returns a digest of this node's whole state, including the remembered user events in the given range of Lamport
     /// times.
     fn digest(&self, events: Range<u64>) -> Digest {
-        let first: u64 = self.serf.user_events.buffer().first_remembered(self.serf.user_events.time());
+        let first: u64 = self
+            .serf
+            .user_events
+            .buffer()
+            .first_remembered(self.serf.user_events.time());
         let event_times: Range<u64> = events.start.max(first)..events.end;
         let members = self.cx.table.iter().map(|(_, entry)| self.digest_of(entry));
         Digest {
             members: members.fold(0, u64::wrapping_add),
-            clocks: [self.serf.clock.time(), self.serf.user_events.time(), self.serf.queries.time()],
+            clocks: [
+                self.serf.clock.time(),
+                self.serf.user_events.time(),
+                self.serf.queries.time(),
+            ],
             events: self.serf.user_events.buffer().digest(&event_times),
             event_times,
         }
@@ -108,7 +125,10 @@ impl Node {
 
     fn short_digest_of(&self, entry: &Entry) -> MemberDigest {
         let state = self.digest_of(entry);
-        MemberDigest { name: short_name(&entry.name), state: (state ^ state >> 32) as u32 }
+        MemberDigest {
+            name: short_name(&entry.name),
+            state: (state ^ state >> 32) as u32,
+        }
     }
 
     /// Handles the next turn of an exchange that a peer started.
@@ -125,17 +145,36 @@ impl Node {
                     self.merge_clocks(peer, &theirs)?;
                     return Ok(Move::Last(Body::Same(ours)));
                 }
-                let members = self.cx.table.iter().map(|(_, entry)| self.short_digest_of(entry)).collect();
-                Ok(Move::Say(Body::List { digest: ours, members }))
+                let members = self
+                    .cx
+                    .table
+                    .iter()
+                    .map(|(_, entry)| self.short_digest_of(entry))
+                    .collect();
+                Ok(Move::Say(Body::List {
+                    digest: ours,
+                    members,
+                }))
             }
-            Body::Differ { state, .. } if self.is_meant_for_another(peer, &state) => Ok(Move::nothing()),
+            Body::Differ { state, .. } if self.is_meant_for_another(peer, &state) => {
+                Ok(Move::nothing())
+            }
             // A partial list does not show whether the peer belongs to another cell.
-            Body::Differ { state, .. } if self.objection_to(&state).is_some() => Ok(Move::Last(Body::Whole)),
-            Body::Differ { state, wanted, events } => {
+            Body::Differ { state, .. } if self.objection_to(&state).is_some() => {
+                Ok(Move::Last(Body::Whole))
+            }
+            Body::Differ {
+                state,
+                wanted,
+                events,
+            } => {
                 // Build the reply first, so that it shows the table as it was before the merge, as in memberlist.
                 let wanted: BTreeSet<u32> = wanted.into_iter().collect();
-                let entries =
-                    self.cx.table.iter().filter(|(_, entry)| wanted.contains(&short_name(&entry.name)));
+                let entries = self
+                    .cx
+                    .table
+                    .iter()
+                    .filter(|(_, entry)| wanted.contains(&short_name(&entry.name)));
                 let members: Vec<_> = entries.map(|(id, _)| id).collect();
                 let answer = self.part_of_state(&members, &events);
                 self.merge(peer, &state, None)?;
@@ -173,7 +212,10 @@ impl Node {
                 self.merge_clocks(peer, &theirs)?;
                 Ok(Move::Over)
             }
-            Body::List { digest: theirs, members } => {
+            Body::List {
+                digest: theirs,
+                members,
+            } => {
                 let theirs_by_name: BTreeSet<MemberDigest> = members.into_iter().collect();
                 let mut differ = Vec::new();
                 let mut same = BTreeSet::new();
@@ -185,19 +227,37 @@ impl Node {
                         differ.push(id);
                     }
                 }
-                let wanted: Vec<_> = theirs_by_name.difference(&same).map(|member| member.name).collect();
+                let wanted: Vec<_> = theirs_by_name
+                    .difference(&same)
+                    .map(|member| member.name)
+                    .collect();
                 self.compared(peer, differ.len().max(wanted.len()));
                 let ours = self.digest(theirs.event_times.clone());
-                let events = if same_events(&ours, &theirs) { 0..0 } else { theirs.event_times };
+                let events = if same_events(&ours, &theirs) {
+                    0..0
+                } else {
+                    theirs.event_times
+                };
                 let state = self.part_of_state(&differ, &events);
-                Ok(Move::Say(Body::Differ { state, wanted, events }))
+                Ok(Move::Say(Body::Differ {
+                    state,
+                    wanted,
+                    events,
+                }))
             }
             Body::State(state) => {
                 self.merge(peer, &state, None)?;
                 Ok(Move::Over)
             }
             Body::Whole => {
-                self.cx.dial(peer, Receiver::Sender, Purpose::PushPull { join: false, op: None });
+                self.cx.dial(
+                    peer,
+                    Receiver::Sender,
+                    Purpose::PushPull {
+                        join: false,
+                        op: None,
+                    },
+                );
                 Ok(Move::Over)
             }
             Body::Nothing => Ok(Move::Over),
@@ -206,15 +266,28 @@ impl Node {
     }
 
     fn compared(&mut self, with: SocketAddr, differing: usize) {
-        self.anti_entropy.last_comparison = Some(Comparison { at: self.cx.now, with, differing });
+        self.anti_entropy.last_comparison = Some(Comparison {
+            at: self.cx.now,
+            with,
+            differing,
+        });
     }
 
     /// Ends an exchange between equal states: only the Lamport clocks are merged.
     fn merge_clocks(&mut self, peer: SocketAddr, theirs: &Digest) -> Result<(), ExchangeError> {
         let [ltime, event_ltime, query_ltime] = theirs.clocks;
-        let state = PushPullState { ltime, event_ltime, query_ltime, ..PushPullState::default() };
+        let state = PushPullState {
+            ltime,
+            event_ltime,
+            query_ltime,
+            ..PushPullState::default()
+        };
         let user_state = encoded(|out| SerfMessage::PushPull(state).encode(out));
-        self.merge(peer, &PushPull::new(false, 0, Bytes::new(), user_state.into()), None)
+        self.merge(
+            peer,
+            &PushPull::new(false, 0, Bytes::new(), user_state.into()),
+            None,
+        )
     }
 
     /// Encodes the state of the given members and the user events in the given range of Lamport times.
@@ -223,13 +296,27 @@ impl Node {
         let mut records = Vec::new();
         for entry in entries() {
             let proof = self.cx.proof_of(&entry.name);
-            encode_record(entry.identity(), proof, entry.incarnation, entry.state, &mut records);
+            encode_record(
+                entry.identity(),
+                proof,
+                entry.incarnation,
+                entry.state,
+                &mut records,
+            );
         }
         let known = entries().filter(|entry| entry.status.is_some());
-        let status_ltimes = known.map(|entry| (&*entry.name, entry.status_ltime)).collect();
+        let status_ltimes = known
+            .map(|entry| (&*entry.name, entry.status_ltime))
+            .collect();
         let left = entries().filter(|entry| entry.status == Some(Status::Left));
-        let user_state = self.user_state_of(status_ltimes, left.map(|entry| &*entry.name).collect(), events);
-        let count = entries().filter(|entry| entry.state != State::Forgotten).count();
+        let user_state = self.user_state_of(
+            status_ltimes,
+            left.map(|entry| &*entry.name).collect(),
+            events,
+        );
+        let count = entries()
+            .filter(|entry| entry.state != State::Forgotten)
+            .count();
         PushPull::new(false, count, records.into(), user_state.into())
     }
 }

@@ -26,7 +26,8 @@ impl Node {
     /// Sends this node's state on a connected stream, now or when it is that stream's turn.
     pub(in crate::node) fn begin_join_exchange(&mut self, id: StreamId) {
         // The cell guard has surveyed the peer already.
-        let may_mix = !self.layers.is_empty() && self.cx.config.cell.is_none() && self.raft_log().is_none();
+        let may_mix =
+            !self.layers.is_empty() && self.cx.config.cell.is_none() && self.raft_log().is_none();
         let queue = &mut self.anti_entropy.join_queue;
         // A stream connects a second time if it falls back to another transport.
         if !may_mix || queue.current.is_some_and(|(current, _)| current == id) {
@@ -50,7 +51,9 @@ impl Node {
             self.cx.timers.cancel(timer);
         }
         queue.waiting.retain(|id| self.cx.streams.contains_key(id));
-        let Some(id) = queue.waiting.pop_front() else { return };
+        let Some(id) = queue.waiting.pop_front() else {
+            return;
+        };
         let end = self.cx.now + self.cx.config.probe_interval * TURN_INTERVALS;
         queue.current = Some((id, self.cx.timers.set(end, Timer::JoinTurn)));
         self.cx.rearm(id, self.cx.config.tcp_timeout);

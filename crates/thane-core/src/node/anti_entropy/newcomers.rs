@@ -111,7 +111,11 @@ impl Node {
         if due || used == EXTRA_MAX || self.cx.config.push_pull_interval.is_zero() {
             return;
         }
-        let quick = if self.next_comparison_peer().is_some() { QUICK } else { 1 };
+        let quick = if self.next_comparison_peer().is_some() {
+            QUICK
+        } else {
+            1
+        };
         if quick == 1 && self.cx.table.known() <= SMALL {
             return;
         }
@@ -140,13 +144,15 @@ impl Node {
 
     /// Delays the next exchange in a crowd. A slow exchange indicates busy machines or a busy network.
     pub(in crate::node) fn pause_after_exchange(&mut self, took: Duration) {
-        self.anti_entropy.newcomers.paused_until = self.cx.now + took.min(self.base_gap()) * BACKOFF;
+        self.anti_entropy.newcomers.paused_until =
+            self.cx.now + took.min(self.base_gap()) * BACKOFF;
     }
 
     pub(in crate::node) fn extra_push_pull(&mut self) {
         self.anti_entropy.newcomers.due = false;
         self.anti_entropy.newcomers.heard = 0;
-        let is_paused = self.cx.is_in_crowd() && self.cx.now < self.anti_entropy.newcomers.paused_until;
+        let is_paused =
+            self.cx.is_in_crowd() && self.cx.now < self.anti_entropy.newcomers.paused_until;
         if !is_paused && !self.cx.push_pull_must_wait() {
             self.cx.note_extra_exchange();
             // Assume the longest pause until the exchange is over.
@@ -166,7 +172,13 @@ impl Node {
     /// Retries a failed extra exchange with a different member. A new member does not yet know which members are dead,
     /// and it needs the state of the layers, such as topic definitions.
     pub(in crate::node) fn ask_another(&mut self, silent: SocketAddr) {
-        if self.anti_entropy.newcomers.asked.take_if(|asked| *asked == silent).is_some() {
+        if self
+            .anti_entropy
+            .newcomers
+            .asked
+            .take_if(|asked| *asked == silent)
+            .is_some()
+        {
             self.exchange_soon();
         }
     }

@@ -35,11 +35,14 @@ fn digest_of(table: &Table) -> u64 {
     let of_entry = |entry: &Entry| {
         let number = u64::from(entry.number().unwrap_or(u32::MAX));
         let states = (entry.state as u64) << 8 | entry.status.map_or(255, |status| status as u64);
-        let first = (number << 32 | u64::from(entry.incarnation)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let first =
+            (number << 32 | u64::from(entry.incarnation)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let second = (entry.status_ltime << 16 | states).wrapping_mul(0xa076_1d64_78bd_642f);
         (first ^ second.rotate_left(32)).wrapping_mul(0xe703_7ed1_a0b4_28db)
     };
-    table.iter().fold(0, |sum, (_, entry)| sum.wrapping_add(of_entry(entry)))
+    table
+        .iter()
+        .fold(0, |sum, (_, entry)| sum.wrapping_add(of_entry(entry)))
 }
 
 impl Roll {
@@ -53,7 +56,11 @@ impl Roll {
             }
             listed[number] = Some(Listed::of(entry));
         }
-        Some(Self { listed, count: table.len(), digest })
+        Some(Self {
+            listed,
+            count: table.len(),
+            digest,
+        })
     }
 
     fn listed_of(&self, entry: &Entry) -> Option<(usize, &Listed)> {
@@ -64,9 +71,10 @@ impl Roll {
     /// Whether the list equals a table.
     fn is_of(&self, table: &Table) -> bool {
         self.count == table.len()
-            && table
-                .iter()
-                .all(|(_, entry)| self.listed_of(entry).is_some_and(|(_, listed)| listed.is(entry)))
+            && table.iter().all(|(_, entry)| {
+                self.listed_of(entry)
+                    .is_some_and(|(_, listed)| listed.is(entry))
+            })
     }
 
     /// Returns the listed members that differ from the table, plus all suspects, because even a known accusation
@@ -99,12 +107,18 @@ pub(crate) struct OwnRoll {
 impl OwnRoll {
     /// The list of this table's members.
     pub(crate) fn update(&mut self, table: &Table, states: &mut SharedStates) -> Option<Arc<Roll>> {
-        let known = self.roll.upgrade().filter(|_| self.version == Some(table.version()));
+        let known = self
+            .roll
+            .upgrade()
+            .filter(|_| self.version == Some(table.version()));
         let roll = known.or_else(|| {
             let digest = digest_of(table);
             states.roll(digest, |roll| roll.is_of(table), || Roll::of(table, digest))
         })?;
-        *self = Self { roll: Arc::downgrade(&roll), version: Some(table.version()) };
+        *self = Self {
+            roll: Arc::downgrade(&roll),
+            version: Some(table.version()),
+        };
         Some(roll)
     }
 
@@ -113,6 +127,10 @@ impl OwnRoll {
         let is_own = self.version == Some(table.version())
             && self.roll.strong_count() > 0
             && std::ptr::eq(self.roll.as_ptr(), Arc::as_ptr(&message.roll));
-        if is_own && table.suspect() == 0 { Vec::new() } else { message.roll.unlike(table) }
+        if is_own && table.suspect() == 0 {
+            Vec::new()
+        } else {
+            message.roll.unlike(table)
+        }
     }
 }

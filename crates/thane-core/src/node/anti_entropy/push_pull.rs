@@ -37,7 +37,10 @@ impl Node {
     /// Exchanges state with a random live member. The interval grows with the cluster.
     pub(in crate::node) fn push_pull_tick(&mut self) {
         let scale = push_pull_scale(self.cx.table.known());
-        self.cx.timers.set(self.cx.now + self.cx.config.push_pull_interval * scale, Timer::PushPullTick);
+        self.cx.timers.set(
+            self.cx.now + self.cx.config.push_pull_interval * scale,
+            Timer::PushPullTick,
+        );
         self.allow_extra_push_pulls();
         if !self.cx.push_pull_must_wait()
             && let Some(id) = self.choose_partner()
@@ -55,7 +58,10 @@ impl Node {
 
     fn choose_partner(&mut self) -> Option<MemberId> {
         let own = self.cx.own;
-        self.cx.choose_near(1, |id, entry| id != own && entry.state == State::Alive).first().copied()
+        self.cx
+            .choose_near(1, |id, entry| id != own && entry.state == State::Alive)
+            .first()
+            .copied()
     }
 
     pub(in crate::node) fn exchange_state_with(&mut self, id: MemberId) {
@@ -85,8 +91,14 @@ impl Node {
     pub(in crate::node) fn state_with(&self, join: bool, trailer: &[u8]) -> Vec<u8> {
         let members = self.cx.table.ring().iter().map(|id| &self.cx.table[*id]);
         let records = members.map(|entry| (&**entry.identity(), entry.incarnation, entry.state));
-        let known = self.cx.table.iter().filter(|(_, entry)| entry.status.is_some());
-        let status_ltimes = known.map(|(_, entry)| (&*entry.name, entry.status_ltime)).collect();
+        let known = self
+            .cx
+            .table
+            .iter()
+            .filter(|(_, entry)| entry.status.is_some());
+        let status_ltimes = known
+            .map(|(_, entry)| (&*entry.name, entry.status_ltime))
+            .collect();
         self.encode_state(join, records, status_ltimes, trailer)
     }
 
@@ -114,9 +126,13 @@ impl Node {
         if let Some(bytes) = interner.states(|states| states.message(&roll, &form)) {
             return Some(bytes);
         }
-        let records = roll.iter().map(|held| (&*held.identity, held.incarnation, held.state));
+        let records = roll
+            .iter()
+            .map(|held| (&*held.identity, held.incarnation, held.state));
         let known = roll.iter().filter(|held| held.status.is_some());
-        let status_ltimes = known.map(|held| (&*held.identity.name, held.status_ltime)).collect();
+        let status_ltimes = known
+            .map(|held| (&*held.identity.name, held.status_ltime))
+            .collect();
         let message = self.encode_state(join, records, status_ltimes, &trailer);
         // Nothing is encrypted here, so there is no nonce.
         let bytes = Bytes::from(self.cx.codec.seal_stream(role, &message, [0; 12]));
@@ -125,8 +141,17 @@ impl Node {
     }
 
     /// Returns the shared state exchange whose buffer `bytes` points to, if this node can read it.
-    pub(in crate::node) fn shared_message(&self, role: Role, bytes: &[u8]) -> Option<Arc<SharedMessage>> {
-        let message = self.cx.config.interner.as_ref()?.states(|states| states.find(bytes))?;
+    pub(in crate::node) fn shared_message(
+        &self,
+        role: Role,
+        bytes: &[u8],
+    ) -> Option<Arc<SharedMessage>> {
+        let message = self
+            .cx
+            .config
+            .interner
+            .as_ref()?
+            .states(|states| states.find(bytes))?;
         let form = &message.form;
         let config = self.cx.codec.config();
         let is_readable = form.role != role
@@ -147,7 +172,10 @@ impl Node {
         let news = self.anti_entropy.own_roll.news_in(&self.cx.table, message);
         // The cell guard needs the complete list.
         let cell = self.cx.config.cell.as_ref();
-        if cell.is_some_and(|own| news.iter().any(|listed| own.other_in(&listed.identity.meta).is_some())) {
+        if cell.is_some_and(|own| {
+            news.iter()
+                .any(|listed| own.other_in(&listed.identity.meta).is_some())
+        }) {
             return None;
         }
         // An exchange is rejected only if no record is compatible, which a partial list cannot show.
@@ -155,8 +183,12 @@ impl Node {
             listed.state != State::Alive || self.cx.versions_fit(&listed.identity.versions)
         };
         let form = &message.form;
-        let SerfMessage::PushPull(of_serf) = SerfMessage::decode(&form.user_state).ok()? else { return None };
-        news.iter().all(fits).then(|| exchange_of(form.join, &news, of_serf))
+        let SerfMessage::PushPull(of_serf) = SerfMessage::decode(&form.user_state).ok()? else {
+            return None;
+        };
+        news.iter()
+            .all(fits)
+            .then(|| exchange_of(form.join, &news, of_serf))
     }
 
     /// Encodes a push/pull message with these members, and with their status times in Serf's part.
@@ -170,7 +202,13 @@ impl Node {
         let count = self.cx.table.known();
         let mut records = Vec::with_capacity(128 * count);
         for (identity, incarnation, state) in members {
-            encode_record(identity, self.cx.proof_of(&identity.name), incarnation, state, &mut records);
+            encode_record(
+                identity,
+                self.cx.proof_of(&identity.name),
+                incarnation,
+                state,
+                &mut records,
+            );
         }
         let user_state = self.encode_user_state(status_ltimes, true, trailer);
         let mut message = Vec::with_capacity(records.len() + user_state.len() + 64);
@@ -180,7 +218,12 @@ impl Node {
 
     /// Encodes Serf's part: the clocks, status times, departed members and recent user events. Differs from Serf: it
     /// sends a slot for each of its 512 Lamport times, even if the slot is empty.
-    fn encode_user_state(&self, status_ltimes: Vec<(&str, u64)>, with_left: bool, trailer: &[u8]) -> Vec<u8> {
+    fn encode_user_state(
+        &self,
+        status_ltimes: Vec<(&str, u64)>,
+        with_left: bool,
+        trailer: &[u8],
+    ) -> Vec<u8> {
         let left = if with_left { self.cx.table.left() } else { &[] };
         let left = left.iter().map(|id| &*self.cx.table[*id].name).collect();
         let mut user_state = self.user_state_of(status_ltimes, left, &..);
@@ -195,9 +238,17 @@ impl Node {
         left: Vec<&str>,
         times: &impl RangeBounds<u64>,
     ) -> Vec<u8> {
-        let slots = self.serf.user_events.buffer().slots().filter(|(ltime, _)| times.contains(ltime));
+        let slots = self
+            .serf
+            .user_events
+            .buffer()
+            .slots()
+            .filter(|(ltime, _)| times.contains(ltime));
         let events = slots.map(|(ltime, events)| {
-            let events = events.iter().map(|(name, payload)| (&**name, Some(&payload[..]))).collect();
+            let events = events
+                .iter()
+                .map(|(name, payload)| (&**name, Some(&payload[..])))
+                .collect();
             Some(UserEvents { ltime, events })
         });
         let state = PushPullState {
@@ -236,9 +287,14 @@ impl Node {
         let mut fitting = 0;
         let mut has_others = false;
         let mut misfit: Option<Arc<str>> = None;
-        for record in remote.nodes().skip(FailureDetector::needless_records(&self.cx, remote)) {
+        for record in remote
+            .nodes()
+            .skip(FailureDetector::needless_records(&self.cx, remote))
+        {
             match record {
-                Ok(record) if record.state == NodeStateKind::Alive && !self.record_fits(&record) => {
+                Ok(record)
+                    if record.state == NodeStateKind::Alive && !self.record_fits(&record) =>
+                {
                     misfit = Some(self.cx.table.intern(record.name));
                 }
                 Ok(record) => {
@@ -246,9 +302,13 @@ impl Node {
                     has_others |= *record.name != *own_name;
                     self.merge_record(&record, &own_name, via);
                 }
-                Err(error) => self.cx.drop_message(Subsystem::Memberlist, "record_dropped", || {
-                    format!("dropped one member's record in a state exchange with {peer}: {error}")
-                }),
+                Err(error) => self
+                    .cx
+                    .drop_message(Subsystem::Memberlist, "record_dropped", || {
+                        format!(
+                            "dropped one member's record in a state exchange with {peer}: {error}"
+                        )
+                    }),
             }
         }
         let was_catching_up: bool = std::mem::take(&mut self.detector.catching_up);
@@ -258,9 +318,10 @@ impl Node {
             if fitting == 0 {
                 return Err(error);
             }
-            self.cx.notice(Level::Warn, Subsystem::Memberlist, "versions", None, || {
-                format!("skipped part of a state exchange with {peer}: {error}")
-            });
+            self.cx
+                .notice(Level::Warn, Subsystem::Memberlist, "versions", None, || {
+                    format!("skipped part of a state exchange with {peer}: {error}")
+                });
         }
         self.cx.counters.push_pulls += 1;
         if !remote.user_state.is_empty() {
@@ -283,19 +344,28 @@ impl Node {
     /// already know them.
     fn is_news_to_us_alone(&self) -> bool {
         let exchanging = |stream: &Stream| !matches!(stream.purpose, Purpose::Ping { .. });
-        !self.cx.has_cluster && self.cx.table.len() == 1 && !self.cx.streams.values().any(exchanging)
+        !self.cx.has_cluster
+            && self.cx.table.len() == 1
+            && !self.cx.streams.values().any(exchanging)
     }
 
     /// Decides whether to merge with a peer's cluster. The application is asked only for exchanges that are part of a
     /// join, on either side (memberlist: `state.go`, mergeRemoteState, `NotifyMerge`).
-    pub(in crate::node) fn admit_exchange(&mut self, remote: &PushPull, join: bool) -> Result<(), Veto> {
+    pub(in crate::node) fn admit_exchange(
+        &mut self,
+        remote: &PushPull,
+        join: bool,
+    ) -> Result<(), Veto> {
         self.admit_raft_log(remote)?;
-        let Some(delegate) = self.cx.config.delegate.as_ref().filter(|_| join) else { return Ok(()) };
+        let Some(delegate) = self.cx.config.delegate.as_ref().filter(|_| join) else {
+            return Ok(());
+        };
         let port = self.cx.config.bind_port;
         // Records that cannot be read are dropped later, with a notice.
         let records = remote.nodes().filter_map(Result::ok);
-        let candidates: Vec<Candidate<'_>> =
-            records.filter_map(|record| Candidate::recorded(&record, port)).collect();
+        let candidates: Vec<Candidate<'_>> = records
+            .filter_map(|record| Candidate::recorded(&record, port))
+            .collect();
         let verdict = delegate.admit_merge(&candidates);
         self.cx.counters.merges_refused += u64::from(verdict.is_err());
         verdict
@@ -304,7 +374,11 @@ impl Node {
     /// Returns whether the exchange comes from another cluster and is meant for the previous owner of this node's
     /// address: the peer lists a different name at this address, and neither the peer nor any member it lists is known
     /// here. A join is always meant for this node.
-    pub(in crate::node) fn is_meant_for_another(&mut self, peer: SocketAddr, remote: &PushPull) -> bool {
+    pub(in crate::node) fn is_meant_for_another(
+        &mut self,
+        peer: SocketAddr,
+        remote: &PushPull,
+    ) -> bool {
         let own = &self.cx.table[self.cx.own];
         let mut forerunner = None;
         for record in remote.nodes().flatten() {
@@ -317,9 +391,15 @@ impl Node {
                 forerunner = Some(record.name);
             }
         }
-        let Some(forerunner) = forerunner.filter(|_| !remote.header.join) else { return false };
+        let Some(forerunner) = forerunner.filter(|_| !remote.header.join) else {
+            return false;
+        };
         let is_peer = |entry: &Entry| entry.is_live() && entry.reached_at().ip() == peer.ip();
-        if self.cx.table.iter().any(|(id, entry)| id != self.cx.own && is_peer(entry))
+        if self
+            .cx
+            .table
+            .iter()
+            .any(|(id, entry)| id != self.cx.own && is_peer(entry))
             || self.shares_member(remote, &BTreeSet::new())
         {
             return false;
@@ -341,8 +421,21 @@ impl Node {
     fn merge_record(&mut self, record: &NodeState<'_>, own_name: &Arc<str>, via: Path) {
         let incarnation = record.incarnation;
         let node = record.name;
-        let NodeState { addr, port, meta, versions, .. } = *record;
-        let alive = Alive { incarnation, node, addr, port, meta, versions };
+        let NodeState {
+            addr,
+            port,
+            meta,
+            versions,
+            ..
+        } = *record;
+        let alive = Alive {
+            incarnation,
+            node,
+            addr,
+            port,
+            meta,
+            versions,
+        };
         match record.state {
             NodeStateKind::Alive => self.announced(&alive, via),
             // Names are unique only within a cell.
@@ -354,8 +447,13 @@ impl Node {
                 .is_some_and(|own| own.other_in(record.meta.unwrap_or_default()).is_some()) => {}
             _ if !self.vouch_for_departed(&alive, via) => {}
             NodeStateKind::Left => {
-                let dead = Dead { incarnation, node, from: node };
-                self.detector.dead(&mut self.cx, &dead, Cause::SaidGoodbye { via }, via);
+                let dead = Dead {
+                    incarnation,
+                    node,
+                    from: node,
+                };
+                self.detector
+                    .dead(&mut self.cx, &dead, Cause::SaidGoodbye { via }, via);
             }
             // The accusation is about the former holder of this node's name.
             NodeStateKind::Dead | NodeStateKind::Suspect
@@ -365,8 +463,16 @@ impl Node {
                 self.contest_name();
             }
             NodeStateKind::Dead | NodeStateKind::Suspect => {
-                let suspect = Suspect { incarnation, node, from: own_name };
-                let cause = Cause::Accused { by: own_name.clone(), incarnation, via };
+                let suspect = Suspect {
+                    incarnation,
+                    node,
+                    from: own_name,
+                };
+                let cause = Cause::Accused {
+                    by: own_name.clone(),
+                    incarnation,
+                    via,
+                };
                 self.detector.suspect(&mut self.cx, &suspect, cause, via);
             }
             _ => {}
@@ -394,7 +500,12 @@ impl Node {
         }
         for slot in state.events.into_iter().flatten().flatten() {
             for (name, payload) in slot.events {
-                let event = UserEvent { ltime: slot.ltime, name, payload, coalesce: false };
+                let event = UserEvent {
+                    ltime: slot.ltime,
+                    name,
+                    payload,
+                    coalesce: false,
+                };
                 self.serf.user_events.hear(&mut self.cx, &event);
             }
         }
@@ -495,12 +606,23 @@ fn exchange_of<'a>(join: bool, members: &[&'a Listed], mut of_serf: PushPullStat
     let mut left = Vec::new();
     for held in members {
         let name = &*held.identity.name;
-        encode_record(&held.identity, None, held.incarnation, held.state, &mut records);
-        of_serf.status_ltimes.extend(held.status.map(|_| (name, held.status_ltime)));
+        encode_record(
+            &held.identity,
+            None,
+            held.incarnation,
+            held.state,
+            &mut records,
+        );
+        of_serf
+            .status_ltimes
+            .extend(held.status.map(|_| (name, held.status_ltime)));
         left.extend((held.status == Some(Status::Left)).then_some(name));
     }
     of_serf.left_members = Some(left);
-    let count = members.iter().filter(|held| held.state != State::Forgotten).count();
+    let count = members
+        .iter()
+        .filter(|held| held.state != State::Forgotten)
+        .count();
     let user_state = encoded(|out| SerfMessage::PushPull(of_serf).encode(out));
     PushPull::new(join, count, records.into(), user_state.into())
 }

@@ -15,13 +15,17 @@ use crate::node::Node;
 impl Node {
     /// Encodes this cluster's log, if it has one.
     pub(super) fn raft_log_trailer(&self) -> Vec<u8> {
-        self.raft_log().map(|log| trailer::encode(Trailer::RaftLog, &log)).unwrap_or_default()
+        self.raft_log()
+            .map(|log| trailer::encode(Trailer::RaftLog, &log))
+            .unwrap_or_default()
     }
 
     /// Refuses a peer whose cluster has another log. Otherwise remembers the peer's log, because the topics that define it
     /// arrive only later.
     pub(super) fn admit_raft_log(&mut self, remote: &PushPull) -> Result<(), Veto> {
-        let Some(theirs) = trailer::read::<RaftLog>(remote, Trailer::RaftLog) else { return Ok(()) };
+        let Some(theirs) = trailer::read::<RaftLog>(remote, Trailer::RaftLog) else {
+            return Ok(());
+        };
         // A log gets a new identity if its voters start over, and members learn of that at different times.
         let is_foreign = |ours: &RaftLog| ours.id != theirs.id && !self.lists_a_voter(remote, ours);
         let Some(ours) = self.raft_log().filter(is_foreign) else {
@@ -39,7 +43,11 @@ impl Node {
     }
 
     pub(super) fn raft_log(&self) -> Option<RaftLog> {
-        let mut logs = self.layers.raft_log().into_iter().chain(self.anti_entropy.heard_log.clone());
+        let mut logs = self
+            .layers
+            .raft_log()
+            .into_iter()
+            .chain(self.anti_entropy.heard_log.clone());
         logs.find(|log| log.id != 0 && self.has_live_voter(log))
     }
 
@@ -53,11 +61,17 @@ impl Node {
     }
 
     fn has_live_voter(&self, log: &RaftLog) -> bool {
-        log.voters.iter().any(|name| self.live_entry(name).is_some())
+        log.voters
+            .iter()
+            .any(|name| self.live_entry(name).is_some())
     }
 
     fn live_entry(&self, name: &str) -> Option<&Entry> {
-        self.cx.table.find(name).map(|id| &self.cx.table[id]).filter(|entry| entry.is_live())
+        self.cx
+            .table
+            .find(name)
+            .map(|id| &self.cx.table[id])
+            .filter(|entry| entry.is_live())
     }
 
     /// Whether a peer lists one of a log's voters as alive, at the address that it has here.

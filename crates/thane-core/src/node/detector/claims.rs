@@ -66,7 +66,11 @@ pub(in crate::node) struct Holder {
 
 impl Holder {
     pub(in crate::node) fn new(addr: SocketAddr, incarnation: u32, meta: Option<&[u8]>) -> Self {
-        Self { addr, incarnation, meta: meta.map(Bytes::copy_from_slice) }
+        Self {
+            addr,
+            incarnation,
+            meta: meta.map(Bytes::copy_from_slice),
+        }
     }
 }
 
@@ -124,7 +128,10 @@ impl FailureDetector {
         match &self.claims.taken {
             // The holder has a newer incarnation, so it may be alive and merely unreachable from here. The name must
             // not move back and forth in that case.
-            Some(taken) if taken.from.addr == holder.addr && holder.incarnation > taken.from.incarnation => {
+            Some(taken)
+                if taken.from.addr == holder.addr
+                    && holder.incarnation > taken.from.incarnation =>
+            {
                 if taken.times < TIMES_MAX {
                     self.inquire(cx, holder);
                 } else {
@@ -179,7 +186,8 @@ impl FailureDetector {
     pub(in crate::node) fn holder_in(cx: &Context, record: &NodeState<'_>) -> Option<Holder> {
         let ip = ip_from_bytes(record.addr)?.to_canonical();
         let addr = SocketAddr::new(ip, cx.port_of(record.port));
-        let is_elsewhere = *record.name == *cx.table[cx.own].name && addr != cx.table[cx.own].addr();
+        let is_elsewhere =
+            *record.name == *cx.table[cx.own].name && addr != cx.table[cx.own].addr();
         is_elsewhere.then(|| Holder::new(addr, record.incarnation, record.meta))
     }
 
@@ -195,8 +203,14 @@ impl FailureDetector {
             cx.statements.withdraw(&name);
         }
         let seq = cx.next_seq();
-        let timer = cx.timers.set(cx.now + cx.config.probe_timeout / 2, Timer::ClaimStep);
-        let stream = cx.dial(addr, Receiver::Member(cx.own), Purpose::Look { seq, target: name });
+        let timer = cx
+            .timers
+            .set(cx.now + cx.config.probe_timeout / 2, Timer::ClaimStep);
+        let stream = cx.dial(
+            addr,
+            Receiver::Member(cx.own),
+            Purpose::Look { seq, target: name },
+        );
         self.claims.inquiry = Some(Inquiry {
             holder,
             seq,
@@ -211,7 +225,9 @@ impl FailureDetector {
     }
 
     fn ping_holder(&mut self, cx: &mut Context) {
-        let Some(Inquiry { holder, seq, .. }) = &self.claims.inquiry else { return };
+        let Some(Inquiry { holder, seq, .. }) = &self.claims.inquiry else {
+            return;
+        };
         let to = holder.addr;
         let ping = cx.encode_ping(*seq, &cx.table[cx.own].name);
         cx.send(to, Receiver::Member(cx.own), Checksum::Omit, &[ping]);
@@ -219,14 +235,18 @@ impl FailureDetector {
 
     /// Sends indirect pings, in case other members can reach the holder.
     fn ask_others_for_holder(&mut self, cx: &mut Context) {
-        let Some(Inquiry { holder, seq, .. }) = &self.claims.inquiry else { return };
+        let Some(Inquiry { holder, seq, .. }) = &self.claims.inquiry else {
+            return;
+        };
         let addr = holder.addr;
         let seq = *seq;
         let own = cx.own;
         let message = cx.encode_indirect_ping(seq, &cx.own_name(), addr, false);
-        let relays = cx.table.choose(&mut cx.rng, cx.config.indirect_checks, |id, entry| {
-            id != own && entry.state == State::Alive && entry.addr() != addr
-        });
+        let relays = cx
+            .table
+            .choose(&mut cx.rng, cx.config.indirect_checks, |id, entry| {
+                id != own && entry.state == State::Alive && entry.addr() != addr
+            });
         for relay in relays {
             cx.send_to_member(relay, cx.table[relay].reached_at(), &[&message]);
         }
@@ -249,8 +269,14 @@ impl FailureDetector {
             inquiry.others_asked = true;
             let silent = inquiry.begun + (timeout * 2).max(SILENCE_MIN);
             let end = cx.now + timeout;
-            inquiry.timer =
-                cx.timers.set(if inquiry.is_gone { end } else { end.max(silent) }, Timer::ClaimStep);
+            inquiry.timer = cx.timers.set(
+                if inquiry.is_gone {
+                    end
+                } else {
+                    end.max(silent)
+                },
+                Timer::ClaimStep,
+            );
             if !inquiry.is_ourselves {
                 self.ping_holder(cx);
                 self.ask_others_for_holder(cx);
@@ -277,7 +303,12 @@ impl FailureDetector {
     /// Handles an ack from a node with the same name at the other address. Returns whether the ack belongs to an
     /// inquiry.
     pub(in crate::node) fn holder_answered(&mut self, cx: &mut Context, seq: u32) -> bool {
-        if self.claims.inquiry.as_ref().is_none_or(|inquiry| inquiry.seq != seq) {
+        if self
+            .claims
+            .inquiry
+            .as_ref()
+            .is_none_or(|inquiry| inquiry.seq != seq)
+        {
             return false;
         }
         if cx.is_from_another(&cx.own_name()) {
@@ -288,9 +319,17 @@ impl FailureDetector {
             let name = cx.own_name();
             let ours = cx.table[cx.own].addr();
             let theirs = holder.addr;
-            cx.notice(Level::Error, Subsystem::Serf, "name_conflict", Some(name.clone()), || {
-                format!("{name} is claimed by {theirs} and held by {ours}; names must be unique")
-            });
+            cx.notice(
+                Level::Error,
+                Subsystem::Serf,
+                "name_conflict",
+                Some(name.clone()),
+                || {
+                    format!(
+                        "{name} is claimed by {theirs} and held by {ours}; names must be unique"
+                    )
+                },
+            );
             self.claims.rival = Some((holder.addr, holder.incarnation));
         }
         true
@@ -299,13 +338,20 @@ impl FailureDetector {
     /// Handles a connection refused by the holder's host. Relays get a short time to show that the holder is still
     /// alive.
     pub(in crate::node) fn holder_refused(&mut self, cx: &mut Context, seq: u32) -> bool {
-        let Some(inquiry) = self.claims.inquiry.as_mut().filter(|inquiry| inquiry.seq == seq) else {
+        let Some(inquiry) = self
+            .claims
+            .inquiry
+            .as_mut()
+            .filter(|inquiry| inquiry.seq == seq)
+        else {
             return false;
         };
         inquiry.is_gone = true;
         if inquiry.others_asked {
             cx.timers.cancel(inquiry.timer);
-            inquiry.timer = cx.timers.set(cx.now + cx.config.probe_timeout, Timer::ClaimStep);
+            inquiry.timer = cx
+                .timers
+                .set(cx.now + cx.config.probe_timeout, Timer::ClaimStep);
         }
         true
     }
@@ -333,25 +379,42 @@ impl FailureDetector {
         let from = holder.addr;
         let to = cx.table[cx.own].addr();
         cx.counters.names_taken_over += 1;
-        cx.notice(Level::Info, Subsystem::Serf, "name_moved", Some(name.clone()), || {
-            format!("{name} no longer responds at {from}; its address is now {to}")
-        });
+        cx.notice(
+            Level::Info,
+            Subsystem::Serf,
+            "name_moved",
+            Some(name.clone()),
+            || format!("{name} no longer responds at {from}; its address is now {to}"),
+        );
         // The leave message needs one incarnation (see `name_passed_on`), and this node's announcement needs the next.
         holder.incarnation = holder.incarnation.saturating_add(1);
-        self.own_incarnation = self.own_incarnation.max(holder.incarnation).saturating_add(1);
+        self.own_incarnation = self
+            .own_incarnation
+            .max(holder.incarnation)
+            .saturating_add(1);
         cx.table[cx.own].incarnation = self.own_incarnation;
         cx.sign_announcement();
-        let times =
-            self.claims.taken.as_ref().filter(|taken| taken.from.addr == from).map_or(0, |it| it.times);
-        self.claims.taken = Some(Taken { from: holder, notified: cx.now, times: times + 1 });
+        let times = self
+            .claims
+            .taken
+            .as_ref()
+            .filter(|taken| taken.from.addr == from)
+            .map_or(0, |it| it.times);
+        self.claims.taken = Some(Taken {
+            from: holder,
+            notified: cx.now,
+            times: times + 1,
+        });
         let own = cx.own;
-        let notified =
-            cx.table.choose(&mut cx.rng, NOTIFIED_MAX, |id, entry| id != own && entry.state == State::Alive);
+        let notified = cx.table.choose(&mut cx.rng, NOTIFIED_MAX, |id, entry| {
+            id != own && entry.state == State::Alive
+        });
         for id in notified {
             let to = cx.table[id].reached_at();
             cx.dial(to, Receiver::Member(id), Purpose::HandOver);
         }
-        cx.timers.set(cx.now + cx.config.probe_timeout / 4, Timer::ClaimStep);
+        cx.timers
+            .set(cx.now + cx.config.probe_timeout / 4, Timer::ClaimStep);
     }
 
     /// Moves this node's name from `former` to the address that is now in the settings.
@@ -363,13 +426,31 @@ impl FailureDetector {
         let meta = &self.own_meta;
         let versions = cx.config.version_bytes();
         let abilities = cx.config.abilities;
-        cx.table.identify(cx.own, &Announced { name: &name, ip, port, meta, versions, abilities });
+        cx.table.identify(
+            cx.own,
+            &Announced {
+                name: &name,
+                ip,
+                port,
+                meta,
+                versions,
+                abilities,
+            },
+        );
         self.take_name(cx, former);
-        cx.member_updated(cx.own, Cause::Announced { incarnation: self.own_incarnation, via: Path::Local });
+        cx.member_updated(
+            cx.own,
+            Cause::Announced {
+                incarnation: self.own_incarnation,
+                via: Path::Local,
+            },
+        );
     }
 
     fn tell_that_name_moved(&mut self, cx: &mut Context) {
-        let Some(taken) = &mut self.claims.taken else { return };
+        let Some(taken) = &mut self.claims.taken else {
+            return;
+        };
         taken.notified = cx.now;
         self.claims.is_unannounced = false;
         let incarnation = taken.from.incarnation.saturating_sub(1);
@@ -387,27 +468,57 @@ impl FailureDetector {
         let unsigned = own.identity().version_bytes();
         let mut records = Vec::new();
         let mut count = 0;
-        let mut list = |addr: SocketAddr, incarnation, state, meta: Option<&[u8]>, versions: &[u8]| {
-            let (ip, len) = ip_bytes(addr.ip());
-            let name: &str = &own.name;
-            NodeState { name, addr: &ip[..len], port: addr.port(), meta, incarnation, state, versions }
+        let mut list =
+            |addr: SocketAddr, incarnation, state, meta: Option<&[u8]>, versions: &[u8]| {
+                let (ip, len) = ip_bytes(addr.ip());
+                let name: &str = &own.name;
+                NodeState {
+                    name,
+                    addr: &ip[..len],
+                    port: addr.port(),
+                    meta,
+                    incarnation,
+                    state,
+                    versions,
+                }
                 .encode(&mut records);
-            count += 1;
-        };
+                count += 1;
+            };
         if let Some(Taken { from, .. }) = &self.claims.taken {
             let meta = from.meta.as_deref();
-            list(from.addr, from.incarnation, NodeStateKind::Alive, meta, &unsigned);
-            list(from.addr, from.incarnation, NodeStateKind::Left, meta, &unsigned);
+            list(
+                from.addr,
+                from.incarnation,
+                NodeStateKind::Alive,
+                meta,
+                &unsigned,
+            );
+            list(
+                from.addr,
+                from.incarnation,
+                NodeStateKind::Left,
+                meta,
+                &unsigned,
+            );
         }
         let meta = (!own.meta.is_empty()).then_some(&own.meta[..]);
-        list(own.addr(), own.incarnation, NodeStateKind::Alive, meta, &cx.announced_versions(cx.own));
+        list(
+            own.addr(),
+            own.incarnation,
+            NodeStateKind::Alive,
+            meta,
+            &cx.announced_versions(cx.own),
+        );
         encoded(|out| PushPull::encode(false, count, &records, &[], out))
     }
 
     /// Whether a peer still lists this node at its former address.
     pub(in crate::node) fn missed_the_move(&self, cx: &Context, remote: &PushPull) -> bool {
         self.claims.taken.as_ref().is_some_and(|taken| {
-            let held = remote.nodes().flatten().find_map(|record| Self::holder_in(cx, &record));
+            let held = remote
+                .nodes()
+                .flatten()
+                .find_map(|record| Self::holder_in(cx, &record));
             held.is_some_and(|held| held.addr == taken.from.addr)
         })
     }
@@ -421,36 +532,62 @@ impl FailureDetector {
             return 0;
         }
         let records: Vec<NodeState<'_>> = remote.nodes().flatten().collect();
-        let [first, second, last] = &records[..] else { return 0 };
+        let [first, second, last] = &records[..] else {
+            return 0;
+        };
         let passes_on = first.name == second.name
             && second.name == last.name
             && [first.state, second.state, last.state]
-                == [NodeStateKind::Alive, NodeStateKind::Left, NodeStateKind::Alive];
+                == [
+                    NodeStateKind::Alive,
+                    NodeStateKind::Left,
+                    NodeStateKind::Alive,
+                ];
         if !passes_on {
             return 0;
         }
         let known = cx.table.find(last.name).map(|id| cx.table[id].addr());
         let ip = ip_from_bytes(last.addr).map(|ip| ip.to_canonical());
-        let is_announced = known.is_some_and(|at| Some(at.ip()) == ip && at.port() == cx.port_of(last.port));
+        let is_announced =
+            known.is_some_and(|at| Some(at.ip()) == ip && at.port() == cx.port_of(last.port));
         // A receiver that already knows the new address would apply the leave message to that address.
         if is_announced { 2 } else { 1 }
     }
 
     /// Records a member's leave message, whatever its state on this node.
-    pub(in crate::node) fn note_leave(&mut self, cx: &mut Context, member: MemberId, incarnation: u32) {
-        self.claims.leave = Some(PendingLeave { member, incarnation, input: cx.inputs });
+    pub(in crate::node) fn note_leave(
+        &mut self,
+        cx: &mut Context,
+        member: MemberId,
+        incarnation: u32,
+    ) {
+        self.claims.leave = Some(PendingLeave {
+            member,
+            incarnation,
+            input: cx.inputs,
+        });
     }
 
     /// Returns the incarnation of the member's leave message, if one arrived in the current input.
     pub(in crate::node) fn pending_leave(&self, cx: &Context, id: MemberId) -> Option<u32> {
-        let leave = self.claims.leave.filter(|leave| leave.member == id && leave.input == cx.inputs);
+        let leave = self
+            .claims
+            .leave
+            .filter(|leave| leave.member == id && leave.input == cx.inputs);
         leave.map(|leave| leave.incarnation)
     }
 
     /// Attaches the leave message that frees a name to the queued announcement for that name.
     pub(in crate::node) fn attach_leave(cx: &mut Context, id: MemberId, incarnation: u32) {
         let name = cx.table[id].name.clone();
-        let message = encoded(|out| Dead { incarnation, node: &name, from: &name }.encode(out));
+        let message = encoded(|out| {
+            Dead {
+                incarnation,
+                node: &name,
+                from: &name,
+            }
+            .encode(out)
+        });
         cx.statements.escort(&name, Message::new(None, &message));
     }
 }

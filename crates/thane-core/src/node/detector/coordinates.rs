@@ -18,7 +18,10 @@ use crate::util::encoded;
 impl Node {
     /// Returns this node's network coordinate, or `None` if coordinates are disabled.
     pub fn coordinate(&self) -> Option<Coordinate> {
-        self.cx.vivaldi.as_ref().map(|vivaldi| vivaldi.coordinate().clone())
+        self.cx
+            .vivaldi
+            .as_ref()
+            .map(|vivaldi| vivaldi.coordinate().clone())
     }
 
     /// Returns the coordinate from a member's last ack, or this node's own coordinate. Returns `None` if the member is
@@ -30,7 +33,9 @@ impl Node {
         if id == self.cx.own {
             return self.coordinate();
         }
-        self.cx.table[id].measured().map(|measured| measured.coordinate.clone())
+        self.cx.table[id]
+            .measured()
+            .map(|measured| measured.coordinate.clone())
     }
 
     pub(in crate::node) fn short_ack_arrived(&mut self, ack: ShortAck<'_>) {
@@ -43,7 +48,10 @@ impl Node {
                 .map(|measured| payload_of(&measured.coordinate)),
             Some(_) => None,
         };
-        self.ack_arrived(&Ack { seq: ack.seq, payload: ack.payload.or(held.as_deref()) });
+        self.ack_arrived(&Ack {
+            seq: ack.seq,
+            payload: ack.payload.or(held.as_deref()),
+        });
     }
 }
 
@@ -58,8 +66,16 @@ impl FailureDetector {
             });
             return;
         }
-        let payload = cx.advertised_coordinate().filter(|payload| fingerprint(payload) != ping.coordinate);
-        let message = encoded(|out| ShortAck { seq: ping.seq, payload: payload.as_deref() }.encode(out));
+        let payload = cx
+            .advertised_coordinate()
+            .filter(|payload| fingerprint(payload) != ping.coordinate);
+        let message = encoded(|out| {
+            ShortAck {
+                seq: ping.seq,
+                payload: payload.as_deref(),
+            }
+            .encode(out)
+        });
         cx.send_with_gossip(from, Receiver::Sender, Checksum::Omit, message);
     }
 }

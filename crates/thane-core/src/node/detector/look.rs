@@ -93,7 +93,10 @@ enum Stage {
 
 impl Look {
     pub(in crate::node) fn check_invariants(&self) {
-        assert!(self.refusals <= self.tries && self.tries <= TRIES_MAX, "{self:?}");
+        assert!(
+            self.refusals <= self.tries && self.tries <= TRIES_MAX,
+            "{self:?}"
+        );
     }
 }
 
@@ -151,7 +154,9 @@ impl FailureDetector {
 
     /// Returns whether `from` is the address of the named member.
     pub(super) fn speaks_from(cx: &Context, name: &str, from: SocketAddr) -> bool {
-        cx.table.find(name).is_some_and(|id| cx.table[id].reached_at() == from)
+        cx.table
+            .find(name)
+            .is_some_and(|id| cx.table[id].reached_at() == from)
     }
 
     /// Sends a death notice to a peer that accuses a member already known to be dead. The peer missed the original
@@ -162,7 +167,14 @@ impl FailureDetector {
             let name = cx.table[id].name.clone();
             let incarnation = cx.table[id].incarnation;
             let own = cx.own_name();
-            let message = encoded(|out| Dead { incarnation, node: &name, from: &own }.encode(out));
+            let message = encoded(|out| {
+                Dead {
+                    incarnation,
+                    node: &name,
+                    from: &own,
+                }
+                .encode(out)
+            });
             let checksum = cx.checksum_by_name(accuser);
             cx.send(from, Receiver::Sender, checksum, &[message]);
         }
@@ -177,7 +189,13 @@ impl FailureDetector {
         }
     }
 
-    fn begin_look(&mut self, cx: &mut Context, id: MemberId, stage: Stage, lasts: Duration) -> Option<u32> {
+    fn begin_look(
+        &mut self,
+        cx: &mut Context,
+        id: MemberId,
+        stage: Stage,
+        lasts: Duration,
+    ) -> Option<u32> {
         let entry = &cx.table[id];
         let target = entry.name.clone();
         let addr = entry.reached_at();
@@ -226,8 +244,14 @@ impl FailureDetector {
 
     /// Advances a check at the end of a stage.
     pub(in crate::node) fn look_step(&mut self, cx: &mut Context, seq: u32) {
-        let Some(look) = self.looks.get(&seq) else { return };
-        let Some(id) = cx.table.find(&look.target).filter(|id| cx.table[*id].is_live()) else {
+        let Some(look) = self.looks.get(&seq) else {
+            return;
+        };
+        let Some(id) = cx
+            .table
+            .find(&look.target)
+            .filter(|id| cx.table[*id].is_live())
+        else {
             self.end_look(cx, seq);
             return;
         };
@@ -251,7 +275,9 @@ impl FailureDetector {
 
     fn look_once(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
         self.enter(cx, seq, Stage::Asking, cx.config.probe_timeout);
-        let Some(look) = self.looks.get_mut(&seq) else { return };
+        let Some(look) = self.looks.get_mut(&seq) else {
+            return;
+        };
         cx.counters.looks += u64::from(look.tries == 0 && look.pings == 0);
         look.tries += 1;
         look.pings += 1;
@@ -263,7 +289,14 @@ impl FailureDetector {
         if let Some(suspicion) = entry.suspicion() {
             let incarnation = entry.incarnation;
             let from = &suspicion.accusers()[0];
-            let accusation = encoded(|out| Suspect { incarnation, node: &target, from }.encode(out));
+            let accusation = encoded(|out| {
+                Suspect {
+                    incarnation,
+                    node: &target,
+                    from,
+                }
+                .encode(out)
+            });
             // Put the accusation first, so that the ack to the ping can carry the refutation.
             cx.send_to_member(id, addr, &[accusation.into(), ping]);
         } else {
@@ -284,12 +317,20 @@ impl FailureDetector {
     /// Handles a refused connection. The host is responding, so an ack has had time to arrive too, but it gets a short
     /// grace period anyway.
     pub(in crate::node) fn look_refused(&mut self, cx: &mut Context, seq: u32) {
-        let Some(look) = self.looks.get(&seq).filter(|look| look.stage == Stage::Asking) else { return };
+        let Some(look) = self
+            .looks
+            .get(&seq)
+            .filter(|look| look.stage == Stage::Asking)
+        else {
+            return;
+        };
         if !cx.config.detector.refusals {
             self.end_look(cx, seq);
             return;
         }
-        let Some(id) = cx.table.find(&look.target) else { return };
+        let Some(id) = cx.table.find(&look.target) else {
+            return;
+        };
         self.enter(cx, seq, Stage::Refused, Self::look_after(cx, id));
         self.ask_relays(cx, seq, id);
     }
@@ -303,10 +344,15 @@ impl FailureDetector {
         let mut named = Vec::with_capacity(relays.len());
         for relay in &relays {
             let target = &cx.table[id];
-            let message = cx.encode_indirect_ping(seq, &target.name, (target.ip, target.port).into(), false);
+            let message =
+                cx.encode_indirect_ping(seq, &target.name, (target.ip, target.port).into(), false);
             cx.send_to_member(*relay, cx.table[*relay].reached_at(), &[message]);
             // A refusal counts long before a nack could arrive.
-            named.push(Relay { name: cx.table[*relay].name.clone(), asked_to_nack: false, nacked: false });
+            named.push(Relay {
+                name: cx.table[*relay].name.clone(),
+                asked_to_nack: false,
+                nacked: false,
+            });
         }
         if let Some(look) = self.looks.get_mut(&seq) {
             look.relays = named;
@@ -315,8 +361,15 @@ impl FailureDetector {
 
     /// Counts a refusal that no member has contradicted.
     fn refusal_counts(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
-        self.enter(cx, seq, Stage::Waiting, cx.config.probe_interval.mul_f64(SPACING));
-        let Some(look) = self.looks.get_mut(&seq) else { return };
+        self.enter(
+            cx,
+            seq,
+            Stage::Waiting,
+            cx.config.probe_interval.mul_f64(SPACING),
+        );
+        let Some(look) = self.looks.get_mut(&seq) else {
+            return;
+        };
         look.refusals += 1;
         if look.refusals == 1 {
             look.refused_since = cx.now;
@@ -326,7 +379,9 @@ impl FailureDetector {
     }
 
     fn accuse_by_look(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
-        let Some(look) = self.looks.get(&seq) else { return };
+        let Some(look) = self.looks.get(&seq) else {
+            return;
+        };
         let failure = ProbeFailure {
             sent: look.begun,
             nacks: 0,
@@ -335,11 +390,24 @@ impl FailureDetector {
             health: cx.awareness.score(),
         };
         let target = look.target.clone();
-        cx.notice(Level::Info, Subsystem::Memberlist, "probe_failed", Some(target.clone()), || {
-            format!("suspecting {target}: {} refuses connections and does not respond to pings", look.addr)
-        });
+        cx.notice(
+            Level::Info,
+            Subsystem::Memberlist,
+            "probe_failed",
+            Some(target.clone()),
+            || {
+                format!(
+                    "suspecting {target}: {} refuses connections and does not respond to pings",
+                    look.addr
+                )
+            },
+        );
         let own = cx.own_name();
-        let accusation = Suspect { incarnation: cx.table[id].incarnation, node: &target, from: &own };
+        let accusation = Suspect {
+            incarnation: cx.table[id].incarnation,
+            node: &target,
+            from: &own,
+        };
         self.suspect(cx, &accusation, Cause::ProbeFailed(failure), Path::Local);
         Self::tell_witnesses(cx, id, &accusation);
     }
@@ -347,13 +415,24 @@ impl FailureDetector {
     /// Sends the accusation to the member's observers, its other accusers and some more members, so that they check too.
     fn tell_witnesses(cx: &mut Context, id: MemberId, accusation: &Suspect<'_>) {
         let own = cx.own;
-        let Some(suspicion) = cx.table[id].suspicion() else { return };
-        let alive =
-            |other: &MemberId| *other != own && *other != id && cx.table[*other].state == State::Alive;
+        let Some(suspicion) = cx.table[id].suspicion() else {
+            return;
+        };
+        let alive = |other: &MemberId| {
+            *other != own && *other != id && cx.table[*other].state == State::Alive
+        };
         let observers = observers_of(cx, id);
-        let accusers = suspicion.accusers().iter().filter_map(|name| cx.table.find(name));
+        let accusers = suspicion
+            .accusers()
+            .iter()
+            .filter_map(|name| cx.table.find(name));
         let accusers = accusers.filter(|accuser| !observers.contains(accuser));
-        let mut notified: Vec<_> = observers.iter().copied().chain(accusers).filter(alive).collect();
+        let mut notified: Vec<_> = observers
+            .iter()
+            .copied()
+            .chain(accusers)
+            .filter(alive)
+            .collect();
         notified.truncate(WITNESSES);
         let more = cx.choose_with_keys(WITNESSES - notified.len(), |other, entry| {
             other != own && other != id && entry.state == State::Alive && !notified.contains(&other)
@@ -368,12 +447,23 @@ impl FailureDetector {
     // ---- finishing a check ----
 
     /// Handles an ack over UDP or TCP. Returns whether it belongs to a check.
-    pub(in crate::node) fn look_answered(&mut self, cx: &mut Context, seq: u32, way: AnswerWay) -> bool {
-        let Some(look) = self.end_look(cx, seq) else { return false };
+    pub(in crate::node) fn look_answered(
+        &mut self,
+        cx: &mut Context,
+        seq: u32,
+        way: AnswerWay,
+    ) -> bool {
+        let Some(look) = self.end_look(cx, seq) else {
+            return false;
+        };
         cx.counters.looks_answered += 1;
         // After relays or a second ping, an ack does not show whether it came directly or which ping it belongs to.
         let is_direct = look.pings == 1 && look.relays.is_empty();
-        let way = if way == AnswerWay::Direct && !is_direct { AnswerWay::Relayed } else { way };
+        let way = if way == AnswerWay::Direct && !is_direct {
+            AnswerWay::Relayed
+        } else {
+            way
+        };
         cx.note_answer(&look.target, look.asked, way);
         true
     }
@@ -422,10 +512,18 @@ impl FailureDetector {
         let entry = &cx.table[id];
         let name = entry.name.clone();
         let incarnation = entry.incarnation;
-        let Some(look) = self.looks.values().find(|look| look.target == name) else { return };
-        let Some(suspicion) = entry.suspicion() else { return };
+        let Some(look) = self.looks.values().find(|look| look.target == name) else {
+            return;
+        };
+        let Some(suspicion) = entry.suspicion() else {
+            return;
+        };
         let own = cx.own_name();
-        let others = suspicion.accusers().iter().filter(|accuser| **accuser != own).count();
+        let others = suspicion
+            .accusers()
+            .iter()
+            .filter(|accuser| **accuser != own)
+            .count();
         let refusals = look.refusals;
         let since = look.refused_since;
         if refusals < Self::refusals_needed(cx, id, others)
@@ -440,8 +538,21 @@ impl FailureDetector {
         cx.notice(Level::Info, Subsystem::Memberlist, "refused_verdict", Some(name.clone()), || {
             format!("declaring {name} failed: it refused {refusals} connections, and {others} other members also accuse it")
         });
-        let cause = Cause::Refused { refusals, since, accusers };
-        self.dead(cx, &Dead { incarnation, node: &name, from: &own }, cause, Path::Local);
+        let cause = Cause::Refused {
+            refusals,
+            since,
+            accusers,
+        };
+        self.dead(
+            cx,
+            &Dead {
+                incarnation,
+                node: &name,
+                from: &own,
+            },
+            cause,
+            Path::Local,
+        );
     }
 
     /// Returns whether the refusals of a member that began at `since` may come from a firewall that rejects all of this
@@ -457,8 +568,9 @@ impl FailureDetector {
 
     /// The number of members that could confirm a refusal, up to `most`.
     fn able_witnesses(cx: &Context, id: MemberId, most: usize) -> usize {
-        let able =
-            |other: &&MemberId| **other != cx.own && **other != id && cx.table[**other].state == State::Alive;
+        let able = |other: &&MemberId| {
+            **other != cx.own && **other != id && cx.table[**other].state == State::Alive
+        };
         cx.table.ring().iter().filter(able).take(most).count()
     }
 
@@ -473,7 +585,11 @@ impl FailureDetector {
             0 => TRIES_MAX,
         };
         // A node in poor health needs more proof.
-        if cx.awareness.score() > 0 { needed + 2 } else { needed }
+        if cx.awareness.score() > 0 {
+            needed + 2
+        } else {
+            needed
+        }
     }
 
     /// Returns whether so many members refuse connections that a network problem is more likely than dead processes.

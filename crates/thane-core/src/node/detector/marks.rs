@@ -25,23 +25,49 @@ const MARK_INTERVALS_MAX: u32 = 30;
 
 impl FailureDetector {
     /// Acts on a verification that found only silence.
-    pub(super) fn conclude_silence(&mut self, cx: &mut Context, id: MemberId, observers: Vec<Arc<str>>) {
+    pub(super) fn conclude_silence(
+        &mut self,
+        cx: &mut Context,
+        id: MemberId,
+        observers: Vec<Arc<str>>,
+    ) {
         let name = cx.table[id].name.clone();
         let incarnation = cx.table[id].incarnation;
         let own = cx.own_name();
         let is_eager = cx.config.detector.silent_witnesses;
-        cx.notice(Level::Info, Subsystem::Memberlist, "silent_verdict", Some(name.clone()), || {
-            let verdict = if is_eager { "failed" } else { "unreachable" };
-            format!("declaring {name} {verdict}: its host does not respond to {}", observers.join(", "))
-        });
-        let cause = Cause::Silent { observers, via: Path::Local };
+        cx.notice(
+            Level::Info,
+            Subsystem::Memberlist,
+            "silent_verdict",
+            Some(name.clone()),
+            || {
+                let verdict = if is_eager { "failed" } else { "unreachable" };
+                format!(
+                    "declaring {name} {verdict}: its host does not respond to {}",
+                    observers.join(", ")
+                )
+            },
+        );
+        let cause = Cause::Silent {
+            observers,
+            via: Path::Local,
+        };
         if is_eager {
-            let dead = Dead { incarnation, node: &name, from: &own };
+            let dead = Dead {
+                incarnation,
+                node: &name,
+                from: &own,
+            };
             cx.counters.verdicts_by_silence += 1;
             cx.announce_verdict(id, &Message::Dead(dead));
             self.dead(cx, &dead, cause, Path::Local);
         } else {
-            let report = Report { finding: Finding::Unreachable, incarnation, node: &name, from: &own };
+            let report = Report {
+                finding: Finding::Unreachable,
+                incarnation,
+                node: &name,
+                from: &own,
+            };
             cx.announce_verdict(id, &Message::Report(report));
             self.mark(cx, id, &report, cause);
         }
@@ -61,21 +87,31 @@ impl FailureDetector {
             return self.refute_mark(cx, from, report);
         }
         if cx.is_observer(id) && report.incarnation >= cx.table[id].incarnation {
-            let cause =
-                Cause::Silent { observers: vec![cx.table.intern(report.from)], via: Path::Packet(from) };
+            let cause = Cause::Silent {
+                observers: vec![cx.table.intern(report.from)],
+                via: Path::Packet(from),
+            };
             self.mark(cx, id, report, cause);
         }
     }
 
     fn mark(&mut self, cx: &mut Context, id: MemberId, report: &Report<'_>, cause: Cause) {
         self.end_verification(cx, id);
-        if cx.marks.get(&id).is_some_and(|mark| mark.incarnation >= report.incarnation) {
+        if cx
+            .marks
+            .get(&id)
+            .is_some_and(|mark| mark.incarnation >= report.incarnation)
+        {
             return;
         }
         let message = cx.shared(Some(&cx.table[id].name), &encoded(|out| report.encode(out)));
         cx.mark_queue.queue(message, None, None);
         cx.spread_urgently();
-        let mark = Mark { incarnation: report.incarnation, by: cx.table.intern(report.from), since: cx.now };
+        let mark = Mark {
+            incarnation: report.incarnation,
+            by: cx.table.intern(report.from),
+            since: cx.now,
+        };
         if cx.marks.insert(id, mark).is_none() {
             cx.counters.members_marked_unreachable += 1;
             cx.record(id, &cause);
@@ -85,15 +121,27 @@ impl FailureDetector {
 
     /// Lifts a mark that an announcement has refuted. Returns whether there was such a mark.
     pub(super) fn lift_refuted_mark(cx: &mut Context, id: MemberId) -> bool {
-        cx.marks.get(&id).is_some_and(|mark| mark.incarnation < cx.table[id].incarnation) && cx.unmark(id)
+        cx.marks
+            .get(&id)
+            .is_some_and(|mark| mark.incarnation < cx.table[id].incarnation)
+            && cx.unmark(id)
     }
 
     /// Sends a member its mark, if it has one, so that the member can refute it.
     pub(super) fn remind_of_mark(cx: &mut Context, id: MemberId) {
-        let Some(Mark { incarnation, by, .. }) = cx.marks.get(&id) else { return };
+        let Some(Mark {
+            incarnation, by, ..
+        }) = cx.marks.get(&id)
+        else {
+            return;
+        };
         let entry = &cx.table[id];
-        let report =
-            Report { finding: Finding::Unreachable, incarnation: *incarnation, node: &entry.name, from: by };
+        let report = Report {
+            finding: Finding::Unreachable,
+            incarnation: *incarnation,
+            node: &entry.name,
+            from: by,
+        };
         let message = encoded(|out| report.encode(out));
         cx.send_to_member(id, entry.reached_at(), &[message]);
     }
@@ -101,8 +149,15 @@ impl FailureDetector {
     /// Expires old marks, and reminds one marked member in turn, in case its refutation was lost.
     pub(super) fn review_marks(&mut self, cx: &mut Context) {
         let lifetime = cx.config.probe_interval * MARK_INTERVALS_MAX;
-        let old = cx.marks.iter().filter(|(_, mark)| cx.now.since(mark.since) > lifetime).map(|(id, _)| *id);
-        for id in old.filter(|id| cx.table[*id].state == State::Alive).collect::<Vec<_>>() {
+        let old = cx
+            .marks
+            .iter()
+            .filter(|(_, mark)| cx.now.since(mark.since) > lifetime)
+            .map(|(id, _)| *id);
+        for id in old
+            .filter(|id| cx.table[*id].state == State::Alive)
+            .collect::<Vec<_>>()
+        {
             cx.unmark(id);
             cx.counters.marks_expired += 1;
             cx.record(id, &Cause::MarkExpired);
@@ -110,8 +165,12 @@ impl FailureDetector {
         }
 
         let after = self.last_reminded.map_or(Bound::Unbounded, Bound::Excluded);
-        self.last_reminded =
-            cx.marks.range((after, Bound::Unbounded)).chain(&cx.marks).next().map(|(id, _)| *id);
+        self.last_reminded = cx
+            .marks
+            .range((after, Bound::Unbounded))
+            .chain(&cx.marks)
+            .next()
+            .map(|(id, _)| *id);
         if let Some(id) = self.last_reminded {
             Self::remind_of_mark(cx, id);
         }
@@ -127,8 +186,12 @@ impl Node {
 
     /// Returns the names of the members that are marked unreachable, in alphabetical order.
     pub fn unreachable_members(&self) -> Vec<Arc<str>> {
-        let listed =
-            self.cx.marks.keys().map(|id| &self.cx.table[*id]).filter(|entry| entry.status.is_some());
+        let listed = self
+            .cx
+            .marks
+            .keys()
+            .map(|id| &self.cx.table[*id])
+            .filter(|entry| entry.status.is_some());
         let mut names: Vec<_> = listed.map(|entry| entry.name.clone()).collect();
         names.sort_unstable();
         names

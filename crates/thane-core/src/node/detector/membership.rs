@@ -80,7 +80,9 @@ impl FailureDetector {
     ) -> Announcement {
         let known = cx.table.find(alive.node);
         let mut announcement = Announcement::default();
-        let Some(ip) = self.admissible(cx, alive, known) else { return announcement };
+        let Some(ip) = self.admissible(cx, alive, known) else {
+            return announcement;
+        };
         if known == Some(cx.own) {
             self.alive_about_ourselves(cx, alive, ip, via);
             return announcement;
@@ -100,7 +102,11 @@ impl FailureDetector {
             };
             cx.table.add(&heard, cx.now, &mut cx.rng)
         };
-        if vouched.overrides && known.is_some() && alive.incarnation > 0 && !Self::holds(cx, id, alive, ip) {
+        if vouched.overrides
+            && known.is_some()
+            && alive.incarnation > 0
+            && !Self::holds(cx, id, alive, ip)
+        {
             if Self::has_moved(cx, id, ip, alive.port) && !self.is_vacant(cx, id) {
                 self.expel(cx, id, Cause::SaidGoodbye { via });
             }
@@ -136,7 +142,8 @@ impl FailureDetector {
             && !Self::has_moved(cx, id, ip, alive.port)
             && entry.meta == alive.meta.unwrap_or_default()
             && alive.versions.get(..6) == Some(&entry.versions[..])
-            && [Capabilities::NONE, Capabilities::announced(alive.versions)].contains(&entry.abilities)
+            && [Capabilities::NONE, Capabilities::announced(alive.versions)]
+                .contains(&entry.abilities)
     }
 
     /// Learns a member's capabilities from an otherwise known announcement, because Serf members do not always forward
@@ -154,12 +161,27 @@ impl FailureDetector {
             let port = identity.port;
             let meta = &*identity.meta;
             let versions: [u8; 6] = identity.versions;
-            cx.table.identify(id, &Announced { name, ip, port, meta, versions, abilities });
+            cx.table.identify(
+                id,
+                &Announced {
+                    name,
+                    ip,
+                    port,
+                    meta,
+                    versions,
+                    abilities,
+                },
+            );
         }
     }
 
     /// Checks that an announcement has a name, a usable address and compatible versions. Returns the address.
-    fn admissible(&mut self, cx: &mut Context, alive: &Alive<'_>, known: Option<MemberId>) -> Option<IpAddr> {
+    fn admissible(
+        &mut self,
+        cx: &mut Context,
+        alive: &Alive<'_>,
+        known: Option<MemberId>,
+    ) -> Option<IpAddr> {
         if self.sent_leave && known == Some(cx.own) {
             return None;
         }
@@ -193,9 +215,13 @@ impl FailureDetector {
     fn refuse_member(cx: &mut Context, name: &str, refusal: &str) {
         cx.counters.members_refused += 1;
         let known = cx.table.intern(name);
-        cx.notice(Level::Warn, Subsystem::Memberlist, "member_refused", Some(known), || {
-            format!("refused to admit {name}: {refusal}")
-        });
+        cx.notice(
+            Level::Warn,
+            Subsystem::Memberlist,
+            "member_refused",
+            Some(known),
+            || format!("refused to admit {name}: {refusal}"),
+        );
     }
 
     /// Returns whether an announcement must include versions. A known member's stored versions can be used instead,
@@ -206,7 +232,11 @@ impl FailureDetector {
 
     /// Lets the delegate veto a member. (memberlist: `NotifyAlive`.) Differs from Serf: this node itself is exempt.
     fn vetoed(cx: &Context, alive: &Alive<'_>, known: Option<MemberId>) -> Option<Veto> {
-        let delegate = cx.config.delegate.as_ref().filter(|_| known != Some(cx.own))?;
+        let delegate = cx
+            .config
+            .delegate
+            .as_ref()
+            .filter(|_| known != Some(cx.own))?;
         let candidate = Candidate::announced(alive, cx.config.bind_port)?;
         delegate.admit_member(&candidate).err()
     }
@@ -227,7 +257,8 @@ impl FailureDetector {
         let is_free = !reclaim.is_zero() && dead_for > reclaim
             || dead_for > cx.config.gossip_to_the_dead_time.mul_f64(NEARLY_FORGOTTEN)
             || self.pending_leave(cx, id).is_some();
-        matches!(entry.state, State::Left | State::Forgotten) || entry.state == State::Dead && is_free
+        matches!(entry.state, State::Left | State::Forgotten)
+            || entry.state == State::Dead && is_free
     }
 
     fn accept_alive(
@@ -245,15 +276,31 @@ impl FailureDetector {
         let port = cx.port_of(alive.port);
         let meta = alive.meta.unwrap_or_default();
         let before = cx.table[id].state;
-        let leave = self.pending_leave(cx, id).filter(|_| Self::has_moved(cx, id, ip, alive.port));
+        let leave = self
+            .pending_leave(cx, id)
+            .filter(|_| Self::has_moved(cx, id, ip, alive.port));
         let entry = &cx.table[id];
         // Differs from Serf: there, only new metadata counts as an update, so the application keeps seeing the old
         // versions until the tags change.
-        let updated =
-            entry.meta != meta || alive.versions.len() >= 6 && entry.versions != alive.versions[..6];
-        let versions = alive.versions.first_chunk().copied().unwrap_or(entry.versions);
+        let updated = entry.meta != meta
+            || alive.versions.len() >= 6 && entry.versions != alive.versions[..6];
+        let versions = alive
+            .versions
+            .first_chunk()
+            .copied()
+            .unwrap_or(entry.versions);
         let abilities = Capabilities::announced(alive.versions);
-        cx.table.identify(id, &Announced { name: alive.node, ip, port, meta, versions, abilities });
+        cx.table.identify(
+            id,
+            &Announced {
+                name: alive.node,
+                ip,
+                port,
+                meta,
+                versions,
+                abilities,
+            },
+        );
         cx.table[id].incarnation = alive.incarnation;
         Self::find_route(cx, id);
         cx.set_proof(id, proof);
@@ -274,7 +321,10 @@ impl FailureDetector {
             cx.spread_at_once();
             self.lives(cx, alive.node);
         }
-        let cause = Cause::Announced { incarnation: alive.incarnation, via };
+        let cause = Cause::Announced {
+            incarnation: alive.incarnation,
+            via,
+        };
         if Self::lift_refuted_mark(cx, id) {
             if before == State::Alive {
                 cx.record(id, &cause);
@@ -282,7 +332,9 @@ impl FailureDetector {
             cx.emit(id, Event::Reachable, cause.clone());
         }
         match before {
-            State::Dead | State::Forgotten if self.unsteady_returns(cx, id) => cx.record(id, &cause),
+            State::Dead | State::Forgotten if self.unsteady_returns(cx, id) => {
+                cx.record(id, &cause)
+            }
             State::Dead | State::Left | State::Forgotten => cx.member_joined(id, cause),
             State::Suspect => {
                 cx.record(id, &cause);
@@ -302,16 +354,21 @@ impl FailureDetector {
             return;
         }
         let entry = &mut cx.table[id];
-        let found =
-            networks::route(&cx.config.networks, &entry.meta).filter(|(_name, addr)| !entry.avoids(*addr));
+        let found = networks::route(&cx.config.networks, &entry.meta)
+            .filter(|(_name, addr)| !entry.avoids(*addr));
         if entry.reach_at(found.map(|(_name, addr)| addr)) {
             let name = entry.name.clone();
             let to = entry.reached_at();
-            let way = found
-                .map_or("its advertised address".to_owned(), |(network, _)| format!("on network {network}"));
-            cx.notice(Level::Info, Subsystem::Memberlist, "member_route", Some(name.clone()), || {
-                format!("reaching {name} at {to}, {way}")
+            let way = found.map_or("its advertised address".to_owned(), |(network, _)| {
+                format!("on network {network}")
             });
+            cx.notice(
+                Level::Info,
+                Subsystem::Memberlist,
+                "member_route",
+                Some(name.clone()),
+                || format!("reaching {name} at {to}, {way}"),
+            );
         }
     }
 
@@ -327,14 +384,24 @@ impl FailureDetector {
         let name = Some(&entry.name);
         let is_usual = *entry.identity().version_bytes() == *versions;
         let make = || Message::new(name, &encode());
-        let ready = if is_usual { entry.identity().alive_message(entry.incarnation, make) } else { None };
+        let ready = if is_usual {
+            entry.identity().alive_message(entry.incarnation, make)
+        } else {
+            None
+        };
         let message = ready.cloned().unwrap_or_else(|| cx.shared(name, &encode()));
         cx.queue_statement(message, None, op);
     }
 
     /// Handles an announcement of this node's name: a node with the same name, an echo of its own announcement, or a
     /// forgery.
-    fn alive_about_ourselves(&mut self, cx: &mut Context, alive: &Alive<'_>, ip: IpAddr, via: Path) {
+    fn alive_about_ourselves(
+        &mut self,
+        cx: &mut Context,
+        alive: &Alive<'_>,
+        ip: IpAddr,
+        via: Path,
+    ) {
         if Self::has_moved(cx, cx.own, ip, alive.port) {
             self.conflict(cx, cx.own, ip, alive);
             return;
@@ -354,7 +421,13 @@ impl FailureDetector {
         if alive.incarnation == own.incarnation && same {
             return;
         }
-        self.refute(cx, alive.incarnation, "an announcement that this node did not make", None, via);
+        self.refute(
+            cx,
+            alive.incarnation,
+            "an announcement that this node did not make",
+            None,
+            via,
+        );
     }
 
     /// Handles a claim to a name that is in use at a different address. (memberlist: `NotifyConflict`.)
@@ -372,9 +445,13 @@ impl FailureDetector {
         }
         let name = cx.table[id].name.clone();
         let ours = cx.table[id].addr();
-        cx.notice(Level::Warn, Subsystem::Serf, "name_conflict", Some(name.clone()), || {
-            format!("{name} is claimed by {theirs} and held by {ours}; names must be unique")
-        });
+        cx.notice(
+            Level::Warn,
+            Subsystem::Serf,
+            "name_conflict",
+            Some(name.clone()),
+            || format!("{name} is claimed by {theirs} and held by {ours}; names must be unique"),
+        );
         if self.may_remind(cx, id) {
             self.look_at_holder(cx, id);
         }
@@ -390,13 +467,21 @@ impl FailureDetector {
         }
         let announced = SocketAddr::new(ip.to_canonical(), cx.port_of(port));
         let entry = &cx.table[id];
-        let to = if announced == entry.addr() { entry.reached_at() } else { announced };
+        let to = if announced == entry.addr() {
+            entry.reached_at()
+        } else {
+            announced
+        };
         if entry.state == State::Forgotten && entry.status == Some(Status::Failed) {
             // State exchanges no longer list the member, and it may be unreachable from here. If it is alive, other
             // members forward the accusation to it.
             let name = entry.name.clone();
             let from = cx.own_name();
-            let suspect = Suspect { incarnation: entry.incarnation, node: &name, from: &from };
+            let suspect = Suspect {
+                incarnation: entry.incarnation,
+                node: &name,
+                from: &from,
+            };
             Self::gossip_suspect(cx, id, &suspect);
         }
         Self::say_what_is_held(cx, id, to);
@@ -410,9 +495,19 @@ impl FailureDetector {
         let node = &*entry.name;
         let mut message = Vec::new();
         if entry.state == State::Suspect {
-            Suspect { incarnation, node, from }.encode(&mut message);
+            Suspect {
+                incarnation,
+                node,
+                from,
+            }
+            .encode(&mut message);
         } else {
-            Dead { incarnation, node, from }.encode(&mut message);
+            Dead {
+                incarnation,
+                node,
+                from,
+            }
+            .encode(&mut message);
         }
         cx.send_to_member(id, to, &[message]);
     }
@@ -428,11 +523,13 @@ impl FailureDetector {
         }
         let own = cx.own_name();
         let lingering = cx.config.probe_interval * LINGERING_INTERVALS;
-        let suspects = cx.table.choose(&mut cx.rng, SUSPECTS_REMINDED_MAX, |_, entry| {
-            entry
-                .suspicion()
-                .is_some_and(|it| it.accusers().contains(&own) || cx.now.since(it.since()) >= lingering)
-        });
+        let suspects = cx
+            .table
+            .choose(&mut cx.rng, SUSPECTS_REMINDED_MAX, |_, entry| {
+                entry.suspicion().is_some_and(|it| {
+                    it.accusers().contains(&own) || cx.now.since(it.since()) >= lingering
+                })
+            });
         for id in suspects {
             Self::say_what_is_held(cx, id, cx.table[id].reached_at());
         }
@@ -465,7 +562,9 @@ impl FailureDetector {
             // state exchange do not count.
             return;
         }
-        let Some(id) = cx.table.find(suspect.node) else { return };
+        let Some(id) = cx.table.find(suspect.node) else {
+            return;
+        };
         let entry = &cx.table[id];
         if entry.state == State::Forgotten || suspect.incarnation < entry.incarnation {
             return self.correct_outdated_accusation(cx, id, suspect.from, via);
@@ -489,7 +588,13 @@ impl FailureDetector {
         }
         if id == cx.own {
             if !self.is_unannounced() {
-                self.refute(cx, suspect.incarnation, "a suspicion", Some(suspect.from), via);
+                self.refute(
+                    cx,
+                    suspect.incarnation,
+                    "a suspicion",
+                    Some(suspect.from),
+                    via,
+                );
             }
             return;
         }
@@ -510,10 +615,17 @@ impl FailureDetector {
             interval,
             cx.table.known(),
         );
-        let terms = if cx.config.detector.lha_suspicion { terms } else { terms.fixed() };
+        let terms = if cx.config.detector.lha_suspicion {
+            terms
+        } else {
+            terms.fixed()
+        };
         let serial = self.next_suspicion;
         self.next_suspicion += 1;
-        let timer = cx.timers.set(cx.now + terms.longest(), Timer::SuspicionEnd { member: id, serial });
+        let timer = cx.timers.set(
+            cx.now + terms.longest(),
+            Timer::SuspicionEnd { member: id, serial },
+        );
         let accuser = cx.table.intern(suspect.from);
         cx.table[id].set_suspicion(Suspicion::new(serial, accuser, terms, cx.now, timer));
         cx.record(id, &cause);
@@ -524,13 +636,25 @@ impl FailureDetector {
 
     /// Returns whether this node would refute a statement about itself with this incarnation.
     pub(in crate::node) fn may_outbid(&self, incarnation: u32) -> bool {
-        incarnation <= self.own_incarnation.max(self.signed_incarnation).max(UNSIGNED_INCARNATION_MAX)
+        incarnation
+            <= self
+                .own_incarnation
+                .max(self.signed_incarnation)
+                .max(UNSIGNED_INCARNATION_MAX)
     }
 
     /// Returns whether identities are required, and the member is not known to have reached this incarnation.
-    pub(super) fn is_unannounced_incarnation(&self, cx: &Context, id: MemberId, incarnation: u32) -> bool {
-        let is_known =
-            if id == cx.own { self.may_outbid(incarnation) } else { incarnation <= cx.table[id].incarnation };
+    pub(super) fn is_unannounced_incarnation(
+        &self,
+        cx: &Context,
+        id: MemberId,
+        incarnation: u32,
+    ) -> bool {
+        let is_known = if id == cx.own {
+            self.may_outbid(incarnation)
+        } else {
+            incarnation <= cx.table[id].incarnation
+        };
         !is_known && cx.requires_identities()
     }
 
@@ -545,7 +669,9 @@ impl FailureDetector {
     /// Handles a further accusation of a suspect. A new accuser shortens the timeout and is gossiped.
     fn confirm(&mut self, cx: &mut Context, id: MemberId, suspect: &Suspect<'_>, cause: &Cause) {
         let accuser = cx.table.intern(suspect.from);
-        let Some(suspicion) = cx.table[id].suspicion_mut() else { return };
+        let Some(suspicion) = cx.table[id].suspicion_mut() else {
+            return;
+        };
         if !suspicion.confirm(&accuser) {
             self.judge(cx, id);
             return;
@@ -558,12 +684,16 @@ impl FailureDetector {
 
     /// Moves the timer of a suspicion whose end has changed.
     fn reschedule_suspicion(cx: &mut Context, id: MemberId) {
-        let Some(suspicion) = cx.table[id].suspicion() else { return };
+        let Some(suspicion) = cx.table[id].suspicion() else {
+            return;
+        };
         let ends = suspicion.ends();
         let timer = suspicion.timer;
         let serial = suspicion.serial;
         cx.timers.cancel(timer);
-        let timer = cx.timers.set(ends.max(cx.now), Timer::SuspicionEnd { member: id, serial });
+        let timer = cx
+            .timers
+            .set(ends.max(cx.now), Timer::SuspicionEnd { member: id, serial });
         if let Some(suspicion) = cx.table[id].suspicion_mut() {
             suspicion.timer = timer;
         }
@@ -584,7 +714,9 @@ impl FailureDetector {
     /// A suspect did not refute in time. (memberlist: `state.go`, the timer of suspectNode.)
     pub(in crate::node) fn suspicion_ended(&mut self, cx: &mut Context, id: MemberId, serial: u64) {
         // The entry may have been removed or reused since. The timer must only end the suspicion that set it.
-        let Some(suspicion) = cx.table.get(id).and_then(|entry| entry.suspicion()) else { return };
+        let Some(suspicion) = cx.table.get(id).and_then(|entry| entry.suspicion()) else {
+            return;
+        };
         // A suspicion cannot expire while packets cannot be sent. When sending resumes, it is extended by the lost time
         // and its timer is reset.
         if suspicion.serial != serial || cx.verdict_must_wait() {
@@ -596,7 +728,9 @@ impl FailureDetector {
             Self::excuse_suspect(cx, id, late + Self::last_chance(cx));
             return;
         }
-        let Some(suspicion) = cx.table.get(id).and_then(|entry| entry.suspicion()) else { return };
+        let Some(suspicion) = cx.table.get(id).and_then(|entry| entry.suspicion()) else {
+            return;
+        };
         cx.counters.suspicions_expired += 1;
         if suspicion.confirmations() < suspicion.hoped_for() {
             cx.counters.suspicions_expired_unconfirmed += 1;
@@ -615,21 +749,39 @@ impl FailureDetector {
             )
         });
         let own_name = cx.own_name();
-        self.dead(cx, &Dead { incarnation, node: &name, from: &own_name }, cause, Path::Local);
+        self.dead(
+            cx,
+            &Dead {
+                incarnation,
+                node: &name,
+                from: &own_name,
+            },
+            cause,
+            Path::Local,
+        );
     }
 
     /// Extends every suspicion, after a pause of this node.
     pub(in crate::node) fn excuse_suspects(cx: &mut Context, span: Duration) {
-        let suspects: Vec<MemberId> =
-            cx.table.ring().iter().copied().filter(|id| cx.table[*id].state == State::Suspect).collect();
+        let suspects: Vec<MemberId> = cx
+            .table
+            .ring()
+            .iter()
+            .copied()
+            .filter(|id| cx.table[*id].state == State::Suspect)
+            .collect();
         for id in suspects {
-            let Some(suspicion) = cx.table[id].suspicion() else { continue };
+            let Some(suspicion) = cx.table[id].suspicion() else {
+                continue;
+            };
             Self::excuse_suspect(cx, id, span.min(cx.now.since(suspicion.since())));
         }
     }
 
     fn excuse_suspect(cx: &mut Context, id: MemberId, span: Duration) {
-        let Some(suspicion) = cx.table[id].suspicion_mut() else { return };
+        let Some(suspicion) = cx.table[id].suspicion_mut() else {
+            return;
+        };
         suspicion.excuse(span);
         Self::reschedule_suspicion(cx, id);
     }
@@ -637,8 +789,16 @@ impl FailureDetector {
     // ---- dead ----
 
     /// Handles a death notice or a leave message. In a leave message, the member names itself as the accuser.
-    pub(in crate::node) fn dead(&mut self, cx: &mut Context, dead: &Dead<'_>, cause: Cause, via: Path) {
-        let Some(id) = cx.table.find(dead.node) else { return };
+    pub(in crate::node) fn dead(
+        &mut self,
+        cx: &mut Context,
+        dead: &Dead<'_>,
+        cause: Cause,
+        via: Path,
+    ) {
+        let Some(id) = cx.table.find(dead.node) else {
+            return;
+        };
         let entry = &cx.table[id];
         if entry.state == State::Forgotten || dead.incarnation < entry.incarnation {
             return self.correct_outdated_accusation(cx, id, dead.from, via);
@@ -647,7 +807,10 @@ impl FailureDetector {
             *dead
         } else if dead.node == dead.from && id != cx.own {
             // A member that moves frees its name with an incarnation that it never announced.
-            Dead { incarnation: entry.incarnation, ..*dead }
+            Dead {
+                incarnation: entry.incarnation,
+                ..*dead
+            }
         } else {
             return Self::ignore_accusation(cx, dead.node, dead.incarnation);
         };
@@ -671,7 +834,11 @@ impl FailureDetector {
         Self::gossip_dead(
             cx,
             id,
-            &if is_crash { gossip::Message::Crashed(*dead) } else { gossip::Message::Dead(*dead) },
+            &if is_crash {
+                gossip::Message::Crashed(*dead)
+            } else {
+                gossip::Message::Dead(*dead)
+            },
             None,
         );
         self.bury(cx, id, dead, cause);
@@ -689,7 +856,11 @@ impl FailureDetector {
         self.sent_leave = true;
         let name = cx.own_name();
         let incarnation = cx.table[cx.own].incarnation;
-        let dead = Dead { incarnation, node: &name, from: &name };
+        let dead = Dead {
+            incarnation,
+            node: &name,
+            from: &name,
+        };
         Self::gossip_dead(cx, cx.own, &gossip::Message::Dead(dead), Some(op));
         cx.spread_at_once();
         self.bury(cx, cx.own, &dead, Cause::SaidGoodbye { via: Path::Local });
@@ -702,15 +873,22 @@ impl FailureDetector {
     /// before every member has it, and a member that receives only the leave message reports a failure.
     fn gossip_dead(cx: &mut Context, id: MemberId, dead: &gossip::Message<'_>, op: Option<OpId>) {
         let message = encoded(|out| dead.encode(out));
-        let escort =
-            if cx.table[id].status == Some(Status::Leaving) { cx.leave_intent_held(id) } else { None };
+        let escort = if cx.table[id].status == Some(Status::Leaving) {
+            cx.leave_intent_held(id)
+        } else {
+            None
+        };
         let message = cx.shared(Some(&cx.table[id].name), &message);
         cx.queue_statement(message, escort, op);
     }
 
     fn bury(&mut self, cx: &mut Context, id: MemberId, dead: &Dead<'_>, cause: Cause) {
         cx.counters.dead_accepted += 1;
-        let state = if dead.node == dead.from { State::Left } else { State::Dead };
+        let state = if dead.node == dead.from {
+            State::Left
+        } else {
+            State::Dead
+        };
         cx.table[id].incarnation = dead.incarnation;
         cx.table.set_state(id, state, cx.now);
         self.stop_tracking(cx, id);
@@ -726,7 +904,10 @@ impl FailureDetector {
         if cx.table[id].state != State::Forgotten {
             cx.table.set_state(id, State::Left, cx.now);
         }
-        if cx.table[id].status.is_some_and(|status| status != Status::Left) {
+        if cx.table[id]
+            .status
+            .is_some_and(|status| status != Status::Left)
+        {
             cx.member_left(id, cause);
         }
         self.stop_tracking(cx, id);
@@ -746,7 +927,12 @@ impl FailureDetector {
     // ---- this node ----
 
     /// Announces this node with the next incarnation, at startup and whenever its tags change.
-    pub(in crate::node) fn announce_ourselves(&mut self, cx: &mut Context, cause: Cause, op: Option<OpId>) {
+    pub(in crate::node) fn announce_ourselves(
+        &mut self,
+        cx: &mut Context,
+        cause: Cause,
+        op: Option<OpId>,
+    ) {
         self.own_incarnation = self.own_incarnation.saturating_add(1);
         let own = cx.own;
         let entry = &cx.table[own];
@@ -758,7 +944,17 @@ impl FailureDetector {
         let versions = cx.config.version_bytes();
         let abilities = cx.config.abilities;
         let meta = &self.own_meta;
-        cx.table.identify(own, &Announced { name: &name, ip, port, meta, versions, abilities });
+        cx.table.identify(
+            own,
+            &Announced {
+                name: &name,
+                ip,
+                port,
+                meta,
+                versions,
+                abilities,
+            },
+        );
         cx.table[own].incarnation = self.own_incarnation;
         cx.sign_announcement();
         let versions = cx.announced_versions(own);
@@ -777,7 +973,14 @@ impl FailureDetector {
     /// Announces the local node again, with the next incarnation.
     pub(in crate::node) fn announce_update(&mut self, cx: &mut Context, op: Option<OpId>) {
         let incarnation = self.own_incarnation.saturating_add(1);
-        self.announce_ourselves(cx, Cause::Announced { incarnation, via: Path::Local }, op);
+        self.announce_ourselves(
+            cx,
+            Cause::Announced {
+                incarnation,
+                via: Path::Local,
+            },
+            op,
+        );
     }
 
     /// Refutes a false claim about this node by announcing a higher incarnation.
@@ -805,7 +1008,14 @@ impl FailureDetector {
             format!("refuting {what} (received from {from}) with incarnation {incarnation}")
         });
         let by = by.map(|by| cx.table.intern(by));
-        cx.record(cx.own, &Cause::Refuted { by: by.clone(), incarnation: accused, via });
+        cx.record(
+            cx.own,
+            &Cause::Refuted {
+                by: by.clone(),
+                incarnation: accused,
+                via,
+            },
+        );
         cx.sign_announcement();
         let versions = cx.announced_versions(cx.own);
         Self::broadcast_alive(cx, cx.own, &versions, None);
@@ -826,7 +1036,13 @@ impl FailureDetector {
             return;
         }
         if mark.incarnation >= self.own_incarnation {
-            self.refute(cx, mark.incarnation, "an unreachable mark", Some(mark.from), Path::Packet(from));
+            self.refute(
+                cx,
+                mark.incarnation,
+                "an unreachable mark",
+                Some(mark.from),
+                Path::Packet(from),
+            );
         }
         let message = encode_alive(&cx.table[cx.own], &cx.announced_versions(cx.own));
         cx.send(from, Receiver::Sender, Checksum::Omit, &[message]);
@@ -836,7 +1052,13 @@ impl FailureDetector {
     ///
     /// A member can miss every copy of an announcement while it is cut off or, after a restart, lacks its keys. It would
     /// then declare this node failed, and learn better only from a state exchange.
-    fn correct_outdated_accusation(&self, cx: &mut Context, accused: MemberId, accuser: &str, via: Path) {
+    fn correct_outdated_accusation(
+        &self,
+        cx: &mut Context,
+        accused: MemberId,
+        accuser: &str,
+        via: Path,
+    ) {
         let is_running = !self.sent_leave && !self.is_unannounced();
         if let Path::Packet(from) = via
             && accused == cx.own
@@ -849,7 +1071,9 @@ impl FailureDetector {
     }
 
     fn is_dead_to_us(cx: &Context, name: &str) -> bool {
-        cx.table.find(name).is_some_and(|id| cx.table[id].state == State::Dead)
+        cx.table
+            .find(name)
+            .is_some_and(|id| cx.table[id].state == State::Dead)
     }
 }
 

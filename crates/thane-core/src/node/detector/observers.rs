@@ -99,9 +99,18 @@ pub(super) fn observers_of(cx: &Context, subject: MemberId) -> Vec<MemberId> {
         return Vec::new();
     }
     let start = position(&cx.table[subject].name);
-    let peers = cx.table.ring().iter().copied().filter(|id| *id != subject && cx.is_observer(*id));
+    let peers = cx
+        .table
+        .ring()
+        .iter()
+        .copied()
+        .filter(|id| *id != subject && cx.is_observer(*id));
     let candidates = peers.chain([cx.own]);
-    nearest(candidates.map(|id| (position(&cx.table[id].name).wrapping_sub(start), id)).collect())
+    nearest(
+        candidates
+            .map(|id| (position(&cx.table[id].name).wrapping_sub(start), id))
+            .collect(),
+    )
 }
 
 impl Observation {
@@ -111,15 +120,25 @@ impl Observation {
         }
         let own = position(&cx.table[cx.own].name);
         let members = cx.table.ring().iter().filter(|id| cx.is_observer(**id));
-        let ahead: Vec<_> =
-            members.map(|id| (position(&cx.table[*id].name).wrapping_sub(own), *id)).collect();
-        self.before = nearest(ahead.iter().map(|(distance, id)| (distance.wrapping_neg(), *id)).collect());
+        let ahead: Vec<_> = members
+            .map(|id| (position(&cx.table[*id].name).wrapping_sub(own), *id))
+            .collect();
+        self.before = nearest(
+            ahead
+                .iter()
+                .map(|(distance, id)| (distance.wrapping_neg(), *id))
+                .collect(),
+        );
         self.after = nearest(ahead);
     }
 
     /// Returns the other two observers of a subject.
     pub(super) fn fellow_observers(&self, cx: &Context, subject: MemberId) -> Vec<MemberId> {
-        let between = self.before.iter().position(|id| *id == subject).unwrap_or(0);
+        let between = self
+            .before
+            .iter()
+            .position(|id| *id == subject)
+            .unwrap_or(0);
         let mut fellows = Vec::new();
         for &id in self.before[..between].iter().rev().chain(&self.after) {
             if id != subject && cx.is_observer(id) && !fellows.contains(&id) {
@@ -132,7 +151,10 @@ impl Observation {
 
     /// Returns how long a subject may take to respond: four round trips, but at least `minimum`.
     pub(super) fn response_time(&self, cx: &Context, id: MemberId, minimum: Duration) -> Duration {
-        let rtt = self.subjects.get(&id).map_or(Duration::ZERO, |subject| subject.rtt);
+        let rtt = self
+            .subjects
+            .get(&id)
+            .map_or(Duration::ZERO, |subject| subject.rtt);
         (rtt * 4).min(cx.config.probe_timeout).max(minimum)
     }
 
@@ -141,7 +163,11 @@ impl Observation {
     /// A firewall can refuse new connections, but a crash also closes the idle ones. If a member has observers, only they
     /// can tell the difference.
     pub(super) fn trusts_refusals(&self, cx: &Context, id: MemberId) -> bool {
-        if let Some(has_exited) = self.subjects.get(&id).and_then(|subject| subject.has_exited) {
+        if let Some(has_exited) = self
+            .subjects
+            .get(&id)
+            .and_then(|subject| subject.has_exited)
+        {
             return has_exited;
         }
         // Failures in a partition change the ring, so the new subjects may be behind the same firewall.
@@ -157,7 +183,9 @@ impl Observation {
     }
 
     fn stop_observing(&mut self, cx: &mut Context, id: MemberId) {
-        let Some(subject) = self.subjects.remove(&id) else { return };
+        let Some(subject) = self.subjects.remove(&id) else {
+            return;
+        };
         cx.drop_stream(subject.stream);
         if let Some(expected) = subject.expected {
             cx.timers.cancel(expected.timer);
@@ -165,7 +193,10 @@ impl Observation {
     }
 
     fn dismiss_observer(&mut self, cx: &mut Context, id: MemberId) {
-        let at = self.observers.iter().position(|(observer, _)| *observer == id);
+        let at = self
+            .observers
+            .iter()
+            .position(|(observer, _)| *observer == id);
         if let Some((_, stream)) = at.and_then(|at| self.observers.remove(at)) {
             cx.drop_stream(stream);
         }
@@ -177,17 +208,28 @@ impl Observation {
         if let Some(&id) = former {
             self.stop_observing(cx, id);
         }
-        let is_unconnected =
-            |id: &MemberId| self.subjects.get(id).is_none_or(|it| !cx.streams.contains_key(&it.stream));
+        let is_unconnected = |id: &MemberId| {
+            self.subjects
+                .get(id)
+                .is_none_or(|it| !cx.streams.contains_key(&it.stream))
+        };
         // The oldest attempt goes first, so that a member that always refuses cannot block the other two.
         let unconnected = self.before.iter().copied().filter(is_unconnected);
-        let Some(id) = unconnected.min_by_key(|id| self.subjects.get(id).map(|it| it.dialed)) else { return };
+        let Some(id) = unconnected.min_by_key(|id| self.subjects.get(id).map(|it| it.dialed))
+        else {
+            return;
+        };
         if self.subjects.len() >= OBSERVERS && !self.subjects.contains_key(&id) {
             return;
         }
         let addr = cx.table[id].reached_at();
-        let stream =
-            cx.dial(addr, Receiver::Member(id), Purpose::Observe { target: cx.table[id].name.clone() });
+        let stream = cx.dial(
+            addr,
+            Receiver::Member(id),
+            Purpose::Observe {
+                target: cx.table[id].name.clone(),
+            },
+        );
         let first = Subject {
             addr,
             stream,
@@ -204,7 +246,8 @@ impl Observation {
 
     /// Sends the next heartbeat.
     pub(in crate::node) fn beat(&mut self, cx: &mut Context) {
-        self.observers.retain(|(_, stream)| cx.streams.contains_key(stream));
+        self.observers
+            .retain(|(_, stream)| cx.streams.contains_key(stream));
         if !self.observers.is_empty() {
             self.observers.rotate_left(1);
             self.send_heartbeat(cx);
@@ -214,18 +257,27 @@ impl Observation {
     /// Sends a heartbeat to the last observer in the queue. New observers join behind it, so its next heartbeat can
     /// only come earlier than announced.
     fn send_heartbeat(&self, cx: &mut Context) {
-        let Some(&(id, _)) = self.observers.back() else { return };
+        let Some(&(id, _)) = self.observers.back() else {
+            return;
+        };
         let sender = fingerprint(cx.table[cx.own].name.as_bytes());
         let next = cx.config.probe_interval / 2 * self.observers.len() as u32;
         let next_ms = u16::try_from(next.as_millis()).unwrap_or(u16::MAX);
         let message = encoded(|out| Heartbeat { sender, next_ms }.encode(out));
-        cx.send(cx.table[id].reached_at(), Receiver::Member(id), Checksum::Omit, &[message]);
+        cx.send(
+            cx.table[id].reached_at(),
+            Receiver::Member(id),
+            Checksum::Omit,
+            &[message],
+        );
     }
 
     /// Returns the member with this name, if it may become an observer of this node.
     pub(in crate::node) fn admissible(&self, cx: &Context, name: &str) -> Option<MemberId> {
         let has_room = cx.observes() && self.observers.len() < OBSERVERS_MAX;
-        cx.table.find(name).filter(|id| has_room && cx.is_observer(*id))
+        cx.table
+            .find(name)
+            .filter(|id| has_room && cx.is_observer(*id))
     }
 
     /// Keeps the connection of a new observer, in place of any earlier one.
@@ -239,7 +291,11 @@ impl Observation {
     /// Keeps a connection that its subject has accepted.
     pub(in crate::node) fn connected(&mut self, cx: &mut Context, stream: StreamId) {
         cx.keep_idle(stream);
-        if let Some(subject) = self.subjects.values_mut().find(|subject| subject.stream == stream) {
+        if let Some(subject) = self
+            .subjects
+            .values_mut()
+            .find(|subject| subject.stream == stream)
+        {
             // The handshake and the ping take a round trip each.
             subject.rtt = cx.now.since(subject.dialed) / 2;
             subject.has_exited = Some(false);
@@ -262,17 +318,19 @@ impl FailureDetector {
         }
         self.observation.beat(cx);
         if cx.detector_has_company() {
-            cx.timers.set(cx.now + cx.config.probe_interval / 2, Timer::Heartbeat);
+            cx.timers
+                .set(cx.now + cx.config.probe_interval / 2, Timer::Heartbeat);
         }
         if !cx.marks.is_empty() {
-            self.observation.partition_until = cx.now + cx.config.probe_interval * PARTITION_INTERVALS;
+            self.observation.partition_until =
+                cx.now + cx.config.probe_interval * PARTITION_INTERVALS;
         }
         self.review_marks(cx);
         Self::remind_suspects(cx);
 
         let subjects = self.observation.subjects.iter();
-        let moved =
-            subjects.filter(|(id, it)| !cx.is_observer(**id) || cx.table[**id].reached_at() != it.addr);
+        let moved = subjects
+            .filter(|(id, it)| !cx.is_observer(**id) || cx.table[**id].reached_at() != it.addr);
         for id in moved.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.observation.stop_observing(cx, id);
         }
@@ -287,11 +345,25 @@ impl FailureDetector {
             let name = &cx.table[*id].name;
             fingerprint(name.as_bytes()) == heartbeat.sender && !cx.is_from_another(name)
         };
-        let Some(id) = self.observation.subjects.keys().copied().find(is_sender) else { return };
-        let period = Duration::from_millis(heartbeat.next_ms.into()).max(cx.config.probe_interval / 2);
-        let timer = cx.timers.set(cx.now + period + Self::grace(cx), Timer::HeartbeatLate { member: id });
-        let expected = Expected { timer, period, last: cx.now };
-        let previous = self.observation.subjects.get_mut(&id).and_then(|it| it.expected.replace(expected));
+        let Some(id) = self.observation.subjects.keys().copied().find(is_sender) else {
+            return;
+        };
+        let period =
+            Duration::from_millis(heartbeat.next_ms.into()).max(cx.config.probe_interval / 2);
+        let timer = cx.timers.set(
+            cx.now + period + Self::grace(cx),
+            Timer::HeartbeatLate { member: id },
+        );
+        let expected = Expected {
+            timer,
+            period,
+            last: cx.now,
+        };
+        let previous = self
+            .observation
+            .subjects
+            .get_mut(&id)
+            .and_then(|it| it.expected.replace(expected));
         if let Some(previous) = previous {
             cx.timers.cancel(previous.timer);
         }
@@ -300,24 +372,41 @@ impl FailureDetector {
 
     pub(in crate::node) fn heartbeat_is_late(&mut self, cx: &mut Context, id: MemberId) {
         let subject = self.observation.subjects.get_mut(&id);
-        let Some(expected) = subject.and_then(|subject| subject.expected.as_mut()) else { return };
+        let Some(expected) = subject.and_then(|subject| subject.expected.as_mut()) else {
+            return;
+        };
         cx.counters.heartbeats_missed += 1;
         let is_marked = cx.marks.contains_key(&id);
         if !is_marked
-            && cx.now.since(expected.last + expected.period) > cx.config.probe_interval * RECONNECT_AFTER
+            && cx.now.since(expected.last + expected.period)
+                > cx.config.probe_interval * RECONNECT_AFTER
         {
             return self.observation.stop_observing(cx, id);
         }
-        expected.timer = cx.timers.set(cx.now + expected.period, Timer::HeartbeatLate { member: id });
+        expected.timer = cx.timers.set(
+            cx.now + expected.period,
+            Timer::HeartbeatLate { member: id },
+        );
         if !is_marked {
             self.verify(cx, id, None);
         }
     }
 
     /// Handles the end of an idle connection that this node did not close itself.
-    pub(in crate::node) fn idle_stream_ended(&mut self, cx: &mut Context, stream: StreamId, ending: Ending) {
-        let subject = self.observation.subjects.iter_mut().find(|(_, subject)| subject.stream == stream);
-        let Some((&id, subject)) = subject else { return };
+    pub(in crate::node) fn idle_stream_ended(
+        &mut self,
+        cx: &mut Context,
+        stream: StreamId,
+        ending: Ending,
+    ) {
+        let subject = self
+            .observation
+            .subjects
+            .iter_mut()
+            .find(|(_, subject)| subject.stream == stream);
+        let Some((&id, subject)) = subject else {
+            return;
+        };
         // A firewall can forge a reset. And a member behind a firewall closes the connection once it has declared this
         // node failed, but by then it is marked.
         if cx.marks.contains_key(&id) {
@@ -347,6 +436,8 @@ impl Node {
     pub fn observers(&self) -> Vec<Arc<str>> {
         let observers = self.detector.observation.observers.iter();
         let connected = observers.filter(|(_, stream)| self.cx.streams.contains_key(stream));
-        connected.map(|(id, _)| self.cx.table[*id].name.clone()).collect()
+        connected
+            .map(|(id, _)| self.cx.table[*id].name.clone())
+            .collect()
     }
 }

@@ -39,7 +39,10 @@ pub(crate) struct RelayedPing {
 
 impl RelayedPing {
     fn reply(&self, cx: &mut Context, message: Vec<u8>) {
-        let receiver = self.name.as_deref().map_or(Receiver::Anyone, Receiver::Named);
+        let receiver = self
+            .name
+            .as_deref()
+            .map_or(Receiver::Anyone, Receiver::Named);
         cx.send_with_gossip(self.requester, receiver, Checksum::Omit, message);
     }
 }
@@ -47,22 +50,39 @@ impl RelayedPing {
 impl FailureDetector {
     // ---- pings ----
 
-    pub(in crate::node) fn ping_arrived(&mut self, cx: &mut Context, from: SocketAddr, ping: &Ping<'_>) {
+    pub(in crate::node) fn ping_arrived(
+        &mut self,
+        cx: &mut Context,
+        from: SocketAddr,
+        ping: &Ping<'_>,
+    ) {
         if !ping.node.is_empty() && *ping.node != *cx.table[cx.own].name {
             let node = ping.node.to_owned();
             let own = cx.own_name();
             cx.drop_message(Subsystem::Memberlist, "ping_for_another", || {
-                format!("{from} pinged {node} at the address of {own}; is an old address still in use?")
+                format!(
+                    "{from} pinged {node} at the address of {own}; is an old address still in use?"
+                )
             });
             return;
         }
         if self.is_own_inquiry(cx, ping) {
             return;
         }
-        let to = Self::way_back(cx, ping.source_node, ping.source_addr, ping.source_port, from);
+        let to = Self::way_back(
+            cx,
+            ping.source_node,
+            ping.source_addr,
+            ping.source_port,
+            from,
+        );
         let mut message = Vec::new();
         let payload = cx.ack_payload();
-        Ack { seq: ping.seq, payload: payload.as_deref() }.encode(&mut message);
+        Ack {
+            seq: ping.seq,
+            payload: payload.as_deref(),
+        }
+        .encode(&mut message);
         let checksum = cx.checksum_by_name(ping.source_node);
         cx.send_with_gossip(to, Receiver::Sender, checksum, message);
     }
@@ -88,17 +108,33 @@ impl FailureDetector {
             return;
         }
         cx.counters.indirect_probes_relayed += 1;
-        let port = if request.port == 0 { cx.config.bind_port } else { request.port };
+        let port = if request.port == 0 {
+            cx.config.bind_port
+        } else {
+            request.port
+        };
         let to = cx.way_to(request.node, SocketAddr::new(target.to_canonical(), port));
         let seq = cx.next_seq();
-        let requester =
-            Self::way_back(cx, request.source_node, request.source_addr, request.source_port, from);
+        let requester = Self::way_back(
+            cx,
+            request.source_node,
+            request.source_addr,
+            request.source_port,
+            from,
+        );
         let name = cx.sender().map(|peer| peer.name.clone());
         self.relayed_pings.insert(
             seq,
-            RelayedPing { requester, name, seq: request.seq, wants_nack: request.nack, overdue: false },
+            RelayedPing {
+                requester,
+                name,
+                seq: request.seq,
+                wants_nack: request.nack,
+                overdue: false,
+            },
         );
-        cx.timers.set(cx.now + Self::nack_after(cx), Timer::RelayExpired { seq });
+        cx.timers
+            .set(cx.now + Self::nack_after(cx), Timer::RelayExpired { seq });
         let checksum = cx.checksum_by_name(request.node);
         let message = cx.encode_ping(seq, request.node);
         cx.send_with_gossip(to, Receiver::Named(request.node), checksum, message);
@@ -115,7 +151,9 @@ impl FailureDetector {
 
     /// Sends the nack while it can still arrive in time, then keeps waiting for the ack until the full probe timeout.
     pub(in crate::node) fn relay_expired(&mut self, cx: &mut Context, seq: u32) {
-        let Some(relayed) = self.relayed_pings.get_mut(&seq) else { return };
+        let Some(relayed) = self.relayed_pings.get_mut(&seq) else {
+            return;
+        };
         if std::mem::replace(&mut relayed.overdue, true) {
             self.relayed_pings.remove(&seq);
             return;
@@ -145,8 +183,16 @@ impl FailureDetector {
 
     /// Forwards an ack to the requester. Returns whether the ack belongs to a relayed ping.
     pub(in crate::node) fn relay_answered(&mut self, cx: &mut Context, seq: u32) -> bool {
-        let Some(relayed) = self.relayed_pings.remove(&seq) else { return false };
-        let message = encoded(|out| Ack { seq: relayed.seq, payload: None }.encode(out));
+        let Some(relayed) = self.relayed_pings.remove(&seq) else {
+            return false;
+        };
+        let message = encoded(|out| {
+            Ack {
+                seq: relayed.seq,
+                payload: None,
+            }
+            .encode(out)
+        });
         relayed.reply(cx, message);
         true
     }

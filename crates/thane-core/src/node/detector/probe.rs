@@ -40,7 +40,10 @@ pub(in crate::node) struct Prober {
 
 /// A probe in progress.
 #[derive(Debug)]
-#[allow(clippy::struct_excessive_bools, reason = "these facts about a probe are independent")]
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "these facts about a probe are independent"
+)]
 pub(in crate::node) struct Probe {
     seq: u32,
     target: Arc<str>,
@@ -70,15 +73,22 @@ impl Probe {
     }
 
     pub(in crate::node) fn check_invariants(&self) {
-        assert!(self.nacks_expected as usize <= self.relays.len(), "nacks are expected only of relays");
+        assert!(
+            self.nacks_expected as usize <= self.relays.len(),
+            "nacks are expected only of relays"
+        );
         assert!(self.sent <= self.deadline, "a probe ends after it began");
-        assert!(self.indirect || self.relays.is_empty(), "relays are asked only in the second stage");
+        assert!(
+            self.indirect || self.relays.is_empty(),
+            "relays are asked only in the second stage"
+        );
     }
 }
 
 impl FailureDetector {
     pub(in crate::node) fn probe_tick(&mut self, cx: &mut Context) {
-        cx.timers.set(cx.now + cx.config.probe_interval, Timer::ProbeTick);
+        cx.timers
+            .set(cx.now + cx.config.probe_interval, Timer::ProbeTick);
         if self.prober.current.is_some() {
             self.prober.tick_pending = true;
         } else {
@@ -91,7 +101,8 @@ impl FailureDetector {
         for _ in 0..=cx.table.ring().len() {
             if self.prober.ring_at >= cx.table.ring().len() {
                 let window = cx.config.gossip_to_the_dead_time;
-                cx.table.forget_and_shuffle(cx.now, window, cx.own, &mut cx.rng);
+                cx.table
+                    .forget_and_shuffle(cx.now, window, cx.own, &mut cx.rng);
                 self.prober.ring_at = 0;
             }
             let id = cx.table.ring()[self.prober.ring_at];
@@ -121,7 +132,10 @@ impl FailureDetector {
         let first = if looks {
             cx.timers.set(cx.now + look_after, Timer::ProbeLook { seq })
         } else {
-            cx.timers.set(cx.now + cx.config.probe_timeout, Timer::ProbeTimeout { seq })
+            cx.timers.set(
+                cx.now + cx.config.probe_timeout,
+                Timer::ProbeTimeout { seq },
+            )
         };
         let timers = [first, cx.timers.set(deadline, Timer::ProbeDeadline { seq })];
         self.prober.current = Some(Probe {
@@ -143,12 +157,23 @@ impl FailureDetector {
         let is_short = cx.config.abilities.has(Capabilities::SHORT_PINGS)
             && cx.table[id].abilities.has(Capabilities::SHORT_PINGS)
             && !self.awaits_reach(cx);
-        let ping = if is_short { cx.encode_short_ping(seq, id) } else { cx.encode_ping(seq, &name) };
+        let ping = if is_short {
+            cx.encode_short_ping(seq, id)
+        } else {
+            cx.encode_ping(seq, &name)
+        };
         let checksum = cx.checksum_for(id);
         if state == State::Suspect && cx.config.detector.buddy {
             // Lifeguard's Buddy System: send the accusation with the ping, so that the suspect can refute immediately.
             let own = cx.own_name();
-            let accusation = encoded(|out| Suspect { incarnation, node: &name, from: &own }.encode(out));
+            let accusation = encoded(|out| {
+                Suspect {
+                    incarnation,
+                    node: &name,
+                    from: &own,
+                }
+                .encode(out)
+            });
             cx.send(addr, Receiver::Member(id), checksum, &[ping, accusation]);
         } else {
             cx.send_with_gossip(addr, Receiver::Member(id), checksum, ping);
@@ -158,7 +183,14 @@ impl FailureDetector {
     /// Tries TCP once the ack has taken more than a few round trips. A connection shows immediately if the process is
     /// gone.
     pub(in crate::node) fn probe_look(&mut self, cx: &mut Context, seq: u32) {
-        let Some(probe) = self.prober.current.as_mut().filter(|probe| probe.seq == seq) else { return };
+        let Some(probe) = self
+            .prober
+            .current
+            .as_mut()
+            .filter(|probe| probe.seq == seq)
+        else {
+            return;
+        };
         let timeout = probe.sent + cx.config.probe_timeout;
         probe.timers[0] = cx.timers.set(timeout, Timer::ProbeTimeout { seq });
         if cx.held.is_none()
@@ -186,20 +218,27 @@ impl FailureDetector {
 
     /// Whether there is a probe whose deadline has passed.
     pub(in crate::node) fn probe_is_over(&self, cx: &Context) -> bool {
-        self.prober.current.as_ref().is_some_and(|probe| probe.deadline <= cx.now)
+        self.prober
+            .current
+            .as_ref()
+            .is_some_and(|probe| probe.deadline <= cx.now)
     }
 
     /// Resumes the current probe once packets can be sent again. Sending has been blocked since `held`. The wait does
     /// not extend the probe's deadline.
     pub(in crate::node) fn resume_probe(&mut self, cx: &mut Context, held: Time) {
         let now = cx.now;
-        let Some(probe) = &mut self.prober.current else { return };
+        let Some(probe) = &mut self.prober.current else {
+            return;
+        };
         let seq = probe.seq;
         let deadline = probe.deadline;
         if now < deadline && probe.sent >= held {
             // The ping itself is only being sent now.
             probe.sent = now;
-            probe.timers[0] = cx.timers.set(now + cx.config.probe_timeout, Timer::ProbeTimeout { seq });
+            probe.timers[0] = cx
+                .timers
+                .set(now + cx.config.probe_timeout, Timer::ProbeTimeout { seq });
             return;
         }
         if now >= deadline && !probe.indirect {
@@ -215,7 +254,9 @@ impl FailureDetector {
     /// Sends the ping over TCP as well, once per probe, if there is time left.
     fn probe_over_tcp(&mut self, cx: &mut Context, id: MemberId) {
         let answers = Self::answers_over_tcp(cx, id);
-        let Some(probe) = &mut self.prober.current else { return };
+        let Some(probe) = &mut self.prober.current else {
+            return;
+        };
         if answers && probe.tcp == TcpProbe::NotTried {
             probe.tcp = TcpProbe::NoAnswer;
             if cx.now < probe.deadline {
@@ -223,16 +264,25 @@ impl FailureDetector {
                 let seq = probe.seq;
                 let target = probe.target.clone();
                 let allowed = probe.deadline.since(cx.now);
-                cx.dial_within(addr, Receiver::Member(id), Purpose::Ping { seq, target }, allowed);
+                cx.dial_within(
+                    addr,
+                    Receiver::Member(id),
+                    Purpose::Ping { seq, target },
+                    allowed,
+                );
             }
         }
     }
 
     fn probe_indirectly(&mut self, cx: &mut Context) {
-        let Some(probe) = &mut self.prober.current else { return };
+        let Some(probe) = &mut self.prober.current else {
+            return;
+        };
         probe.indirect = true;
         let seq = probe.seq;
-        let Some(target_id) = cx.table.find(&probe.target) else { return };
+        let Some(target_id) = cx.table.find(&probe.target) else {
+            return;
+        };
         let relays = cx.choose_relays(target_id);
         let mut nacks_expected = 0;
         let mut asked = Vec::with_capacity(relays.len());
@@ -240,12 +290,20 @@ impl FailureDetector {
             let nack = cx.config.detector.lha_probe && Self::sends_nacks(cx, *relay);
             nacks_expected += u32::from(nack);
             let target = &cx.table[target_id];
-            let message = cx.encode_indirect_ping(seq, &target.name, (target.ip, target.port).into(), nack);
+            let message =
+                cx.encode_indirect_ping(seq, &target.name, (target.ip, target.port).into(), nack);
             let to = cx.table[*relay].reached_at();
             let checksum = cx.checksum_for(*relay);
             cx.send_with_gossip(to, Receiver::Member(*relay), checksum, message);
             let name = cx.table[*relay].name.clone();
-            asked.push((to, Relay { name, asked_to_nack: nack, nacked: false }));
+            asked.push((
+                to,
+                Relay {
+                    name,
+                    asked_to_nack: nack,
+                    nacked: false,
+                },
+            ));
         }
         if let Some(probe) = &mut self.prober.current {
             probe.relays = asked;
@@ -276,7 +334,9 @@ impl FailureDetector {
 
     /// Handles an ack. Direct and relayed acks are indistinguishable.
     pub(in crate::node) fn probe_acked(&mut self, cx: &mut Context, ack: &Ack<'_>) {
-        let Some(probe) = self.prober.current.take_if(|probe| probe.seq == ack.seq) else { return };
+        let Some(probe) = self.prober.current.take_if(|probe| probe.seq == ack.seq) else {
+            return;
+        };
         cx.counters.probes_answered += 1;
         self.look_over(cx, &probe.target);
         let rtt = cx.now.since(probe.sent);
@@ -284,7 +344,11 @@ impl FailureDetector {
             // No relay was involved, so this is a true round trip.
             cx.round_trip_measured(&probe.target, rtt, ack.payload.unwrap_or_default());
         }
-        let way = if probe.indirect { AnswerWay::Relayed } else { AnswerWay::Direct };
+        let way = if probe.indirect {
+            AnswerWay::Relayed
+        } else {
+            AnswerWay::Direct
+        };
         if probe.indirect || !probe.waited {
             cx.note_answer(&probe.target, probe.sent, way);
             cx.note_tcp_result(&probe.target, probe.tcp_answered);
@@ -336,9 +400,13 @@ impl FailureDetector {
 
     /// Handles a report that the operating system could not deliver a packet to this address.
     pub(in crate::node) fn send_failed(&mut self, cx: &mut Context, to: SocketAddr, error: &str) {
-        cx.notice(Level::Debug, Subsystem::Memberlist, "send_failed", None, || {
-            format!("a packet to {to} could not be sent: {error}")
-        });
+        cx.notice(
+            Level::Debug,
+            Subsystem::Memberlist,
+            "send_failed",
+            None,
+            || format!("a packet to {to} could not be sent: {error}"),
+        );
         if let Some(probe) = &mut self.prober.current
             && probe.addr == to
             && !probe.indirect
@@ -354,7 +422,9 @@ impl FailureDetector {
             // contacted.
             return;
         }
-        let Some(probe) = self.prober.current.take_if(|probe| probe.seq == seq) else { return };
+        let Some(probe) = self.prober.current.take_if(|probe| probe.seq == seq) else {
+            return;
+        };
         let target = probe.target.clone();
         if probe.tcp != TcpProbe::Refused && self.blames_own_address(cx, probe.tcp_answered) {
             cx.counters.probes_answered += u64::from(probe.tcp_answered);
@@ -392,19 +462,43 @@ impl FailureDetector {
         };
         cx.awareness.apply(missing);
         let health = cx.awareness.score();
-        let relays: Vec<Relay> = probe.relays.iter().map(|(_, relay)| relay.clone()).collect();
-        let failure = ProbeFailure { sent: probe.sent, relays, nacks, tcp: probe.tcp, health };
+        let relays: Vec<Relay> = probe
+            .relays
+            .iter()
+            .map(|(_, relay)| relay.clone())
+            .collect();
+        let failure = ProbeFailure {
+            sent: probe.sent,
+            relays,
+            nacks,
+            tcp: probe.tcp,
+            health,
+        };
         let target = probe.target.clone();
-        if cx.table.find(&target).is_some_and(|id| cx.table[id].is_live()) {
-            cx.notice(Level::Info, Subsystem::Memberlist, "probe_failed", Some(target.clone()), || {
-                format!(
-                    "suspecting {target}: no response, directly or through {} other members",
-                    failure.relays.len()
-                )
-            });
+        if cx
+            .table
+            .find(&target)
+            .is_some_and(|id| cx.table[id].is_live())
+        {
+            cx.notice(
+                Level::Info,
+                Subsystem::Memberlist,
+                "probe_failed",
+                Some(target.clone()),
+                || {
+                    format!(
+                        "suspecting {target}: no response, directly or through {} other members",
+                        failure.relays.len()
+                    )
+                },
+            );
         }
         let own = cx.own_name();
-        let accusation = Suspect { incarnation: probe.incarnation, node: &target, from: &own };
+        let accusation = Suspect {
+            incarnation: probe.incarnation,
+            node: &target,
+            from: &own,
+        };
         self.suspect(cx, &accusation, Cause::ProbeFailed(failure), Path::Local);
         self.verify_probed(cx, &target);
     }

@@ -47,7 +47,10 @@ impl Reach {
             _ => false,
         };
         self.is_reached = !messages.iter().flatten().any(is_reply_to_source)
-            && messages.iter().flatten().any(|message| !matches!(message, Message::Layer(_)));
+            && messages
+                .iter()
+                .flatten()
+                .any(|message| !matches!(message, Message::Layer(_)));
     }
 }
 
@@ -68,12 +71,19 @@ impl FailureDetector {
 
     /// Handles a probe that got no ack over UDP. Returns true if no member has ever reached this node, in which case
     /// the missing ack says nothing about the target.
-    pub(in crate::node) fn blames_own_address(&mut self, cx: &mut Context, is_tcp_answered: bool) -> bool {
+    pub(in crate::node) fn blames_own_address(
+        &mut self,
+        cx: &mut Context,
+        is_tcp_answered: bool,
+    ) -> bool {
         if !self.awaits_reach(cx) {
             return false;
         }
-        self.reach.silent_probes =
-            if is_tcp_answered { 0 } else { self.reach.silent_probes.saturating_add(1) };
+        self.reach.silent_probes = if is_tcp_answered {
+            0
+        } else {
+            self.reach.silent_probes.saturating_add(1)
+        };
         if self.reach.unacked_probes.is_multiple_of(PROBES_PER_WARNING) {
             let addr = cx.config.advertise;
             cx.notice(Level::Warn, Subsystem::Memberlist, "not_reached", None, || {

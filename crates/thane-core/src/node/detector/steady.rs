@@ -185,7 +185,10 @@ impl Watched {
     }
 
     fn complaints_within(&self, now: Time, span: Duration) -> usize {
-        self.complaints.iter().filter(|complaint| now.since(complaint.at) < span).count()
+        self.complaints
+            .iter()
+            .filter(|complaint| now.since(complaint.at) < span)
+            .count()
     }
 }
 
@@ -240,7 +243,9 @@ impl Steadiness {
 impl FailureDetector {
     /// Returns whether the rule is enabled and there are enough members to complain.
     fn judges_steadiness(cx: &Context) -> bool {
-        cx.config.detector.unsteady && !cx.config.probe_interval.is_zero() && cx.table.live() >= MEMBERS_MIN
+        cx.config.detector.unsteady
+            && !cx.config.probe_interval.is_zero()
+            && cx.table.live() >= MEMBERS_MIN
     }
 
     fn window(cx: &Context) -> Duration {
@@ -256,13 +261,19 @@ impl FailureDetector {
     }
 
     fn is_unsteady(&self, cx: &Context, name: &str) -> bool {
-        self.watched(cx, name).is_some_and(|it| it.unsteady.is_some())
+        self.watched(cx, name)
+            .is_some_and(|it| it.unsteady.is_some())
     }
 
     // ---- this node's pings ----
 
     /// Records that a probe was acknowledged in time, directly or through a relay.
-    pub(in crate::node) fn ping_had_answer(&mut self, cx: &mut Context, directly: bool, name: &Arc<str>) {
+    pub(in crate::node) fn ping_had_answer(
+        &mut self,
+        cx: &mut Context,
+        directly: bool,
+        name: &Arc<str>,
+    ) {
         if !cx.config.detector.unsteady {
             return;
         }
@@ -303,14 +314,23 @@ impl FailureDetector {
             return;
         }
         let now = cx.now;
-        let Some(hash) = self.steadiness.speakers.get(&place(from)) else { return };
-        let Some(watched) = self.steadiness.watched.get_mut(hash).filter(|watched| watched.addr == from)
+        let Some(hash) = self.steadiness.speakers.get(&place(from)) else {
+            return;
+        };
+        let Some(watched) = self
+            .steadiness
+            .watched
+            .get_mut(hash)
+            .filter(|watched| watched.addr == from)
         else {
             return;
         };
         watched.lived = Some(now);
         let name = watched.name.clone();
-        if let Some(id) = cx.table.find(&name).filter(|id| cx.table[*id].state == State::Suspect)
+        if let Some(id) = cx
+            .table
+            .find(&name)
+            .filter(|id| cx.table[*id].state == State::Suspect)
             && Self::judges_steadiness(cx)
         {
             self.try_member(cx, id);
@@ -338,7 +358,8 @@ impl FailureDetector {
             }
             return false;
         }
-        let number = cx.table.hash_of(suspect.from) ^ cx.table.hash_of(suspect.node).rotate_left(32);
+        let number =
+            cx.table.hash_of(suspect.from) ^ cx.table.hash_of(suspect.node).rotate_left(32);
         if self.steadiness.is_counted(number, cx.now) {
             return true;
         }
@@ -360,7 +381,9 @@ impl FailureDetector {
         let hash = cx.table.hash_of(complainer);
         let number = hash ^ cx.table.hash_of(&cx.table[id].name).rotate_left(32);
         self.lives(cx, complainer);
-        let Some(watched) = self.watch(cx, id) else { return };
+        let Some(watched) = self.watch(cx, id) else {
+            return;
+        };
         if watched
             .complaints
             .iter()
@@ -368,14 +391,18 @@ impl FailureDetector {
         {
             return;
         }
-        watched
-            .complaints
-            .retain(|complaint| complaint.hash != hash && now.since(complaint.at) < window * BACK_AFTER);
+        watched.complaints.retain(|complaint| {
+            complaint.hash != hash && now.since(complaint.at) < window * BACK_AFTER
+        });
         if watched.complaints.len() >= COMPLAINTS_PER_MEMBER_MAX {
             watched.complaints.remove(0);
         }
         let enough = watched.says_enough(now, window);
-        watched.complaints.push(Complaint { by: complainer.clone(), hash, at: now });
+        watched.complaints.push(Complaint {
+            by: complainer.clone(),
+            hash,
+            at: now,
+        });
         self.steadiness.count(number, now + window);
         cx.counters.complaints += 1;
         if !enough {
@@ -392,7 +419,12 @@ impl FailureDetector {
         if has_room && self.steadiness.passed_on < PASSED_ON_MAX {
             self.steadiness.passed_on += 1;
             let mut message = Vec::new();
-            Suspect { incarnation: 0, node: &cx.table[id].name, from: complainer }.encode(&mut message);
+            Suspect {
+                incarnation: 0,
+                node: &cx.table[id].name,
+                from: complainer,
+            }
+            .encode(&mut message);
             let message = cx.shared(None, &message);
             cx.statements.queue(message, None, None);
         }
@@ -410,11 +442,18 @@ impl FailureDetector {
         }
         if !self.steadiness.ticking {
             self.steadiness.ticking = true;
-            cx.timers.set(cx.now + cx.config.probe_interval, Timer::SteadyTick);
+            cx.timers
+                .set(cx.now + cx.config.probe_interval, Timer::SteadyTick);
         }
-        let watched = self.steadiness.watched.entry(hash).or_insert_with(|| Watched::new(name.clone(), addr));
+        let watched = self
+            .steadiness
+            .watched
+            .entry(hash)
+            .or_insert_with(|| Watched::new(name.clone(), addr));
         if !is_known || watched.addr != addr {
-            self.steadiness.speakers.retain(|_, speaker| *speaker != hash);
+            self.steadiness
+                .speakers
+                .retain(|_, speaker| *speaker != hash);
             self.steadiness.speakers.insert(place(addr), hash);
         }
         watched.heard_of = now;
@@ -436,7 +475,9 @@ impl FailureDetector {
         let name = &cx.table[id].name;
         let rest = Self::window(cx) / 10;
         let tried = self.watched(cx, name).and_then(|watched| watched.tried);
-        if self.may_try(cx, id) && self.has_news(cx, name) && tried.is_none_or(|at| cx.now.since(at) >= rest)
+        if self.may_try(cx, id)
+            && self.has_news(cx, name)
+            && tried.is_none_or(|at| cx.now.since(at) >= rest)
         {
             self.begin_trial(cx, id);
         }
@@ -445,7 +486,9 @@ impl FailureDetector {
     /// Starts a trial to verify other members' complaints. In a large cluster, the nodes stagger their trials.
     fn check_member(&mut self, cx: &mut Context, id: MemberId) {
         let others = cx.table.live().saturating_sub(2).max(1);
-        let checked = self.watched(cx, &cx.table[id].name).and_then(|watched| watched.checked);
+        let checked = self
+            .watched(cx, &cx.table[id].name)
+            .and_then(|watched| watched.checked);
         if self.may_try(cx, id)
             && checked.is_none_or(|until| cx.now >= until)
             && cx.rng.unit() < CHECKS / others as f64
@@ -457,7 +500,9 @@ impl FailureDetector {
     /// Returns whether a complaint from this node would add information: its last complaint has expired, and there are
     /// not yet enough from other members.
     fn has_news(&self, cx: &Context, name: &str) -> bool {
-        let Some(watched) = self.watched(cx, name) else { return true };
+        let Some(watched) = self.watched(cx, name) else {
+            return true;
+        };
         let now = cx.now;
         let window = Self::window(cx);
         let own = &cx.table[cx.own].name;
@@ -474,24 +519,38 @@ impl FailureDetector {
             && cx.held.is_none()
             && self.steadiness.trials.len() < TRIALS_MAX
             && self.steadiness.own_answers() >= OWN_ANSWERS
-            && !self.steadiness.trials.values().any(|trial| trial.target == *name)
+            && !self
+                .steadiness
+                .trials
+                .values()
+                .any(|trial| trial.target == *name)
     }
 
     fn begin_trial(&mut self, cx: &mut Context, id: MemberId) {
         let now = cx.now;
         let name = cx.table[id].name.clone();
         let addr = cx.table[id].reached_at();
-        let Some(watched) = self.watch(cx, id) else { return };
+        let Some(watched) = self.watch(cx, id) else {
+            return;
+        };
         watched.tried = Some(now);
         let number = cx.next_seq();
-        let trial = Trial { target: name, addr, begun: now, pings: Vec::new(), answered: 0 };
+        let trial = Trial {
+            target: name,
+            addr,
+            begun: now,
+            pings: Vec::new(),
+            answered: 0,
+        };
         self.steadiness.trials.insert(number, trial);
         self.trial_step(cx, number);
     }
 
     /// Sends the next ping of a trial, or finishes the trial.
     pub(in crate::node) fn trial_step(&mut self, cx: &mut Context, number: u32) {
-        let Some(trial) = self.steadiness.trials.get(&number) else { return };
+        let Some(trial) = self.steadiness.trials.get(&number) else {
+            return;
+        };
         let target = trial.target.clone();
         let addr = trial.addr;
         let sent = trial.pings.len();
@@ -535,14 +594,22 @@ impl FailureDetector {
     }
 
     fn trial_over(&mut self, cx: &mut Context, number: u32, id: MemberId) {
-        let Some(trial) = self.steadiness.trials.remove(&number) else { return };
+        let Some(trial) = self.steadiness.trials.remove(&number) else {
+            return;
+        };
         let lost = PINGS.saturating_sub(trial.answered);
         let now = cx.now;
         let early = cx.config.probe_interval * LIFE;
         // Wait longer if every ping was acknowledged. Otherwise, another trial may be conclusive.
-        let rest = if trial.pings.len() == trial.answered { REST } else { 1 };
+        let rest = if trial.pings.len() == trial.answered {
+            REST
+        } else {
+            1
+        };
         let rest = cx.config.probe_interval * rest;
-        let Some(watched) = self.watched_mut(cx, &trial.target) else { return };
+        let Some(watched) = self.watched_mut(cx, &trial.target) else {
+            return;
+        };
         watched.found = Some((now, lost));
         watched.checked = Some(now + rest);
         let lives = watched.lived.is_some_and(|at| at + early >= trial.begun);
@@ -584,14 +651,27 @@ impl FailureDetector {
 
     /// Returns whether to extend an expired suspicion, because all accusers are themselves complained about and this
     /// node has not found the suspect silent.
-    pub(in crate::node) fn accusers_are_unsteady(&mut self, cx: &mut Context, id: MemberId) -> bool {
-        let Some(suspicion) = cx.table[id].suspicion() else { return false };
-        if !Self::judges_steadiness(cx) || suspicion.accusers().iter().any(|by| self.is_trusted(cx, by)) {
+    pub(in crate::node) fn accusers_are_unsteady(
+        &mut self,
+        cx: &mut Context,
+        id: MemberId,
+    ) -> bool {
+        let Some(suspicion) = cx.table[id].suspicion() else {
+            return false;
+        };
+        if !Self::judges_steadiness(cx)
+            || suspicion
+                .accusers()
+                .iter()
+                .any(|by| self.is_trusted(cx, by))
+        {
             return false;
         }
         let fresh = cx.config.probe_interval * LAST_CHANCE;
         let watched = self.watched(cx, &cx.table[id].name);
-        let found = watched.and_then(|watched| watched.found).filter(|(at, _)| cx.now.since(*at) < fresh);
+        let found = watched
+            .and_then(|watched| watched.found)
+            .filter(|(at, _)| cx.now.since(*at) < fresh);
         match found {
             Some((_, lost)) => lost < PINGS,
             None if self.may_try(cx, id) && self.watch(cx, id).is_some() => {
@@ -599,7 +679,11 @@ impl FailureDetector {
                 true
             }
             // A trial of the member is running.
-            None => self.steadiness.trials.values().any(|trial| trial.target == cx.table[id].name),
+            None => self
+                .steadiness
+                .trials
+                .values()
+                .any(|trial| trial.target == cx.table[id].name),
         }
     }
 
@@ -612,11 +696,17 @@ impl FailureDetector {
     fn trusted_complainers(&self, cx: &Context, name: &str) -> impl Iterator<Item = &Arc<str>> {
         let now = cx.now;
         let window = Self::window(cx);
-        let complaints = self.watched(cx, name).map(|watched| watched.complaints.as_slice());
+        let complaints = self
+            .watched(cx, name)
+            .map(|watched| watched.complaints.as_slice());
         let counts = move |complaint: &&Complaint| {
             now.since(complaint.at) < window && self.is_trusted_hash(cx, complaint.hash)
         };
-        complaints.unwrap_or_default().iter().filter(counts).map(|it| &it.by)
+        complaints
+            .unwrap_or_default()
+            .iter()
+            .filter(counts)
+            .map(|it| &it.by)
     }
 
     fn complaints_that_count(&self, cx: &Context, name: &str) -> usize {
@@ -626,14 +716,25 @@ impl FailureDetector {
     /// Whether a trial run by this node confirms the complaints.
     fn believes_complaints(&self, cx: &Context, id: MemberId) -> bool {
         let name = &cx.table[id].name;
-        let Some((at, lost)) = self.watched(cx, name).and_then(|watched| watched.found) else { return false };
-        let needed = if self.complaints_that_count(cx, name) >= ENOUGH { BELIEVED_OF_MANY } else { BELIEVED };
+        let Some((at, lost)) = self.watched(cx, name).and_then(|watched| watched.found) else {
+            return false;
+        };
+        let needed = if self.complaints_that_count(cx, name) >= ENOUGH {
+            BELIEVED_OF_MANY
+        } else {
+            BELIEVED
+        };
         lost >= needed && cx.now.since(at) < Self::window(cx)
     }
 
     /// Returns whether so many members are unsteady that the network is the more likely cause.
     fn too_many_are_unsteady(&self, cx: &Context) -> bool {
-        let unsteady = self.steadiness.watched.values().filter(|it| it.unsteady.is_some()).count();
+        let unsteady = self
+            .steadiness
+            .watched
+            .values()
+            .filter(|it| it.unsteady.is_some())
+            .count();
         unsteady >= cx.table.known() / 4
     }
 
@@ -650,7 +751,9 @@ impl FailureDetector {
         }
         let now = cx.now;
         let by: Vec<Arc<str>> = self.trusted_complainers(cx, &name).cloned().collect();
-        let Some(watched) = self.watched_mut(cx, &name) else { return };
+        let Some(watched) = self.watched_mut(cx, &name) else {
+            return;
+        };
         watched.unsteady = Some(now);
         cx.counters.unsteady_verdicts += 1;
         cx.notice(Level::Info, Subsystem::Memberlist, "unsteady", Some(name.clone()), || {
@@ -674,9 +777,13 @@ impl FailureDetector {
             return false;
         }
         let by: Vec<Arc<str>> = self.trusted_complainers(cx, &name).cloned().collect();
-        let judged = by.len() >= COMPLAINTS && Self::judges_steadiness(cx) && !self.too_many_are_unsteady(cx);
+        let judged = by.len() >= COMPLAINTS
+            && Self::judges_steadiness(cx)
+            && !self.too_many_are_unsteady(cx);
         let is_failed = cx.table[id].status == Some(Status::Failed);
-        let Some(watched) = self.watched_mut(cx, &name) else { return false };
+        let Some(watched) = self.watched_mut(cx, &name) else {
+            return false;
+        };
         watched.lived = Some(now);
         watched.returned = Some(now);
         let was_unsteady = watched.unsteady.is_some();
@@ -696,12 +803,20 @@ impl FailureDetector {
         let now = cx.now;
         let window = Self::window(cx);
         // Sort by name, so that the hash key cannot affect behavior.
-        let mut those: Vec<_> =
-            self.steadiness.watched.iter().map(|(hash, watched)| (watched.name.clone(), *hash)).collect();
+        let mut those: Vec<_> = self
+            .steadiness
+            .watched
+            .iter()
+            .map(|(hash, watched)| (watched.name.clone(), *hash))
+            .collect();
         those.sort_unstable();
         for (name, hash) in those {
-            let Some(watched) = self.steadiness.watched.get_mut(&hash) else { continue };
-            watched.complaints.retain(|complaint| now.since(complaint.at) < window * BACK_AFTER);
+            let Some(watched) = self.steadiness.watched.get_mut(&hash) else {
+                continue;
+            };
+            watched
+                .complaints
+                .retain(|complaint| now.since(complaint.at) < window * BACK_AFTER);
             let Some(id) = cx.table.find(&name) else {
                 self.steadiness.forget(hash);
                 continue;
@@ -713,10 +828,13 @@ impl FailureDetector {
                     self.check_member(cx, id);
                 }
             }
-            let Some(watched) = self.steadiness.watched.get_mut(&hash) else { continue };
+            let Some(watched) = self.steadiness.watched.get_mut(&hash) else {
+                continue;
+            };
             let over = match watched.unsteady {
                 None => {
-                    watched.complaints_within(now, window) == 0 && now.since(watched.heard_of) > window / 2
+                    watched.complaints_within(now, window) == 0
+                        && now.since(watched.heard_of) > window / 2
                 }
                 // A member that has left, or was erased, is not restored here.
                 Some(_) if cx.table[id].status != Some(Status::Failed) => true,
@@ -734,7 +852,8 @@ impl FailureDetector {
         }
         if !self.steadiness.watched.is_empty() {
             self.steadiness.ticking = true;
-            cx.timers.set(now + cx.config.probe_interval, Timer::SteadyTick);
+            cx.timers
+                .set(now + cx.config.probe_interval, Timer::SteadyTick);
         }
     }
 
@@ -742,7 +861,12 @@ impl FailureDetector {
         if cx.table[id].status == Some(Status::Failed)
             && matches!(cx.table[id].state, State::Alive | State::Suspect)
         {
-            cx.member_joined(id, Cause::Steady { after: cx.now.since(since) });
+            cx.member_joined(
+                id,
+                Cause::Steady {
+                    after: cx.now.since(since),
+                },
+            );
         }
     }
 }

@@ -100,7 +100,9 @@ impl Verification {
 
     fn wait(&mut self, cx: &mut Context, id: MemberId, span: Duration) {
         cx.timers.cancel(self.timer);
-        self.timer = cx.timers.set(cx.now + span, Timer::Verification { member: id });
+        self.timer = cx
+            .timers
+            .set(cx.now + span, Timer::Verification { member: id });
     }
 
     fn ping(&self, cx: &mut Context, id: MemberId) {
@@ -117,13 +119,16 @@ impl Verification {
     /// Whether the process may be dying. Its listener can then outlive its connections and its last packets, so only a
     /// response to this verification is a sign of life.
     fn expects_crash(&self) -> bool {
-        self.rounds.as_ref().is_some_and(|rounds| rounds.ending.is_some() && rounds.started == 0)
+        self.rounds
+            .as_ref()
+            .is_some_and(|rounds| rounds.ending.is_some() && rounds.started == 0)
     }
 
     /// Returns the names of this node and of the witnesses whose finding is `wanted`.
     fn reporters(&self, cx: &Context, wanted: impl Fn(Finding) -> bool) -> Vec<Arc<str>> {
         let witnesses = self.rounds.iter().flat_map(|rounds| &rounds.witnesses);
-        let agreeing = witnesses.filter(|(id, finding)| cx.is_observer(**id) && finding.is_some_and(&wanted));
+        let agreeing =
+            witnesses.filter(|(id, finding)| cx.is_observer(**id) && finding.is_some_and(&wanted));
         let names = agreeing.map(|(id, _)| cx.table[*id].name.clone());
         std::iter::once(cx.own_name()).chain(names).collect()
     }
@@ -141,14 +146,18 @@ impl FailureDetector {
 
     /// How long a live subject has to contradict the refusals.
     fn proof_time(&self, cx: &Context, id: MemberId) -> Duration {
-        self.observation.response_time(cx, id, cx.config.probe_interval / 100)
+        self.observation
+            .response_time(cx, id, cx.config.probe_interval / 100)
     }
 
     // ---- as an observer ----
 
     /// Starts to verify a subject, because its connection has ended or, without `ending`, its heartbeat is missing.
     pub(super) fn verify(&mut self, cx: &mut Context, id: MemberId, ending: Option<Ending>) {
-        let is_running = self.verifications.get(&id).is_some_and(|it| it.rounds.is_some());
+        let is_running = self
+            .verifications
+            .get(&id)
+            .is_some_and(|it| it.rounds.is_some());
         if cx.held.is_some() || is_running && ending.is_none() {
             return;
         }
@@ -156,8 +165,16 @@ impl FailureDetector {
             Some(_) => self.proof_time(cx, id),
             None => self.observation.response_time(cx, id, Self::grace(cx)),
         };
-        let witnesses = self.observation.fellow_observers(cx, id).into_iter().map(|id| (id, None)).collect();
-        let verification = self.verifications.entry(id).or_insert_with(|| Verification::new(cx, id));
+        let witnesses = self
+            .observation
+            .fellow_observers(cx, id)
+            .into_iter()
+            .map(|id| (id, None))
+            .collect();
+        let verification = self
+            .verifications
+            .entry(id)
+            .or_insert_with(|| Verification::new(cx, id));
         verification.is_refused = false;
         verification.rounds = Some(Rounds {
             begun: cx.now,
@@ -178,7 +195,10 @@ impl FailureDetector {
     /// Verifies a member whose probe has failed, in case it has no observers yet or they have failed with it.
     pub(super) fn verify_probed(&mut self, cx: &mut Context, name: &str) {
         let has_room = cx.observes() && self.verifications.len() < VERIFICATIONS_MAX;
-        let target = cx.table.find(name).filter(|id| cx.is_observer(*id) && !cx.marks.contains_key(id));
+        let target = cx
+            .table
+            .find(name)
+            .filter(|id| cx.is_observer(*id) && !cx.marks.contains_key(id));
         if let Some(id) = target.filter(|_| has_room) {
             self.verify(cx, id, None);
         }
@@ -186,9 +206,15 @@ impl FailureDetector {
 
     pub(in crate::node) fn verification_step(&mut self, cx: &mut Context, id: MemberId) {
         self.judge_crash(cx, id);
-        let Some(verification) = self.verifications.get_mut(&id) else { return };
+        let Some(verification) = self.verifications.get_mut(&id) else {
+            return;
+        };
         let expects_crash = verification.expects_crash();
-        let Some(rounds) = verification.rounds.as_mut().filter(|rounds| rounds.started < ROUNDS_MAX) else {
+        let Some(rounds) = verification
+            .rounds
+            .as_mut()
+            .filter(|rounds| rounds.started < ROUNDS_MAX)
+        else {
             self.end_verification(cx, id);
             return;
         };
@@ -208,17 +234,24 @@ impl FailureDetector {
     }
 
     fn start_round(&mut self, cx: &mut Context, id: MemberId) {
-        let Some(verification) = self.verifications.get_mut(&id) else { return };
-        let Some(rounds) = &mut verification.rounds else { return };
+        let Some(verification) = self.verifications.get_mut(&id) else {
+            return;
+        };
+        let Some(rounds) = &mut verification.rounds else {
+            return;
+        };
         if rounds.started > 0 {
             // The subject's other observers may have failed with it, or be behind the same broken link.
             if rounds.witnesses.len() >= WITNESSES_MAX {
                 rounds.witnesses.retain(|_, finding| finding.is_some());
             }
             let wanted = WITNESSES_MAX.saturating_sub(rounds.witnesses.len()).min(1);
-            let chosen =
-                cx.choose_observers(wanted, |other| other != id && !rounds.witnesses.contains_key(&other));
-            rounds.witnesses.extend(chosen.into_iter().map(|witness| (witness, None)));
+            let chosen = cx.choose_observers(wanted, |other| {
+                other != id && !rounds.witnesses.contains_key(&other)
+            });
+            rounds
+                .witnesses
+                .extend(chosen.into_iter().map(|witness| (witness, None)));
         }
         rounds.started += 1;
         for witness in rounds.witnesses.keys() {
@@ -226,7 +259,11 @@ impl FailureDetector {
         }
 
         // The last round only has to wait for its own responses.
-        let minimum = if rounds.silent + 1 == SILENT_ROUNDS { Self::grace(cx) } else { Self::round_time(cx) };
+        let minimum = if rounds.silent + 1 == SILENT_ROUNDS {
+            Self::grace(cx)
+        } else {
+            Self::round_time(cx)
+        };
         verification.wait(cx, id, self.observation.response_time(cx, id, minimum));
         verification.ping(cx, id);
         verification.dial(cx, id);
@@ -234,8 +271,15 @@ impl FailureDetector {
 
     /// Declares a subject failed if its process is proven to be gone.
     fn judge_crash(&mut self, cx: &mut Context, id: MemberId) {
-        let Some(verification) = self.verifications.get(&id).filter(|it| it.is_refused) else { return };
-        let Some(Rounds { ending: Some(Ending::Closed), begun: since, .. }) = verification.rounds else {
+        let Some(verification) = self.verifications.get(&id).filter(|it| it.is_refused) else {
+            return;
+        };
+        let Some(Rounds {
+            ending: Some(Ending::Closed),
+            begun: since,
+            ..
+        }) = verification.rounds
+        else {
             return;
         };
         let accusers = verification.reporters(cx, |finding| finding == Finding::Refused);
@@ -243,7 +287,8 @@ impl FailureDetector {
         // responses have stopped well before.
         let was_quiet = since.since(cx.last_response) > cx.config.probe_interval * QUIET_INTERVALS;
         let is_confirmed = accusers.len() > 1 || cx.table.live() == 2 && !was_quiet;
-        if !is_confirmed || cx.now.since(since) < self.proof_time(cx, id) || self.too_many_crash(cx) {
+        if !is_confirmed || cx.now.since(since) < self.proof_time(cx, id) || self.too_many_crash(cx)
+        {
             return;
         }
         let name = cx.table[id].name.clone();
@@ -254,8 +299,16 @@ impl FailureDetector {
                 accusers.join(", ")
             )
         });
-        let cause = Cause::Refused { refusals: accusers.len() as u32, since, accusers };
-        let dead = Dead { incarnation: cx.table[id].incarnation, node: &name, from: &cx.own_name() };
+        let cause = Cause::Refused {
+            refusals: accusers.len() as u32,
+            since,
+            accusers,
+        };
+        let dead = Dead {
+            incarnation: cx.table[id].incarnation,
+            node: &name,
+            from: &cx.own_name(),
+        };
         cx.announce_verdict(id, &Message::Crashed(dead));
         self.dead(cx, &dead, cause, Path::Local);
     }
@@ -263,8 +316,15 @@ impl FailureDetector {
     /// Applies the guard against mass refusals. An observer sees only three members itself, so the crashes that other
     /// observers have just reported count too.
     fn too_many_crash(&self, cx: &Context) -> bool {
-        let refusing = self.verifications.values().filter(|it| it.is_refused).count();
-        let recent = self.recent_crashes.iter().filter(|at| cx.now.since(**at) < cx.config.probe_interval);
+        let refusing = self
+            .verifications
+            .values()
+            .filter(|it| it.is_refused)
+            .count();
+        let recent = self
+            .recent_crashes
+            .iter()
+            .filter(|at| cx.now.since(**at) < cx.config.probe_interval);
         refusing + recent.count() > Self::refusing_max(cx) || self.too_many_refuse(cx)
     }
 
@@ -276,17 +336,26 @@ impl FailureDetector {
         from: SocketAddr,
         report: &Report<'_>,
     ) {
-        let Some(id) = cx.table.find(report.node).filter(|_| cx.observes()) else { return };
+        let Some(id) = cx.table.find(report.node).filter(|_| cx.observes()) else {
+            return;
+        };
         if report.finding == Finding::Unreachable {
             return self.mark_arrived(cx, from, id, report);
         }
-        let Some(sender) = cx.table.find(report.from).filter(|sender| cx.is_observer(*sender)) else {
+        let Some(sender) = cx
+            .table
+            .find(report.from)
+            .filter(|sender| cx.is_observer(*sender))
+        else {
             return;
         };
         if cx.is_impersonation(report.from, "a report") || !cx.is_observer(id) {
             return;
         }
-        let rounds = self.verifications.get_mut(&id).and_then(|it| it.rounds.as_mut());
+        let rounds = self
+            .verifications
+            .get_mut(&id)
+            .and_then(|it| it.rounds.as_mut());
         match (report.finding, rounds) {
             (Finding::Missing, _) => self.witness(cx, id, sender),
             (Finding::Stopping, rounds) if sender == id => {
@@ -298,7 +367,9 @@ impl FailureDetector {
             }
             (Finding::Responded, Some(_)) => self.subject_responded(cx, id),
             (Finding::Silent | Finding::Refused, Some(rounds)) => {
-                let Some(finding) = rounds.witnesses.get_mut(&sender) else { return };
+                let Some(finding) = rounds.witnesses.get_mut(&sender) else {
+                    return;
+                };
                 if *finding != Some(Finding::Refused) {
                     *finding = Some(report.finding);
                 }
@@ -315,37 +386,71 @@ impl FailureDetector {
             cx.counters.looks_over_limit += 1;
             return;
         }
-        let verification = self.verifications.entry(id).or_insert_with(|| Verification::new(cx, id));
-        if !verification.requesters.contains(&requester) && verification.requesters.len() < WITNESSES_MAX {
+        let verification = self
+            .verifications
+            .entry(id)
+            .or_insert_with(|| Verification::new(cx, id));
+        if !verification.requesters.contains(&requester)
+            && verification.requesters.len() < WITNESSES_MAX
+        {
             verification.requesters.push(requester);
         }
         if verification.rounds.is_none() {
             verification.wait(cx, id, cx.config.probe_timeout);
         }
-        if verification.dialed.is_none_or(|at| cx.now.since(at) >= Self::round_time(cx) / 2) {
+        if verification
+            .dialed
+            .is_none_or(|at| cx.now.since(at) >= Self::round_time(cx) / 2)
+        {
             verification.ping(cx, id);
             verification.dial(cx, id);
         }
-        cx.report(requester, id, if verification.is_refused { Finding::Refused } else { Finding::Silent });
+        cx.report(
+            requester,
+            id,
+            if verification.is_refused {
+                Finding::Refused
+            } else {
+                Finding::Silent
+            },
+        );
     }
 
     // ---- responses of the subject ----
 
     /// Handles a completed handshake.
-    pub(in crate::node) fn port_is_open(&mut self, cx: &mut Context, stream: StreamId, id: MemberId) {
+    pub(in crate::node) fn port_is_open(
+        &mut self,
+        cx: &mut Context,
+        stream: StreamId,
+        id: MemberId,
+    ) {
         // A dying process resets this connection as soon as it closes its listener.
-        if !self.verifications.get(&id).is_some_and(Verification::expects_crash) {
+        if !self
+            .verifications
+            .get(&id)
+            .is_some_and(Verification::expects_crash)
+        {
             cx.drop_stream(stream);
             self.subject_responded(cx, id);
         }
     }
 
-    pub(in crate::node) fn port_test_ended(&mut self, cx: &mut Context, id: MemberId, ending: Ending) {
-        let Some(verification) = self.verifications.get_mut(&id) else { return };
+    pub(in crate::node) fn port_test_ended(
+        &mut self,
+        cx: &mut Context,
+        id: MemberId,
+        ending: Ending,
+    ) {
+        let Some(verification) = self.verifications.get_mut(&id) else {
+            return;
+        };
         let expects_crash = verification.expects_crash();
         if ending != Ending::Refused {
-            if let Some(rounds) =
-                verification.rounds.as_mut().filter(|it| expects_crash && it.redials < REDIALS_MAX)
+            if let Some(rounds) = verification
+                .rounds
+                .as_mut()
+                .filter(|it| expects_crash && it.redials < REDIALS_MAX)
             {
                 rounds.redials += 1;
                 verification.dial(cx, id);
@@ -358,7 +463,11 @@ impl FailureDetector {
         for requester in &verification.requesters {
             cx.report(*requester, id, Finding::Refused);
         }
-        if let Some(rounds) = verification.rounds.as_ref().filter(|rounds| rounds.ending.is_some()) {
+        if let Some(rounds) = verification
+            .rounds
+            .as_ref()
+            .filter(|rounds| rounds.ending.is_some())
+        {
             for witness in rounds.witnesses.keys() {
                 cx.report(*witness, id, Finding::Missing);
             }
@@ -370,7 +479,9 @@ impl FailureDetector {
 
     /// Handles an ack. Returns whether it belongs to a verification.
     pub(in crate::node) fn verification_acked(&mut self, cx: &mut Context, seq: u32) -> bool {
-        let Some((&id, _)) = self.verifications.iter().find(|(_, it)| it.seq == seq) else { return false };
+        let Some((&id, _)) = self.verifications.iter().find(|(_, it)| it.seq == seq) else {
+            return false;
+        };
         self.subject_responded(cx, id);
         true
     }
@@ -378,8 +489,8 @@ impl FailureDetector {
     /// Ends the verification of the member that has sent a packet from this address.
     pub(super) fn subject_sent_packet(&mut self, cx: &mut Context, from: SocketAddr) {
         let mut verifications = self.verifications.iter();
-        let sender =
-            verifications.find(|(id, it)| cx.table[**id].reached_at() == from && !it.expects_crash());
+        let sender = verifications
+            .find(|(id, it)| cx.table[**id].reached_at() == from && !it.expects_crash());
         if let Some((&id, _)) = sender {
             self.subject_responded(cx, id);
         }
@@ -393,7 +504,9 @@ impl FailureDetector {
 
     /// Ends a verification. Returns the observers that were waiting for its result.
     pub(super) fn end_verification(&mut self, cx: &mut Context, id: MemberId) -> Vec<MemberId> {
-        let Some(verification) = self.verifications.remove(&id) else { return Vec::new() };
+        let Some(verification) = self.verifications.remove(&id) else {
+            return Vec::new();
+        };
         cx.timers.cancel(verification.timer);
         cx.end_port_tests(id);
         verification.requesters

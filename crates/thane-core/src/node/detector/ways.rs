@@ -65,7 +65,9 @@ impl FailureDetector {
 
     /// Pings a member at its other address, because it is silent at the address in use.
     pub(in crate::node) fn ask_elsewhere(&mut self, cx: &mut Context, id: MemberId) {
-        let Some(to) = Self::other_way(cx, id) else { return };
+        let Some(to) = Self::other_way(cx, id) else {
+            return;
+        };
         let name = cx.table[id].name.clone();
         let seq = cx.next_seq();
         let ping = cx.encode_ping(seq, &name);
@@ -79,12 +81,20 @@ impl FailureDetector {
     /// Returns whether an ack belongs to a ping to a member's other address. If so, the member is alive regardless of
     /// the probe's result.
     pub(in crate::node) fn answered_elsewhere(&mut self, cx: &mut Context, seq: u32) -> bool {
-        let Some((name, there)) = self.ways.asked.remove(&seq) else { return false };
-        let Some(id) = cx.table.find(&name).filter(|id| Self::other_way(cx, *id) == Some(there)) else {
+        let Some((name, there)) = self.ways.asked.remove(&seq) else {
+            return false;
+        };
+        let Some(id) = cx
+            .table
+            .find(&name)
+            .filter(|id| Self::other_way(cx, *id) == Some(there))
+        else {
             return true;
         };
         if self.ways.missed.len() >= DOUBTED_MAX {
-            self.ways.missed.retain(|name, _| cx.table.find(name).is_some_and(|id| cx.table[id].is_live()));
+            self.ways
+                .missed
+                .retain(|name, _| cx.table.find(name).is_some_and(|id| cx.table[id].is_live()));
         }
         let missed = self.ways.missed.get(&name).map_or(1, |missed| missed + 1);
         if missed >= MISSED_MAX || !cx.table[id].way_works() {

@@ -47,12 +47,19 @@ impl GossipClock {
 
 /// The number of bytes that these messages occupy in a packet.
 fn bytes_of(messages: &[Arc<Message>]) -> usize {
-    messages.iter().map(|message| PART_BYTES + message.len()).sum()
+    messages
+        .iter()
+        .map(|message| PART_BYTES + message.len())
+        .sum()
 }
 
 /// Returns whether both slices point to the same messages in the same order.
 fn are_same(some: &[Arc<Message>], others: &[Arc<Message>]) -> bool {
-    some.len() == others.len() && some.iter().zip(others).all(|(one, other)| Arc::ptr_eq(one, other))
+    some.len() == others.len()
+        && some
+            .iter()
+            .zip(others)
+            .all(|(one, other)| Arc::ptr_eq(one, other))
 }
 
 impl Dissemination {
@@ -91,7 +98,10 @@ impl Dissemination {
     }
 
     pub(in crate::node) fn gossip_tick(&mut self, cx: &mut Context, layers: &mut Layers) {
-        self.clock = GossipClock { next: Some(cx.now + cx.config.gossip_interval), awake: false };
+        self.clock = GossipClock {
+            next: Some(cx.now + cx.config.gossip_interval),
+            awake: false,
+        };
         if !cx.gossip_must_wait() {
             Self::gossip_round(cx, layers);
         }
@@ -127,7 +137,11 @@ impl Dissemination {
     ///
     /// A dead member receives only its own death notice, so that it can refute. Differs from Serf: there, it receives
     /// everything, so two clusters merge if a member of another cluster has taken over the address.
-    pub(in crate::node) fn gossip_to(cx: &mut Context, layers: &mut Layers, receivers: &[MemberId]) {
+    pub(in crate::node) fn gossip_to(
+        cx: &mut Context,
+        layers: &mut Layers,
+        receivers: &[MemberId],
+    ) {
         let mut last: Option<(Vec<Arc<Message>>, Checksum, Vec<u8>)> = None;
         for &id in receivers {
             if cx.table[id].state == State::Dead {
@@ -156,11 +170,17 @@ impl Dissemination {
             }
             let to = cx.table[id].reached_at();
             let checksum = cx.checksum_for(id);
-            if cx.identities.is_some() && cx.send_secure(to, Receiver::Member(id), &parts(&messages)) {
+            if cx.identities.is_some()
+                && cx.send_secure(to, Receiver::Member(id), &parts(&messages))
+            {
                 continue;
             }
             let packet: Vec<u8> = match last.take() {
-                Some((others, same, packet)) if same == checksum && are_same(&others, &messages) => packet,
+                Some((others, same, packet))
+                    if same == checksum && are_same(&others, &messages) =>
+                {
+                    packet
+                }
                 _ => cx.seal(checksum, &parts(&messages)),
             };
             cx.send_sealed(to, packet.clone());
@@ -170,9 +190,14 @@ impl Dissemination {
 
     /// Checks the depth of Serf's queues. (Serf: `serf.go`, checkQueueDepth.)
     pub(in crate::node) fn queue_tick(cx: &mut Context) {
-        cx.timers.set(cx.now + cx.config.queue_check_interval, Timer::QueueTick);
+        cx.timers
+            .set(cx.now + cx.config.queue_check_interval, Timer::QueueTick);
         let max = cx.queue_depth_max();
-        let queues = [("intent", &mut cx.intents), ("query", &mut cx.queries), ("event", &mut cx.events)];
+        let queues = [
+            ("intent", &mut cx.intents),
+            ("query", &mut cx.queries),
+            ("event", &mut cx.events),
+        ];
         let depths = queues.map(|(name, queue)| (name, queue.len(), queue.prune(max)));
         for (name, depth, dropped) in depths {
             cx.counters.broadcasts_pruned += dropped as u64;

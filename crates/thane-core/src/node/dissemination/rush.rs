@@ -52,13 +52,19 @@ impl Dissemination {
             cx.send_rate.crowded = Some(cx.now);
         }
         // Keep rushing until the queues are empty, so that the clock does not leave the remaining messages behind.
-        let is_needed = cx.send_rate.crowded.is_some_and(|needed| cx.now.since(needed) <= interval)
+        let is_needed = cx
+            .send_rate
+            .crowded
+            .is_some_and(|needed| cx.now.since(needed) <= interval)
             && !(cx.events.is_empty() && cx.queries.is_empty());
         let is_possible = !interval.is_zero() && cx.held.is_none() && cx.detector_has_company();
         if !is_needed || !is_possible || self.rush.is_set {
             return;
         }
-        let next = self.rush.last.map_or(cx.now, |last| last + interval.mul_f64(RUSH_GAP));
+        let next = self
+            .rush
+            .last
+            .map_or(cx.now, |last| last + interval.mul_f64(RUSH_GAP));
         cx.timers.set(next.max(cx.now), Timer::Rush);
         self.rush.is_set = true;
     }
@@ -72,14 +78,26 @@ impl Dissemination {
         cx.counters.rushes += 1;
         let limit = retransmit_limit(cx.config.retransmit_mult, cx.table.with_status()) as usize;
         for queue in [Queue::Queries, Queue::Events] {
-            let sent = Self::send_oldest(cx, queue, Whose::Ours, OWN_RECEIVERS_MAX.max(limit), SENDS_MAX);
+            let sent = Self::send_oldest(
+                cx,
+                queue,
+                Whose::Ours,
+                OWN_RECEIVERS_MAX.max(limit),
+                SENDS_MAX,
+            );
             Self::send_oldest(cx, queue, Whose::Anybodys, limit, SENDS_MAX - sent);
         }
     }
 
     /// Sends the oldest messages to `members` members and removes them from the queue. Returns the number of packets
     /// sent, capped at `sends_max`.
-    fn send_oldest(cx: &mut Context, queue: Queue, whose: Whose, members: usize, sends_max: usize) -> usize {
+    fn send_oldest(
+        cx: &mut Context,
+        queue: Queue,
+        whose: Whose,
+        members: usize,
+        sends_max: usize,
+    ) -> usize {
         let own = cx.own;
         let mut sends = 0;
         let room = cx.packet_room();
@@ -90,7 +108,9 @@ impl Dissemination {
             if to.is_empty() || sends + to.len() > sends_max.max(to.len()) {
                 break;
             }
-            let messages = cx.queue_of(queue).take_oldest(whose, room, COMPOUND_PARTS_MAX);
+            let messages = cx
+                .queue_of(queue)
+                .take_oldest(whose, room, COMPOUND_PARTS_MAX);
             if messages.is_empty() {
                 break;
             }

@@ -36,8 +36,12 @@ impl Dissemination {
             cx.spread.is_urgent = false;
             return;
         }
-        let is_urgent = cx.spread.is_urgent && cx.statements.len() + cx.mark_queue.len() <= CALM_MAX;
-        let gap = cx.config.gossip_interval.mul_f64(if is_urgent { URGENT_GAP } else { GAP });
+        let is_urgent =
+            cx.spread.is_urgent && cx.statements.len() + cx.mark_queue.len() <= CALM_MAX;
+        let gap = cx
+            .config
+            .gossip_interval
+            .mul_f64(if is_urgent { URGENT_GAP } else { GAP });
         let next = cx.spread.last.map_or(cx.now, |last: Time| last + gap);
         if next > cx.now {
             cx.spread.is_set = true;
@@ -73,7 +77,9 @@ impl Dissemination {
         });
         cx.spread.knowing = knowing;
         layers.add_listeners(cx, &mut receivers);
-        let reached = receivers.iter().map(|id: &MemberId| cx.table[*id].reached_at());
+        let reached = receivers
+            .iter()
+            .map(|id: &MemberId| cx.table[*id].reached_at());
         cx.spread.knowing.extend(reached);
         Self::gossip_to(cx, layers, &receivers);
     }
@@ -81,8 +87,16 @@ impl Dissemination {
     /// Returns whether any queued message has been sent to too few members so far.
     fn is_behind(cx: &Context, layers: &Layers) -> bool {
         let limit = retransmit_limit(cx.config.retransmit_mult, cx.table.known());
-        let queues = [&cx.statements, &cx.mark_queue, &cx.intents, &cx.queries, &cx.events];
+        let queues = [
+            &cx.statements,
+            &cx.mark_queue,
+            &cx.intents,
+            &cx.queries,
+            &cx.events,
+        ];
         let fewest = queues.iter().filter_map(|queue| queue.fewest_transmits());
-        fewest.chain(layers.fewest_transmits()).any(|sent: u32| sent * 8 < limit * WAVES_SHARE)
+        fewest
+            .chain(layers.fewest_transmits())
+            .any(|sent: u32| sent * 8 < limit * WAVES_SHARE)
     }
 }

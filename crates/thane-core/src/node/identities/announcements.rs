@@ -37,7 +37,9 @@ pub(super) struct HeldAnnouncement {
 impl Node {
     /// Checks an announcement's signatures. Returns `None` if it must be dropped.
     pub(in crate::node) fn vouch_for(&mut self, alive: &Alive<'_>, via: Path) -> Option<Vouched> {
-        let Some(identities) = &self.cx.identities else { return Some(Vouched::default()) };
+        let Some(identities) = &self.cx.identities else {
+            return Some(Vouched::default());
+        };
         let known = self.cx.table.find(alive.node);
         if known == Some(self.cx.own) {
             return self.heeds_own_name(alive).then(Vouched::default);
@@ -62,12 +64,20 @@ impl Node {
                     Some(Err(Refusal::Revoked | Refusal::TokenClosed)) => true,
                     _ => is_required,
                 };
-                return Some(Vouched { proof: Some(proof), overrides });
+                return Some(Vouched {
+                    proof: Some(proof),
+                    overrides,
+                });
             }
             Err(reason @ (Refusal::Revoked | Refusal::TokenClosed)) => {
                 self.refuse_announcement(alive.node, &reason.to_string());
             }
-            Err(_) if !is_required => return Some(Vouched { proof: Some(proof), overrides: false }),
+            Err(_) if !is_required => {
+                return Some(Vouched {
+                    proof: Some(proof),
+                    overrides: false,
+                });
+            }
             Err(Refusal::UnknownToken) => self.hold_announcement(alive, proof.admission.token, via),
             Err(reason) => self.refuse_announcement(alive.node, &reason.to_string()),
         }
@@ -76,13 +86,22 @@ impl Node {
 
     /// Checks the record of a member that a peer considers suspect, dead or left. Returns false if it must be dropped.
     pub(in crate::node) fn vouch_for_departed(&mut self, record: &Alive<'_>, via: Path) -> bool {
-        let Some(identities) = &self.cx.identities else { return true };
-        let Some(id) = self.cx.table.find(record.node) else { return true };
+        let Some(identities) = &self.cx.identities else {
+            return true;
+        };
+        let Some(id) = self.cx.table.find(record.node) else {
+            return true;
+        };
         if id == self.cx.own {
             return self.heeds_own_name(record);
         }
         let proof = Proof::attached_to(record);
-        if proof.is_some_and(|proof| identities.directory.ban(record.node, &proof.admission).is_some()) {
+        if proof.is_some_and(|proof| {
+            identities
+                .directory
+                .ban(record.node, &proof.admission)
+                .is_some()
+        }) {
             // The name may have a new holder by now.
             return false;
         }
@@ -97,48 +116,83 @@ impl Node {
 
     /// Returns whether this node acts on a statement about its own name, by refuting it or by looking for its holder.
     fn heeds_own_name(&mut self, alive: &Alive<'_>) -> bool {
-        let Some(identities) = self.cx.identities.as_ref().filter(|it| it.is_required) else { return true };
+        let Some(identities) = self.cx.identities.as_ref().filter(|it| it.is_required) else {
+            return true;
+        };
         let is_elsewhere = self.is_elsewhere(alive);
-        if self.detector.may_outbid(alive.incarnation) && !(is_elsewhere && self.detector.has_taken_name()) {
+        if self.detector.may_outbid(alive.incarnation)
+            && !(is_elsewhere && self.detector.has_taken_name())
+        {
             return true;
         }
-        let is_valid = |proof: Proof| identities.directory.role(alive.node, &proof.admission).is_ok();
+        let is_valid = |proof: Proof| {
+            identities
+                .directory
+                .role(alive.node, &proof.admission)
+                .is_ok()
+        };
         if identities.verify(alive).is_some_and(is_valid) {
-            self.detector.signed_incarnation = self.detector.signed_incarnation.max(alive.incarnation);
+            self.detector.signed_incarnation =
+                self.detector.signed_incarnation.max(alive.incarnation);
             return true;
         }
-        self.refuse_announcement(alive.node, "it is not signed with a valid identity for this node's name");
+        self.refuse_announcement(
+            alive.node,
+            "it is not signed with a valid identity for this node's name",
+        );
         false
     }
 
     /// Returns whether an announcement gives a known member another address.
     fn is_elsewhere(&self, alive: &Alive<'_>) -> bool {
-        let known = self.cx.table.find(alive.node).zip(ip_from_bytes(alive.addr));
+        let known = self
+            .cx
+            .table
+            .find(alive.node)
+            .zip(ip_from_bytes(alive.addr));
         known.is_some_and(|(id, ip)| FailureDetector::has_moved(&self.cx, id, ip, alive.port))
     }
 
     fn refuse_announcement(&mut self, name: &str, reason: &str) {
-        self.cx.count_identity(|counters| &mut counters.announcements_refused);
-        self.cx.notice(Level::Warn, Subsystem::Memberlist, "announcement_refused", None, || {
-            format!("dropped an announcement of {name:?}: {reason}")
-        });
+        self.cx
+            .count_identity(|counters| &mut counters.announcements_refused);
+        self.cx.notice(
+            Level::Warn,
+            Subsystem::Memberlist,
+            "announcement_refused",
+            None,
+            || format!("dropped an announcement of {name:?}: {reason}"),
+        );
     }
 
     fn hold_announcement(&mut self, alive: &Alive<'_>, token: PublicKey, via: Path) {
         let mut message = Vec::new();
         let held = &mut self.gatekeeper.held;
         alive.encode(&mut message);
-        if message.len() > HELD_BYTES_MAX || held.len() >= HELD_MAX && !held.contains_key(alive.node) {
+        if message.len() > HELD_BYTES_MAX
+            || held.len() >= HELD_MAX && !held.contains_key(alive.node)
+        {
             return self.refuse_announcement(alive.node, &Refusal::UnknownToken.to_string());
         }
-        held.insert(alive.node.into(), HeldAnnouncement { message, token, via, since: self.cx.now });
+        held.insert(
+            alive.node.into(),
+            HeldAnnouncement {
+                message,
+                token,
+                via,
+                since: self.cx.now,
+            },
+        );
     }
 
     /// Handles the announcements whose token has arrived, and drops those that have waited too long.
     pub(super) fn release_held_announcements(&mut self) {
         for (name, held) in std::mem::take(&mut self.gatekeeper.held) {
-            let is_known =
-                self.cx.identities.as_ref().is_some_and(|it| it.directory.token(&held.token).is_some());
+            let is_known = self
+                .cx
+                .identities
+                .as_ref()
+                .is_some_and(|it| it.directory.token(&held.token).is_some());
             if self.cx.now.since(held.since) > HELD_TIME {
                 self.refuse_announcement(&name, &Refusal::UnknownToken.to_string());
             } else if !is_known {

@@ -37,10 +37,19 @@ wire! {
 impl Node {
     /// Checks a credential against the key that TLS has proven.
     fn authenticate(&mut self, key: PublicKey, greeting: &Greeting) -> Result<Arc<Peer>, Refusal> {
-        let Some(identities) = &mut self.cx.identities else { return Err(Refusal::Unknown) };
+        let Some(identities) = &mut self.cx.identities else {
+            return Err(Refusal::Unknown);
+        };
         let record = Record::decode(&greeting.record).ok();
-        let token = record.as_ref().and_then(TokenRecord::of).ok_or(Refusal::Malformed)?;
-        let admission = Admission { key, token: token.id, signature: greeting.signature };
+        let token = record
+            .as_ref()
+            .and_then(TokenRecord::of)
+            .ok_or(Refusal::Malformed)?;
+        let admission = Admission {
+            key,
+            token: token.id,
+            signature: greeting.signature,
+        };
         if greeting.label != self.cx.config.label && !self.cx.config.skip_inbound_label_check {
             return Err(Refusal::OtherLabel);
         }
@@ -54,24 +63,44 @@ impl Node {
             self.share_token(&token.id);
         }
         let addr = SocketAddr::new(greeting.addr.ip().to_canonical(), greeting.addr.port());
-        Ok(Arc::new(Peer { name: self.cx.table.intern(&greeting.name), admission, role: role?, addr }))
+        Ok(Arc::new(Peer {
+            name: self.cx.table.intern(&greeting.name),
+            admission,
+            role: role?,
+            addr,
+        }))
     }
 
     fn report_refusal(&mut self, peer: SocketAddr, hello: Option<&Greeting>, reason: Refusal) {
-        self.cx.count_identity(|counters| &mut counters.peers_refused);
+        self.cx
+            .count_identity(|counters| &mut counters.peers_refused);
         if let Some((identities, hello)) = self.cx.identities.as_mut().zip(hello) {
-            identities.refusals.peer_refused(&hello.name, peer, reason, self.cx.now);
+            identities
+                .refusals
+                .peer_refused(&hello.name, peer, reason, self.cx.now);
         }
-        self.cx.notice(Level::Warn, Subsystem::Memberlist, "peer_refused", None, || match hello {
-            Some(Greeting { name, .. }) => format!("refused {peer}, which claims to be {name:?}: {reason}"),
-            None => format!("refused {peer}: {reason}"),
-        });
+        self.cx.notice(
+            Level::Warn,
+            Subsystem::Memberlist,
+            "peer_refused",
+            None,
+            || match hello {
+                Some(Greeting { name, .. }) => {
+                    format!("refused {peer}, which claims to be {name:?}: {reason}")
+                }
+                None => format!("refused {peer}: {reason}"),
+            },
+        );
     }
 
     /// Records a successful handshake.
     fn admit(&mut self, id: StreamId, peer: Arc<Peer>, theirs: &Greeting, keeps_keys: bool) {
-        let Some(identities) = &mut self.cx.identities else { return };
-        let Some(state) = identities.streams.get_mut(&id) else { return };
+        let Some(identities) = &mut self.cx.identities else {
+            return;
+        };
+        let Some(state) = identities.streams.get_mut(&id) else {
+            return;
+        };
         identities.counters.handshakes += 1;
         identities.refusals.peer_admitted(&peer.name);
         if identities.hints.get(&peer.addr) == Some(&Transport::Plain) {
@@ -81,12 +110,18 @@ impl Node {
         state.owes_records = theirs.records != identities.directory.digest();
         // A member with a new key may repeat the announcement of its previous run, which this node would mistake for a
         // duplicate.
-        let has_new_key =
-            identities.proofs.get(&peer.name).is_some_and(|proof| proof.admission != peer.admission);
+        let has_new_key = identities
+            .proofs
+            .get(&peer.name)
+            .is_some_and(|proof| proof.admission != peer.admission);
         let name = peer.name.clone();
         if keeps_keys && identities.keys.len() < KEYS_MAX {
-            let seen_at =
-                self.cx.streams.get(&id).filter(|it| it.purpose != Purpose::Inbound).map(|it| it.peer);
+            let seen_at = self
+                .cx
+                .streams
+                .get(&id)
+                .filter(|it| it.purpose != Purpose::Inbound)
+                .map(|it| it.peer);
             let stream = state.driver_id;
             identities.keys.add(KeyPair {
                 id: stream,
@@ -113,7 +148,11 @@ impl Node {
     ) -> Option<StreamId> {
         self.cx.identities.as_ref()?;
         let id = self.stream_accepted(from)?;
-        self.cx.identities.as_mut()?.streams.insert(id, StreamState::new(id, Transport::Secure, None));
+        self.cx
+            .identities
+            .as_mut()?
+            .streams
+            .insert(id, StreamState::new(id, Transport::Secure, None));
         let Ok(Hello::Greeting(greeting)) = Hello::decode(hello) else {
             self.refuse_dialer(id, None, Refusal::Malformed);
             return Some(id);
@@ -121,12 +160,16 @@ impl Node {
         match self.authenticate(key, &greeting) {
             Ok(peer) => {
                 let entry = self.cx.table.find(&peer.name).map(|id| &self.cx.table[id]);
-                let is_member = entry.is_some_and(|entry| entry.is_live() && entry.addr() == peer.addr);
-                let keeps_keys =
-                    greeting.keeps_keys || is_member && self.cx.keys_for(&peer.name, peer.addr).is_none();
+                let is_member =
+                    entry.is_some_and(|entry| entry.is_live() && entry.addr() == peer.addr);
+                let keeps_keys = greeting.keeps_keys
+                    || is_member && self.cx.keys_for(&peer.name, peer.addr).is_none();
                 self.admit(id, peer, &greeting, keeps_keys);
-                let hello =
-                    self.cx.identities.as_ref()?.hello(self.cx.own_addr(), &self.cx.config.label, keeps_keys);
+                let hello = self.cx.identities.as_ref()?.hello(
+                    self.cx.own_addr(),
+                    &self.cx.config.label,
+                    keeps_keys,
+                );
                 self.cx.write_sealed(id, hello);
             }
             Err(reason) => self.refuse_dialer(id, Some(&greeting), reason),
@@ -135,31 +178,50 @@ impl Node {
     }
 
     fn refuse_dialer(&mut self, id: StreamId, hello: Option<&Greeting>, reason: Refusal) {
-        let Some(stream) = self.cx.take_stream(id) else { return };
+        let Some(stream) = self.cx.take_stream(id) else {
+            return;
+        };
         self.report_refusal(stream.peer, hello, reason);
         self.cx.write_sealed(id, Hello::Refused(reason).frame());
         // Only a credential of this operator gets as far as a ban. Its holder must also learn who else is banned.
         if let Some(identities) = self.cx.identities.as_ref().filter(|_| is_ban(reason)) {
-            self.send_pages(id, &identities.directory.bans().cloned().collect::<Vec<_>>());
+            self.send_pages(
+                id,
+                &identities.directory.bans().cloned().collect::<Vec<_>>(),
+            );
         }
         self.cx.close(id);
     }
 
     /// Reports an inbound handshake that broke off before the hello.
     pub(crate) fn handshake_failed(&mut self, from: SocketAddr, error: &str) {
-        self.cx.count_identity(|counters| &mut counters.handshakes_failed);
+        self.cx
+            .count_identity(|counters| &mut counters.handshakes_failed);
         // A peer abandons its handshake whenever an ack makes the stream unnecessary.
-        self.cx.notice(Level::Debug, Subsystem::Memberlist, "handshake_failed", None, || {
-            format!("a handshake with {from} failed: {error}")
-        });
+        self.cx.notice(
+            Level::Debug,
+            Subsystem::Memberlist,
+            "handshake_failed",
+            None,
+            || format!("a handshake with {from} failed: {error}"),
+        );
     }
 
     // ---- the dialer ----
 
     /// Handles the hello of an outbound stream.
-    pub(crate) fn secure_stream_connected(&mut self, driver_id: StreamId, key: PublicKey, hello: &Bytes) {
-        let Some(id) = self.awaiting_hello(driver_id) else { return };
-        let Some(to) = self.cx.streams.get(&id).map(|stream| stream.peer) else { return };
+    pub(crate) fn secure_stream_connected(
+        &mut self,
+        driver_id: StreamId,
+        key: PublicKey,
+        hello: &Bytes,
+    ) {
+        let Some(id) = self.awaiting_hello(driver_id) else {
+            return;
+        };
+        let Some(to) = self.cx.streams.get(&id).map(|stream| stream.peer) else {
+            return;
+        };
         match self.check_acceptor(id, to, key, hello) {
             Ok((peer, greeting)) => {
                 self.admit(id, peer, &greeting, greeting.keeps_keys);
@@ -177,7 +239,9 @@ impl Node {
 
     /// Ends a stream whose acceptor has claimed a ban. Returns false for any other stream.
     pub(in crate::node) fn ends_in_refusal(&mut self, id: StreamId) -> bool {
-        let Some(reason) = self.cx.stream_state(id).and_then(|state| state.refusal) else { return false };
+        let Some(reason) = self.cx.stream_state(id).and_then(|state| state.refusal) else {
+            return false;
+        };
         self.abort_stream(id, ExchangeError::Refused(reason));
         true
     }
@@ -187,7 +251,10 @@ impl Node {
         while let Some((decoder, codec)) = self.cx.decoder_of(id) {
             match decoder.push(codec, std::mem::take(&mut bytes)) {
                 Ok(None) => return,
-                Ok(Some(StreamMessage::Talk { layer: RECORDS_LAYER, message })) => {
+                Ok(Some(StreamMessage::Talk {
+                    layer: RECORDS_LAYER,
+                    message,
+                })) => {
                     decoder.go_on();
                     self.records_arrived(id, &message);
                 }
@@ -212,7 +279,11 @@ impl Node {
         key: PublicKey,
         hello: &Bytes,
     ) -> Result<(Arc<Peer>, Greeting), ExchangeError> {
-        let is_layer = self.cx.streams.get(&id).is_some_and(|it| matches!(it.purpose, Purpose::Talk { .. }));
+        let is_layer = self
+            .cx
+            .streams
+            .get(&id)
+            .is_some_and(|it| matches!(it.purpose, Purpose::Talk { .. }));
         let greeting = match Hello::decode(hello) {
             Ok(Hello::Greeting(greeting)) => greeting,
             Ok(Hello::Refused(reason)) => {
@@ -235,13 +306,27 @@ impl Node {
             identities.last_refusal = None;
             identities.refusals.unresolved = None;
         }
-        if let Some(name) = self.cx.stream_state(id).and_then(|state| state.expected.clone()) {
+        if let Some(name) = self
+            .cx
+            .stream_state(id)
+            .and_then(|state| state.expected.clone())
+        {
             // A layer chooses a member by its announced role, and a token with a lower role may cover the same name.
             if peer.name != name || is_layer && Some(peer.role) < self.cx.role_of(&name) {
-                self.cx.count_identity(|counters| &mut counters.handshakes_failed);
-                self.cx.notice(Level::Info, Subsystem::Memberlist, "wrong_peer", Some(name.clone()), || {
-                    format!("expected {name} at {to}, but found {} with the role {}", peer.name, peer.role)
-                });
+                self.cx
+                    .count_identity(|counters| &mut counters.handshakes_failed);
+                self.cx.notice(
+                    Level::Info,
+                    Subsystem::Memberlist,
+                    "wrong_peer",
+                    Some(name.clone()),
+                    || {
+                        format!(
+                            "expected {name} at {to}, but found {} with the role {}",
+                            peer.name, peer.role
+                        )
+                    },
+                );
                 return Err(ExchangeError::Stranger { name });
             }
         }
@@ -249,23 +334,36 @@ impl Node {
     }
 
     fn refused_by(&mut self, by: SocketAddr, reason: Refusal, is_layer: bool) {
-        let Some(identities) = &mut self.cx.identities else { return };
+        let Some(identities) = &mut self.cx.identities else {
+            return;
+        };
         identities.counters.refused_by_peers += 1;
-        identities.last_refusal = Some(LastRefusal { by, at: self.cx.now, reason });
+        identities.last_refusal = Some(LastRefusal {
+            by,
+            at: self.cx.now,
+            reason,
+        });
         // A layer may have called another cell, whose settings say nothing about this node's own cell.
         if is_ban(reason) || !is_layer {
             identities.refusals.unresolved = identities.last_refusal;
         }
-        self.cx.notice(Level::Error, Subsystem::Memberlist, "identity_refused", None, || {
-            format!("{by} refused this node's identity: {reason}")
-        });
+        self.cx.notice(
+            Level::Error,
+            Subsystem::Memberlist,
+            "identity_refused",
+            None,
+            || format!("{by} refused this node's identity: {reason}"),
+        );
     }
 
     /// Handles a peer that does not speak TLS.
     pub(crate) fn peer_has_no_tls(&mut self, driver_id: StreamId) {
-        let Some(id) = self.awaiting_hello(driver_id) else { return };
+        let Some(id) = self.awaiting_hello(driver_id) else {
+            return;
+        };
         if !self.cx.fall_back(id, Transport::Plain) {
-            self.cx.count_identity(|counters| &mut counters.handshakes_failed);
+            self.cx
+                .count_identity(|counters| &mut counters.handshakes_failed);
             let problem = "the peer did not start TLS; check that it has an identity";
             self.stream_failed(id, StreamFailure::Other(problem.to_owned()));
         }
@@ -279,34 +377,53 @@ impl Node {
         reply: &Result<Option<StreamMessage>, StreamError>,
         bytes: &[u8],
     ) -> bool {
-        let is_plain = self.cx.stream_state(id).is_some_and(|state| state.transport == Transport::Plain);
+        let is_plain = self
+            .cx
+            .stream_state(id)
+            .is_some_and(|state| state.transport == Transport::Plain);
         let text = match reply {
             Ok(Some(StreamMessage::Error(text))) => text.as_bytes(),
             // The peer may no longer have a gossip key, in which case the decoder rejects its reply.
             Err(StreamError::Encryption(_)) => bytes,
             _ => return false,
         };
-        is_plain && secure::says_identities_required(text) && self.cx.fall_back(id, Transport::Secure)
+        is_plain
+            && secure::says_identities_required(text)
+            && self.cx.fall_back(id, Transport::Secure)
     }
 
     // ---- data ----
 
     /// Returns whether data on this stream may be read, and if so records its sender.
     pub(in crate::node) fn admits_data(&mut self, id: StreamId, bytes: &[u8]) -> bool {
-        let Some(identities) = &mut self.cx.identities else { return true };
+        let Some(identities) = &mut self.cx.identities else {
+            return true;
+        };
         match identities.streams.get(&id) {
-            Some(StreamState { peer: Some(peer), driver_id, .. }) => {
+            Some(StreamState {
+                peer: Some(peer),
+                driver_id,
+                ..
+            }) => {
                 let keys = *driver_id;
-                identities.sender = Some(Sender { peer: peer.clone(), keys: None });
+                identities.sender = Some(Sender {
+                    peer: peer.clone(),
+                    keys: None,
+                });
                 // A dialer writes only after it has read the acceptor's hello, so it has the keys.
                 self.cx.confirm_keys(keys);
                 true
             }
-            Some(StreamState { refusal: Some(_), .. }) => {
+            Some(StreamState {
+                refusal: Some(_), ..
+            }) => {
                 self.read_bans(id, bytes);
                 false
             }
-            Some(StreamState { transport: Transport::Secure, .. }) => false,
+            Some(StreamState {
+                transport: Transport::Secure,
+                ..
+            }) => false,
             _ if identities.is_required => {
                 self.refuse_plain_stream(id, bytes);
                 false
@@ -316,7 +433,9 @@ impl Node {
     }
 
     fn refuse_plain_stream(&mut self, id: StreamId, start: &[u8]) {
-        let Some(from) = self.cx.take_stream(id).map(|stream| stream.peer) else { return };
+        let Some(from) = self.cx.take_stream(id).map(|stream| stream.peer) else {
+            return;
+        };
         let reply = encoded(secure::encode_identities_required);
         // The peer can read the reason only if the reply is encrypted, or unencrypted, like the peer's own request.
         if self.cx.codec.seals() && secure::uses_gossip_key(start) {
@@ -325,10 +444,19 @@ impl Node {
             self.cx.write_sealed(id, reply.into());
         }
         self.cx.close(id);
-        self.cx.count_identity(|counters| &mut counters.plain_streams_refused);
-        self.cx.notice(Level::Warn, Subsystem::Memberlist, "plain_stream_refused", None, || {
-            format!("refused a stream from {from}: identities are required, and it does not use TLS")
-        });
+        self.cx
+            .count_identity(|counters| &mut counters.plain_streams_refused);
+        self.cx.notice(
+            Level::Warn,
+            Subsystem::Memberlist,
+            "plain_stream_refused",
+            None,
+            || {
+                format!(
+                    "refused a stream from {from}: identities are required, and it does not use TLS"
+                )
+            },
+        );
     }
 
     // ---- operator records ----
@@ -336,10 +464,18 @@ impl Node {
     /// Sends this node's records ahead of its state, if the peer's records differ. The peer then knows every revocation
     /// and every join token before it reads the first announcement.
     pub(in crate::node) fn send_records_first(&mut self, id: StreamId) {
-        if !self.cx.stream_state_mut(id).is_some_and(|state| std::mem::take(&mut state.owes_records)) {
+        if !self
+            .cx
+            .stream_state_mut(id)
+            .is_some_and(|state| std::mem::take(&mut state.owes_records))
+        {
             return;
         }
-        let records = self.cx.identities.iter().flat_map(|identities| identities.directory.records());
+        let records = self
+            .cx
+            .identities
+            .iter()
+            .flat_map(|identities| identities.directory.records());
         self.send_pages(id, &records.cloned().collect::<Vec<_>>());
     }
 
@@ -361,7 +497,13 @@ impl Node {
 
     fn send_page(&mut self, id: StreamId, records: &[Record]) {
         let mut message = Vec::new();
-        stream::encode_talk(RECORDS_LAYER, &wire::encode(&Page { records: records.to_vec() }), &mut message);
+        stream::encode_talk(
+            RECORDS_LAYER,
+            &wire::encode(&Page {
+                records: records.to_vec(),
+            }),
+            &mut message,
+        );
         self.cx.write(id, Role::Acceptor, &message);
     }
 
@@ -371,8 +513,10 @@ impl Node {
         match wire::decode(page) {
             Ok(Page { records }) => {
                 // A member that wants only keys has already joined, so this node may have missed its announcement.
-                let is_unknown =
-                    self.cx.sender().is_some_and(|peer| self.cx.table.find(&peer.name).is_none());
+                let is_unknown = self
+                    .cx
+                    .sender()
+                    .is_some_and(|peer| self.cx.table.find(&peer.name).is_none());
                 if records.is_empty() && is_unknown {
                     self.exchange_soon();
                 }

@@ -114,27 +114,45 @@ impl Node {
 
     /// Returns every member for which [`Node::role_of`] has a result, ordered by name.
     pub fn roles(&self) -> impl Iterator<Item = (Arc<str>, Role)> + '_ {
-        let names = self.cx.identities.iter().flat_map(|identities| identities.proofs.keys());
+        let names = self
+            .cx
+            .identities
+            .iter()
+            .flat_map(|identities| identities.proofs.keys());
         names.filter_map(|name| Some((name.clone(), self.cx.role_of(name)?)))
     }
 
     /// Returns a number that changes whenever the mode or a member's role may have changed.
     pub fn identity_revision(&self) -> u64 {
-        self.cx.identities.as_ref().map_or(0, |identities| identities.revision)
+        self.cx
+            .identities
+            .as_ref()
+            .map_or(0, |identities| identities.revision)
     }
 
     /// Returns the reason if the cluster has shut this node out, so that its changes would reach no member.
     pub fn exclusion(&self) -> Option<Exclusion> {
-        self.cx.identities.as_ref()?.refusals.exclusion(self.cx.now, self.cx.table.live().saturating_sub(1))
+        self.cx
+            .identities
+            .as_ref()?
+            .refusals
+            .exclusion(self.cx.now, self.cx.table.live().saturating_sub(1))
     }
 
     pub(crate) fn directory(&self) -> Option<&Directory> {
-        self.cx.identities.as_ref().map(|identities| &identities.directory)
+        self.cx
+            .identities
+            .as_ref()
+            .map(|identities| &identities.directory)
     }
 
     /// Returns the counts of handshakes and refusals.
     pub fn identity_counters(&self) -> IdentityCounters {
-        self.cx.identities.as_ref().map(|identities| identities.counters).unwrap_or_default()
+        self.cx
+            .identities
+            .as_ref()
+            .map(|identities| identities.counters)
+            .unwrap_or_default()
     }
 
     /// Returns the identities of all members, or `None` if identities are off.
@@ -155,7 +173,11 @@ impl Node {
             key: *key,
             name: String::from_utf8_lossy(record.body()).into_owned(),
         });
-        let ids: BTreeSet<_> = directory.tokens().map(|token| &token.id).chain(directory.closed()).collect();
+        let ids: BTreeSet<_> = directory
+            .tokens()
+            .map(|token| &token.id)
+            .chain(directory.closed())
+            .collect();
         let tokens = ids.into_iter().map(|id| TokenInfo {
             id: *id,
             grant: directory.token(id).map(|token| token.grant.clone()),

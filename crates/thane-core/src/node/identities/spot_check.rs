@@ -41,8 +41,11 @@ struct Pending {
 impl Node {
     /// Sends this node's digests to a member. Returns false if the exchange needs a stream from the start.
     pub(in crate::node) fn begin_spot_check(&mut self, id: MemberId) -> bool {
-        let Some(identities) = &self.cx.identities else { return false };
-        let Purpose::Compare { target, events } = self.cx.exchange_with(id, self.may_compare()) else {
+        let Some(identities) = &self.cx.identities else {
+            return false;
+        };
+        let Purpose::Compare { target, events } = self.cx.exchange_with(id, self.may_compare())
+        else {
             return false;
         };
         let has_keys = self.cx.uses_datagram_keys(id) && !self.cx.lacks_keys(id);
@@ -51,23 +54,43 @@ impl Node {
         }
         let records = identities.directory.digest();
         let seq = self.gatekeeper.spot_checks.last_seq.wrapping_add(1);
-        let turn =
-            Turn { body: self.ask_what_differs(events), sections: self.layers.open_sections(&mut self.cx) };
+        let turn = Turn {
+            body: self.ask_what_differs(events),
+            sections: self.layers.open_sections(&mut self.cx),
+        };
         let ask = SpotCheck::Ask { seq, records, turn };
         if !self.send_spot_check(self.cx.table[id].reached_at(), Receiver::Member(id), &ask) {
             return false;
         }
         let begun = self.cx.now;
-        let deadline = self.cx.timers.set(begun + self.cx.config.probe_interval, Timer::SpotCheck);
-        self.gatekeeper.spot_checks =
-            SpotChecks { last_seq: seq, pending: Some(Pending { member: target, begun, deadline }) };
+        let deadline = self
+            .cx
+            .timers
+            .set(begun + self.cx.config.probe_interval, Timer::SpotCheck);
+        self.gatekeeper.spot_checks = SpotChecks {
+            last_seq: seq,
+            pending: Some(Pending {
+                member: target,
+                begun,
+                deadline,
+            }),
+        };
         true
     }
 
     /// Returns false if the message does not fit into a packet.
-    fn send_spot_check(&mut self, to: SocketAddr, receiver: Receiver<'_>, check: &SpotCheck) -> bool {
+    fn send_spot_check(
+        &mut self,
+        to: SocketAddr,
+        receiver: Receiver<'_>,
+        check: &SpotCheck,
+    ) -> bool {
         let mut message = Vec::new();
-        LayerMessage { layer: SPOT_CHECK_LAYER, message: &wire::encode(check) }.encode(&mut message);
+        LayerMessage {
+            layer: SPOT_CHECK_LAYER,
+            message: &wire::encode(check),
+        }
+        .encode(&mut message);
         let fits = message.len() <= self.cx.packet_room();
         if fits {
             self.cx.send(to, receiver, Checksum::Omit, &[message]);
@@ -79,8 +102,9 @@ impl Node {
     pub(in crate::node) fn spot_check_arrived(&mut self, from: SocketAddr, message: &[u8]) {
         match wire::decode(&Bytes::copy_from_slice(message)) {
             Ok(SpotCheck::Ask { seq, records, turn }) => {
-                let same =
-                    self.confirm_digests(from, records, turn).map(|turn| SpotCheck::Same { seq, turn });
+                let same = self
+                    .confirm_digests(from, records, turn)
+                    .map(|turn| SpotCheck::Same { seq, turn });
                 if !same.is_some_and(|same| self.send_spot_check(from, Receiver::Sender, &same)) {
                     self.send_spot_check(from, Receiver::Sender, &SpotCheck::Differs { seq });
                 }
@@ -88,23 +112,33 @@ impl Node {
             Ok(SpotCheck::Same { seq, turn }) if self.awaits_spot_check(seq) => {
                 self.digests_confirmed(from, turn);
             }
-            Ok(SpotCheck::Differs { seq }) if self.awaits_spot_check(seq) => self.abandon_spot_check(),
+            Ok(SpotCheck::Differs { seq }) if self.awaits_spot_check(seq) => {
+                self.abandon_spot_check()
+            }
             // The response is late, and a stream has taken over.
             Ok(_) => {}
-            Err(error) => self.cx.drop_message(Subsystem::Memberlist, "message_dropped", || {
-                format!("dropped a message from {from}: {error}")
-            }),
+            Err(error) => self
+                .cx
+                .drop_message(Subsystem::Memberlist, "message_dropped", || {
+                    format!("dropped a message from {from}: {error}")
+                }),
         }
     }
 
     /// Returns the response if the sender has the same members, user events and operator records.
     fn confirm_digests(&mut self, from: SocketAddr, records: u64, turn: Turn) -> Option<Turn> {
         let has_same_records = self.cx.identities.as_ref()?.directory.digest() == records;
-        if !has_same_records || !matches!(turn.body, Body::Ask(_)) || self.is_from_other_cell(&turn) {
+        if !has_same_records || !matches!(turn.body, Body::Ask(_)) || self.is_from_other_cell(&turn)
+        {
             return None;
         }
-        let Ok(Move::Last(body @ Body::Same(_))) = self.answer_turn(from, turn.body) else { return None };
-        Some(Turn { body, sections: self.layers.answer_sections(&mut self.cx, &turn.sections) })
+        let Ok(Move::Last(body @ Body::Same(_))) = self.answer_turn(from, turn.body) else {
+            return None;
+        };
+        Some(Turn {
+            body,
+            sections: self.layers.answer_sections(&mut self.cx, &turn.sections),
+        })
     }
 
     fn awaits_spot_check(&self, seq: u32) -> bool {
@@ -123,20 +157,34 @@ impl Node {
             && self.layers.answer_sections(&mut self.cx, &sections).is_empty();
         if !is_over {
             self.abandon_spot_check();
-        } else if let Some(Pending { begun, deadline, .. }) = self.gatekeeper.spot_checks.pending.take() {
+        } else if let Some(Pending {
+            begun, deadline, ..
+        }) = self.gatekeeper.spot_checks.pending.take()
+        {
             self.cx.timers.cancel(deadline);
-            self.cx.measure(Measure::StateExchange, self.cx.now.since(begun).as_secs_f64());
+            self.cx.measure(
+                Measure::StateExchange,
+                self.cx.now.since(begun).as_secs_f64(),
+            );
             self.layers_compared();
         }
     }
 
     /// Repeats the exchange on a stream, after a difference or a timeout.
     pub(in crate::node) fn abandon_spot_check(&mut self) {
-        let Some(Pending { member, deadline, .. }) = self.gatekeeper.spot_checks.pending.take() else {
+        let Some(Pending {
+            member, deadline, ..
+        }) = self.gatekeeper.spot_checks.pending.take()
+        else {
             return;
         };
         self.cx.timers.cancel(deadline);
-        if let Some(id) = self.cx.table.find(&member).filter(|id| self.cx.table[*id].is_live()) {
+        if let Some(id) = self
+            .cx
+            .table
+            .find(&member)
+            .filter(|id| self.cx.table[*id].is_live())
+        {
             self.exchange_state_with(id);
         }
     }

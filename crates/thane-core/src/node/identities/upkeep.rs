@@ -38,28 +38,46 @@ const SUSPECT_KEYS_AGE: Duration = Duration::from_secs(2);
 
 impl Node {
     pub(super) fn schedule_upkeep(&mut self) {
-        self.cx.timers.set(self.cx.now + UPKEEP_INTERVAL, Timer::IdentityUpkeep);
+        self.cx
+            .timers
+            .set(self.cx.now + UPKEEP_INTERVAL, Timer::IdentityUpkeep);
     }
 
     pub(in crate::node) fn identity_upkeep(&mut self) {
         self.schedule_upkeep();
         self.release_held_announcements();
-        let (Some(identities), table, now) = (&mut self.cx.identities, &self.cx.table, self.cx.now) else {
+        let (Some(identities), table, now) = (&mut self.cx.identities, &self.cx.table, self.cx.now)
+        else {
             return;
         };
         identities.is_starting = false;
         let proofs = identities.proofs.len();
-        identities.proofs.retain(|name, _| table.find(name).is_some());
+        identities
+            .proofs
+            .retain(|name, _| table.find(name).is_some());
         identities.revision += u64::from(identities.proofs.len() < proofs);
         // A busy member may have closed a stream before its handshake, which looks as if the member did not support
         // TLS.
-        identities.hints.retain(|_, transport| *transport == Transport::Secure);
+        identities
+            .hints
+            .retain(|_, transport| *transport == Transport::Secure);
         let is_useless = |pair: &&KeyPair| {
             let status = table.find(&pair.peer.name).and_then(|id| table[id].status);
             let is_gone = matches!(status, None | Some(Status::Left));
-            now.since(pair.since) > if is_gone { UPKEEP_INTERVAL } else { KEYS_EXPIRED }
+            now.since(pair.since)
+                > if is_gone {
+                    UPKEEP_INTERVAL
+                } else {
+                    KEYS_EXPIRED
+                }
         };
-        for keys in identities.keys.iter().filter(is_useless).map(|pair| pair.id).collect::<Vec<_>>() {
+        for keys in identities
+            .keys
+            .iter()
+            .filter(is_useless)
+            .map(|pair| pair.id)
+            .collect::<Vec<_>>()
+        {
             self.cx.drop_keys(keys);
         }
         if self.gatekeeper.to_greet.is_empty() {
@@ -92,14 +110,25 @@ impl Node {
             self.gatekeeper.last_crowd = Some(now);
         }
         let is_paused = self.cx.is_in_crowd()
-            || self.gatekeeper.last_crowd.is_some_and(|at| now.since(at) < interval * CROWD_INTERVALS);
+            || self
+                .gatekeeper
+                .last_crowd
+                .is_some_and(|at| now.since(at) < interval * CROWD_INTERVALS);
         let may_greet = self.cx.identities.as_ref().is_some_and(|identities| {
             // An older handshake is probably with a host that is down.
-            let recent = identities.handshakes().filter(|since| now.since(*since) < interval);
-            recent.count() < CONCURRENT_GREETINGS_MAX && identities.handshakes().count() < HANDSHAKES_MAX / 2
+            let recent = identities
+                .handshakes()
+                .filter(|since| now.since(*since) < interval);
+            recent.count() < CONCURRENT_GREETINGS_MAX
+                && identities.handshakes().count() < HANDSHAKES_MAX / 2
         });
         if may_greet && !is_paused {
-            while self.gatekeeper.to_greet.pop_front().is_some_and(|name| !self.greet(&name)) {}
+            while self
+                .gatekeeper
+                .to_greet
+                .pop_front()
+                .is_some_and(|name| !self.greet(&name))
+            {}
         }
         self.gatekeeper.is_greeting = !self.gatekeeper.to_greet.is_empty();
         if self.gatekeeper.is_greeting {
@@ -108,7 +137,10 @@ impl Node {
                 .gatekeeper
                 .last_newcomer
                 .is_some_and(|at| is_paused || now.since(at) < interval * QUIET_INTERVALS);
-            self.cx.timers.set(now + if is_busy { interval } else { GREETING_GAP }, Timer::Greet);
+            self.cx.timers.set(
+                now + if is_busy { interval } else { GREETING_GAP },
+                Timer::Greet,
+            );
         }
     }
 
@@ -129,17 +161,36 @@ impl Node {
     /// Returns whether the member needed a handshake.
     fn greet(&mut self, name: &Arc<str>) -> bool {
         let cx = &mut self.cx;
-        let is_peer = |id: &_| *id != cx.own && cx.table[*id].is_live() && cx.uses_datagram_keys(*id);
-        let Some(id) = cx.table.find(name).filter(is_peer).filter(|_| cx.life == LifeState::Alive) else {
+        let is_peer =
+            |id: &_| *id != cx.own && cx.table[*id].is_live() && cx.uses_datagram_keys(*id);
+        let Some(id) = cx
+            .table
+            .find(name)
+            .filter(is_peer)
+            .filter(|_| cx.life == LifeState::Alive)
+        else {
             return false;
         };
         let to = cx.table[id].reached_at();
-        let may_repair = self.gatekeeper.last_repair.is_none_or(|last| cx.now.since(last) >= REPAIR_GAP);
+        let may_repair = self
+            .gatekeeper
+            .last_repair
+            .is_none_or(|last| cx.now.since(last) >= REPAIR_GAP);
         if may_repair && cx.is_proof_outdated(id) {
             // The member sends its signature, or refutes an announcement that it made with a previous key.
             self.gatekeeper.last_repair = Some(cx.now);
-            cx.dial(to, Receiver::Member(id), Purpose::PushPull { join: false, op: None });
-        } else if cx.keys_for(name, to).is_none_or(|(_, age)| age >= KEYS_RENEWED) {
+            cx.dial(
+                to,
+                Receiver::Member(id),
+                Purpose::PushPull {
+                    join: false,
+                    op: None,
+                },
+            );
+        } else if cx
+            .keys_for(name, to)
+            .is_none_or(|(_, age)| age >= KEYS_RENEWED)
+        {
             cx.shake_hands(name, to);
         } else {
             return false;
@@ -150,16 +201,25 @@ impl Node {
     /// Starts a handshake with the member at this address, because it uses keys that this node does not have.
     pub(super) fn replace_unknown_keys(&mut self, from: SocketAddr) {
         let cx = &mut self.cx;
-        if self.gatekeeper.last_trace.is_some_and(|last| cx.now.since(last) < GREETING_GAP) {
+        if self
+            .gatekeeper
+            .last_trace
+            .is_some_and(|last| cx.now.since(last) < GREETING_GAP)
+        {
             return;
         }
         self.gatekeeper.last_trace = Some(cx.now);
-        let Some((id, entry)) =
-            cx.table.iter().find(|(id, entry)| *id != cx.own && entry.reached_at() == from)
+        let Some((id, entry)) = cx
+            .table
+            .iter()
+            .find(|(id, entry)| *id != cx.own && entry.reached_at() == from)
         else {
             return;
         };
-        if cx.keys_for(&entry.name, from).is_none_or(|(_, age)| age >= SUSPECT_KEYS_AGE) {
+        if cx
+            .keys_for(&entry.name, from)
+            .is_none_or(|(_, age)| age >= SUSPECT_KEYS_AGE)
+        {
             cx.renew_keys(id);
         }
     }

@@ -15,7 +15,9 @@ use thane_wire::tags::Tags;
 use crate::api::event::Path;
 use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
-use crate::api::output::{BroadcastTimeout, CommandError, ExchangeError, JoinFailure, OpId, Outcome, Output};
+use crate::api::output::{
+    BroadcastTimeout, CommandError, ExchangeError, JoinFailure, OpId, Outcome, Output,
+};
 use crate::context::LifeState;
 use crate::context::fleet::History;
 use crate::context::packets::Receiver;
@@ -79,7 +81,10 @@ enum Expected {
 
 impl From<&Peer> for Target {
     fn from(peer: &Peer) -> Self {
-        Self { addr: peer.addr, expected: Expected::Member(peer.name.clone()) }
+        Self {
+            addr: peer.addr,
+            expected: Expected::Member(peer.name.clone()),
+        }
     }
 }
 
@@ -114,7 +119,11 @@ impl Node {
     }
 
     fn enter_stage(&mut self, id: OpId, stage: Stage, limit: Option<std::time::Duration>) {
-        let timer = limit.map(|limit| self.cx.timers.set(self.cx.now + limit, Timer::OpStage { op: id }));
+        let timer = limit.map(|limit| {
+            self.cx
+                .timers
+                .set(self.cx.now + limit, Timer::OpStage { op: id })
+        });
         if let Some(old) = self.ops.insert(id, Op { stage, timer })
             && let Some(old) = old.timer
         {
@@ -163,8 +172,14 @@ impl Node {
         if self.ops.is_empty() || self.cx.detector_has_company() {
             return;
         }
-        let waiting = |op: &Op| !matches!(op.stage, Stage::Joining(_) | Stage::Lingering | Stage::Keys);
-        let alone: Vec<OpId> = self.ops.iter().filter(|(_, op)| waiting(op)).map(|(id, _)| *id).collect();
+        let waiting =
+            |op: &Op| !matches!(op.stage, Stage::Joining(_) | Stage::Lingering | Stage::Keys);
+        let alone: Vec<OpId> = self
+            .ops
+            .iter()
+            .filter(|(_, op)| waiting(op))
+            .map(|(id, _)| *id)
+            .collect();
         for id in alone {
             self.op_broadcast_finished(id);
         }
@@ -189,7 +204,9 @@ impl Node {
                 self.cx.life = LifeState::Left;
                 self.finish(id, Outcome::Leave);
             }
-            Some(Stage::ForceLeave) => self.finish(id, Outcome::ForceLeave(Err(BroadcastTimeout(limit)))),
+            Some(Stage::ForceLeave) => {
+                self.finish(id, Outcome::ForceLeave(Err(BroadcastTimeout(limit))))
+            }
             Some(Stage::SetTags) => self.finish(id, Outcome::SetTags(Err(BroadcastTimeout(limit)))),
             Some(Stage::Joining(_) | Stage::Keys) | None => {}
         }
@@ -202,7 +219,10 @@ impl Node {
         addrs: &[SocketAddr],
         replay: Replay,
     ) -> Result<OpId, CommandError> {
-        let targets = addrs.iter().map(|addr| Target { addr: *addr, expected: Expected::Anyone });
+        let targets = addrs.iter().map(|addr| Target {
+            addr: *addr,
+            expected: Expected::Anyone,
+        });
         self.begin_join(targets.collect(), replay)
     }
 
@@ -217,8 +237,10 @@ impl Node {
         seeds: &[SocketAddr],
         required: Requirement,
     ) -> Result<OpId, CommandError> {
-        let targets =
-            seeds.iter().map(|addr| Target { addr: *addr, expected: Expected::SameCluster(required) });
+        let targets = seeds.iter().map(|addr| Target {
+            addr: *addr,
+            expected: Expected::SameCluster(required),
+        });
         self.begin_join(targets.collect(), Replay::Old)
     }
 
@@ -244,15 +266,28 @@ impl Node {
         self.begin_join(targets, Replay::Old)
     }
 
-    fn begin_join(&mut self, waiting: VecDeque<Target>, replay: Replay) -> Result<OpId, CommandError> {
+    fn begin_join(
+        &mut self,
+        waiting: VecDeque<Target>,
+        replay: Replay,
+    ) -> Result<OpId, CommandError> {
         if self.cx.life != LifeState::Alive {
             return Err(CommandError::JoinAfterLeave);
         }
         let past = match replay {
-            Replay::Ignore => Past::Declined { has_cluster: self.cx.has_cluster, met: BTreeSet::new() },
+            Replay::Ignore => Past::Declined {
+                has_cluster: self.cx.has_cluster,
+                met: BTreeSet::new(),
+            },
             Replay::Old => Past::Wanted,
         };
-        let joining = Joining { waiting, open: 0, contacted: 0, failed: Vec::new(), past };
+        let joining = Joining {
+            waiting,
+            open: 0,
+            contacted: 0,
+            failed: Vec::new(),
+            past,
+        };
         let id = self.new_op(Stage::Joining(joining));
         self.join_step(id);
         Ok(id)
@@ -261,7 +296,13 @@ impl Node {
     /// Opens more exchanges for a join, or completes it.
     fn join_step(&mut self, id: OpId) {
         loop {
-            let Some(Op { stage: Stage::Joining(joining), .. }) = self.ops.get_mut(&id) else { return };
+            let Some(Op {
+                stage: Stage::Joining(joining),
+                ..
+            }) = self.ops.get_mut(&id)
+            else {
+                return;
+            };
             if joining.open < JOIN_PARALLEL_MAX
                 && let Some(Target { addr, expected }) = joining.waiting.pop_front()
             {
@@ -269,12 +310,20 @@ impl Node {
                 let op = Some(id);
                 let (receiver, purpose) = match &expected {
                     Expected::Anyone => (Receiver::Anyone, self.cx.join_purpose(op)),
-                    Expected::SameCluster(required) => {
-                        (Receiver::Anyone, Purpose::Inspect { required: *required, op })
-                    }
+                    Expected::SameCluster(required) => (
+                        Receiver::Anyone,
+                        Purpose::Inspect {
+                            required: *required,
+                            op,
+                        },
+                    ),
                     Expected::Member(name) => (
                         Receiver::Named(name),
-                        Purpose::Ask { seq: self.cx.next_seq(), target: name.clone(), op },
+                        Purpose::Ask {
+                            seq: self.cx.next_seq(),
+                            target: name.clone(),
+                            op,
+                        },
                     ),
                 };
                 self.cx.dial(addr, receiver, purpose);
@@ -307,7 +356,13 @@ impl Node {
         result: Result<(), ExchangeError>,
     ) {
         self.seed_visited(id, addr, result.as_ref().err());
-        let Some(Op { stage: Stage::Joining(joining), .. }) = self.ops.get_mut(&id) else { return };
+        let Some(Op {
+            stage: Stage::Joining(joining),
+            ..
+        }) = self.ops.get_mut(&id)
+        else {
+            return;
+        };
         joining.open -= 1;
         match result {
             Ok(()) => {
@@ -330,24 +385,33 @@ impl Node {
     /// Differs from Serf: there, every exchange that is part of a join skips events, even with a member of this node's
     /// own cluster, so that member's latest event is never delivered. An exchange that the peer starts does not skip
     /// them.
-    pub(in crate::node) fn declines_history_of(&self, remote: &PushPull, part_of: Option<OpId>) -> bool {
+    pub(in crate::node) fn declines_history_of(
+        &self,
+        remote: &PushPull,
+        part_of: Option<OpId>,
+    ) -> bool {
         let own = self.cx.own_name();
         // An exchange with this node itself brings nothing. It can happen when all machines have the same seed list.
-        let mut names = remote.nodes().flatten().map(|record| *record.name == *own).peekable();
+        let mut names = remote
+            .nodes()
+            .flatten()
+            .map(|record| *record.name == *own)
+            .peekable();
         let is_ourselves = names.peek().is_some() && names.all(|is_own| is_own);
         if is_ourselves || self.is_owed_events() {
             return false;
         }
         let no_members = BTreeSet::new();
         self.ops.iter().any(|(id, op)| match &op.stage {
-            Stage::Joining(Joining { past: Past::Declined { .. }, contacted: 1.., .. })
-                if part_of != Some(*id) =>
-            {
-                !self.shares_member(remote, &no_members)
-            }
-            Stage::Joining(Joining { past: Past::Declined { has_cluster, met }, .. }) => {
-                !(*has_cluster && self.shares_member(remote, met))
-            }
+            Stage::Joining(Joining {
+                past: Past::Declined { .. },
+                contacted: 1..,
+                ..
+            }) if part_of != Some(*id) => !self.shares_member(remote, &no_members),
+            Stage::Joining(Joining {
+                past: Past::Declined { has_cluster, met },
+                ..
+            }) => !(*has_cluster && self.shares_member(remote, met)),
             _ => false,
         })
     }
@@ -359,7 +423,14 @@ impl Node {
         let waits = |op: &Op| {
             matches!(
                 op.stage,
-                Stage::Joining(Joining { past: Past::Declined { has_cluster: false, .. }, contacted: 0, .. })
+                Stage::Joining(Joining {
+                    past: Past::Declined {
+                        has_cluster: false,
+                        ..
+                    },
+                    contacted: 0,
+                    ..
+                })
             )
         };
         !self.cx.has_cluster && !self.is_owed_events() && self.ops.values().any(waits)
@@ -367,52 +438,86 @@ impl Node {
 
     /// Returns whether the peer belongs to this node's cluster: it lists a member that this node knows, from this run
     /// or a previous run, and that is not in `met`.
-    pub(in crate::node) fn shares_member(&self, remote: &PushPull, met: &BTreeSet<Arc<str>>) -> bool {
+    pub(in crate::node) fn shares_member(
+        &self,
+        remote: &PushPull,
+        met: &BTreeSet<Arc<str>>,
+    ) -> bool {
         let own = self.cx.own_name();
-        remote.nodes().flatten().filter(|record| *record.name != *own).any(|record| {
-            let Some(ip) = ip_from_bytes(record.addr) else { return false };
-            // Canonicalize to match the table, whichever form of an IPv4 address the record uses.
-            let addr = SocketAddr::new(ip.to_canonical(), self.cx.port_of(record.port));
-            let entry = self.cx.table.find(record.name).map(|id| &self.cx.table[id]);
-            let is_ours = entry.is_some_and(|entry| {
-                entry.status.is_some_and(|status| status != Status::Left)
-                    && entry.addr() == addr
-                    && !met.contains(record.name)
-            });
-            // A Serf snapshot stores the addresses at which members were reached, which may differ from the announced
-            // addresses.
-            let route = networks::route(&self.cx.config.networks, record.meta.unwrap_or_default());
-            is_ours
-                || self.knew_earlier(record.name, addr)
-                || route.is_some_and(|(_network, at)| self.knew_earlier(record.name, at))
-        })
+        remote
+            .nodes()
+            .flatten()
+            .filter(|record| *record.name != *own)
+            .any(|record| {
+                let Some(ip) = ip_from_bytes(record.addr) else {
+                    return false;
+                };
+                // Canonicalize to match the table, whichever form of an IPv4 address the record uses.
+                let addr = SocketAddr::new(ip.to_canonical(), self.cx.port_of(record.port));
+                let entry = self.cx.table.find(record.name).map(|id| &self.cx.table[id]);
+                let is_ours = entry.is_some_and(|entry| {
+                    entry.status.is_some_and(|status| status != Status::Left)
+                        && entry.addr() == addr
+                        && !met.contains(record.name)
+                });
+                // A Serf snapshot stores the addresses at which members were reached, which may differ from the announced
+                // addresses.
+                let route =
+                    networks::route(&self.cx.config.networks, record.meta.unwrap_or_default());
+                is_ours
+                    || self.knew_earlier(record.name, addr)
+                    || route.is_some_and(|(_network, at)| self.knew_earlier(record.name, at))
+            })
     }
 
     /// Records a newly discovered member during a join. If a member of this node's cluster introduced it, it belongs to
     /// that cluster rather than the one being joined, so its events are not history.
     pub(in crate::node) fn joins_meet(&mut self, name: &str, via: Path) {
         let joins_others = |op: &Op| {
-            matches!(op.stage, Stage::Joining(Joining { past: Past::Declined { has_cluster: true, .. }, .. }))
+            matches!(
+                op.stage,
+                Stage::Joining(Joining {
+                    past: Past::Declined {
+                        has_cluster: true,
+                        ..
+                    },
+                    ..
+                })
+            )
         };
         // A node that had no cluster does not need to distinguish its own cluster's members from the joined cluster's
         // members.
         if !self.ops.values().any(joins_others) {
             return;
         }
-        let (Path::Packet(from) | Path::PushPull(from)) = via else { return };
+        let (Path::Packet(from) | Path::PushPull(from)) = via else {
+            return;
+        };
         let knew_introducer = self.knew_member_at(from);
         // The newcomer is already in the table, and may have introduced itself.
         let is_introducer =
             |entry: &Entry| *entry.name != *name && entry.is_live() && entry.reached_at() == from;
-        let at_its_address = self.cx.table.iter().filter(|(_, entry)| is_introducer(entry));
+        let at_its_address = self
+            .cx
+            .table
+            .iter()
+            .filter(|(_, entry)| is_introducer(entry));
         let introducer = at_its_address.map(|(_, entry)| entry.name.clone()).next();
         for op in self.ops.values_mut() {
-            let Stage::Joining(Joining { past: Past::Declined { has_cluster: true, met }, .. }) =
-                &mut op.stage
+            let Stage::Joining(Joining {
+                past:
+                    Past::Declined {
+                        has_cluster: true,
+                        met,
+                    },
+                ..
+            }) = &mut op.stage
             else {
                 continue;
             };
-            let is_introduced = introducer.as_ref().is_some_and(|introducer| !met.contains(introducer));
+            let is_introduced = introducer
+                .as_ref()
+                .is_some_and(|introducer| !met.contains(introducer));
             if !knew_introducer && !is_introduced {
                 met.insert(name.into());
             }
@@ -439,7 +544,11 @@ impl Node {
         let id = self.new_op(Stage::LeaveIntent);
         if self.cx.has_company() {
             self.cx.queue_serf(Queue::Intents, &message, Some(id));
-            self.enter_stage(id, Stage::LeaveIntent, Some(self.cx.config.broadcast_timeout));
+            self.enter_stage(
+                id,
+                Stage::LeaveIntent,
+                Some(self.cx.config.broadcast_timeout),
+            );
         } else {
             self.leave_the_detector(id);
         }
@@ -448,14 +557,22 @@ impl Node {
 
     /// Creates a leave intent with the next Lamport time, applies it locally, and returns the encoded message.
     fn own_leave_intent(&mut self, node: &str, prune: bool) -> Vec<u8> {
-        let leave = Leave { ltime: self.serf.clock.time(), node, prune };
+        let leave = Leave {
+            ltime: self.serf.clock.time(),
+            node,
+            prune,
+        };
         self.serf.clock.increment();
         self.serf.leave_intent(&mut self.cx, &leave, Path::Local);
         encoded(|out| SerfMessage::Leave(leave).encode(out))
     }
 
     fn leave_the_detector(&mut self, id: OpId) {
-        self.enter_stage(id, Stage::LeaveMessage, Some(self.cx.config.broadcast_timeout));
+        self.enter_stage(
+            id,
+            Stage::LeaveMessage,
+            Some(self.cx.config.broadcast_timeout),
+        );
         self.detector.send_leave(&mut self.cx, id);
         if !self.cx.detector_has_company() {
             self.linger(id);
@@ -463,7 +580,11 @@ impl Node {
     }
 
     fn linger(&mut self, id: OpId) {
-        self.enter_stage(id, Stage::Lingering, Some(self.cx.config.leave_propagate_delay));
+        self.enter_stage(
+            id,
+            Stage::Lingering,
+            Some(self.cx.config.leave_propagate_delay),
+        );
     }
 
     fn leave_late(&mut self, what: &str) {
@@ -490,7 +611,11 @@ impl Node {
         let id = self.new_op(Stage::ForceLeave);
         if self.cx.has_company() {
             self.cx.queue_serf(Queue::Intents, &message, Some(id));
-            self.enter_stage(id, Stage::ForceLeave, Some(self.cx.config.broadcast_timeout));
+            self.enter_stage(
+                id,
+                Stage::ForceLeave,
+                Some(self.cx.config.broadcast_timeout),
+            );
         } else {
             self.finish(id, Outcome::ForceLeave(Ok(())));
         }

@@ -33,11 +33,14 @@ pub(in crate::node) struct Vote {
 impl Vote {
     /// Counts one member's ballot, unless it cannot be decoded.
     pub(in crate::node) fn count(&mut self, ballot: &[u8], own_ip: IpAddr, own_port: u16) {
-        let Ok(SerfMessage::ConflictResponse(record)) = SerfMessage::decode(ballot) else { return };
+        let Ok(SerfMessage::ConflictResponse(record)) = SerfMessage::decode(ballot) else {
+            return;
+        };
         self.responses += 1;
         let names_us = record.is_some_and(|record| {
             let ip = ip_from_bytes(record.addr);
-            ip.is_some_and(|ip| ip.to_canonical() == own_ip.to_canonical()) && record.port == own_port
+            ip.is_some_and(|ip| ip.to_canonical() == own_ip.to_canonical())
+                && record.port == own_port
         });
         self.matching += usize::from(names_us);
     }
@@ -46,7 +49,9 @@ impl Vote {
 impl Node {
     /// Starts a vote if the detector has found another node with this node's name.
     pub(in crate::node) fn contest_name(&mut self) {
-        let Some((rival, incarnation)) = self.detector.take_rival() else { return };
+        let Some((rival, incarnation)) = self.detector.take_rival() else {
+            return;
+        };
         self.start_vote(rival, incarnation);
         if !self.detector.is_voting() {
             self.detector.announce_late(&mut self.cx);
@@ -55,17 +60,32 @@ impl Node {
 
     /// Queries all members for the address they have for this node's name. Only one vote runs at a time.
     pub(in crate::node) fn start_vote(&mut self, rival: SocketAddr, rival_incarnation: u32) {
-        if !self.cx.config.name_conflict_resolution || self.detector.sent_leave || self.detector.is_voting() {
+        if !self.cx.config.name_conflict_resolution
+            || self.detector.sent_leave
+            || self.detector.is_voting()
+        {
             return;
         }
         let name = self.cx.own_name();
-        let params = QueryParams { end: QueryEnd::AtDeadline, ..QueryParams::default() };
-        let question = Question { name: CONFLICT_QUERY, payload: Some(name.as_bytes()), params };
-        let vote = Vote { responses: 0, matching: 0, rival: (rival, rival_incarnation) };
+        let params = QueryParams {
+            end: QueryEnd::AtDeadline,
+            ..QueryParams::default()
+        };
+        let question = Question {
+            name: CONFLICT_QUERY,
+            payload: Some(name.as_bytes()),
+            params,
+        };
+        let vote = Vote {
+            responses: 0,
+            matching: 0,
+            rival: (rival, rival_incarnation),
+        };
         if let Err(error) = self.ask(&question, Matter::Vote(vote)) {
-            self.cx.notice(Level::Error, Subsystem::Serf, "vote_failed", None, || {
-                format!("cannot query the cluster for the owner of this node's name: {error}")
-            });
+            self.cx
+                .notice(Level::Error, Subsystem::Serf, "vote_failed", None, || {
+                    format!("cannot query the cluster for the owner of this node's name: {error}")
+                });
         }
     }
 
@@ -83,17 +103,27 @@ impl Node {
         let matching = vote.matching;
         let responses = vote.responses;
         if survives {
-            self.cx.notice(Level::Info, Subsystem::Serf, "vote_won", None, || {
-                format!("majority in name conflict resolution [{matching} / {responses}]")
-            });
+            self.cx
+                .notice(Level::Info, Subsystem::Serf, "vote_won", None, || {
+                    format!("majority in name conflict resolution [{matching} / {responses}]")
+                });
             self.detector.announce_late(&mut self.cx);
         } else {
             let name = self.cx.own_name();
             let rival = vote.rival.0;
-            self.cx.notice(Level::Error, Subsystem::Serf, "name_lost", Some(name.clone()), || {
-                format!("the name {name} belongs to {rival}; stopping this node")
-            });
-            self.cx.outputs.push_back(Output::Stop(StopReason::NameConflict { matching, responses }));
+            self.cx.notice(
+                Level::Error,
+                Subsystem::Serf,
+                "name_lost",
+                Some(name.clone()),
+                || format!("the name {name} belongs to {rival}; stopping this node"),
+            );
+            self.cx
+                .outputs
+                .push_back(Output::Stop(StopReason::NameConflict {
+                    matching,
+                    responses,
+                }));
         }
     }
 }
@@ -101,11 +131,17 @@ impl Node {
 impl Serf {
     /// Responds to a query about the holder of a name. This node abstains if the name is its own.
     pub(in crate::node) fn answer_conflict(&mut self, cx: &mut Context, query: &Query<'_>) {
-        let Ok(name) = std::str::from_utf8(query.payload.unwrap_or_default()) else { return };
+        let Ok(name) = std::str::from_utf8(query.payload.unwrap_or_default()) else {
+            return;
+        };
         if *name == *cx.own_name() {
             return;
         }
-        let found = cx.table.find(name).map(|id| &cx.table[id]).filter(|entry| entry.status.is_some());
+        let found = cx
+            .table
+            .find(name)
+            .map(|id| &cx.table[id])
+            .filter(|entry| entry.status.is_some());
         let mut payload = Vec::new();
         match found {
             Some(entry) => {
@@ -115,7 +151,11 @@ impl Serf {
                     name,
                     addr: &addr[..addr_len],
                     port: entry.port,
-                    tags: Some(tags.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect()),
+                    tags: Some(
+                        tags.iter()
+                            .map(|(key, value)| (key.as_str(), value.as_str()))
+                            .collect(),
+                    ),
                     status: match entry.status {
                         None => 0,
                         Some(Status::Alive) => 1,
@@ -129,6 +169,7 @@ impl Serf {
             }
             None => SerfMessage::ConflictResponse(None).encode(&mut payload),
         }
-        self.queries.reply(cx, &ReplyTo::new(query), 0, Some(&payload));
+        self.queries
+            .reply(cx, &ReplyTo::new(query), 0, Some(&payload));
     }
 }

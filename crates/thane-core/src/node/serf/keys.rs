@@ -48,7 +48,11 @@ pub(in crate::node) struct KeyRound {
 #[derive(Debug)]
 enum Ring {
     /// The base64-encoded keys, possibly truncated, and the primary key.
-    Listed { keys: Vec<String>, primary: String, is_cut: bool },
+    Listed {
+        keys: Vec<String>,
+        primary: String,
+        is_cut: bool,
+    },
     /// The reason the member could not report its keys.
     Unreported(String),
 }
@@ -62,11 +66,11 @@ impl KeyRound {
         self.report.responses += 1;
         let Ok(SerfMessage::KeyResponse(response)) = SerfMessage::decode(payload) else {
             self.report.errors += 1;
-            let remark =
-                "cannot decode the member's response; check its version with 'thane members -detailed'";
+            let remark = "cannot decode the member's response; check its version with 'thane members -detailed'";
             self.report.messages.insert(from.to_string(), remark.into());
             if self.is_check {
-                self.rings.insert(from.clone(), Ring::Unreported(remark.into()));
+                self.rings
+                    .insert(from.clone(), Ring::Unreported(remark.into()));
             }
             return;
         };
@@ -74,17 +78,24 @@ impl KeyRound {
             self.report.errors += 1;
         }
         if !response.result || !response.message.is_empty() {
-            self.report.messages.insert(from.to_string(), response.message.to_owned());
+            self.report
+                .messages
+                .insert(from.to_string(), response.message.to_owned());
         }
         for key in response.keys.iter().flatten() {
             *self.report.keys.entry((*key).to_owned()).or_default() += 1;
         }
         // Differs from Serf: the empty string that other commands send is not counted as a primary key.
         if !response.primary_key.is_empty() {
-            *self.report.primary_keys.entry(response.primary_key.to_owned()).or_default() += 1;
+            *self
+                .report
+                .primary_keys
+                .entry(response.primary_key.to_owned())
+                .or_default() += 1;
         }
         if self.is_check {
-            self.rings.insert(from.clone(), Ring::from_response(&response));
+            self.rings
+                .insert(from.clone(), Ring::from_response(&response));
         }
     }
 
@@ -107,7 +118,11 @@ impl KeyRound {
         }
         let errors = complaints.len();
         let mut messages = complaints;
-        messages.extend(silent.iter().map(|name| (name.to_string(), SILENT.to_owned())));
+        messages.extend(
+            silent
+                .iter()
+                .map(|name| (name.to_string(), SILENT.to_owned())),
+        );
         Some(KeyReport {
             nodes: self.report.nodes.max(self.rings.len() + silent.len()),
             responses: self.rings.len(),
@@ -123,20 +138,33 @@ impl Ring {
         if !response.result {
             return Self::Unreported(response.message.to_owned());
         }
-        let keys: Vec<String> = response.keys.iter().flatten().map(|key| (*key).to_owned()).collect();
+        let keys: Vec<String> = response
+            .keys
+            .iter()
+            .flatten()
+            .map(|key| (*key).to_owned())
+            .collect();
         // Older Serf releases do not name the primary key, but every release lists it first.
         let primary = match response.primary_key {
             "" => keys.first().cloned().unwrap_or_default(),
             primary => primary.to_owned(),
         };
-        Self::Listed { keys, primary, is_cut: response.message.starts_with("truncated") }
+        Self::Listed {
+            keys,
+            primary,
+            is_cut: response.message.starts_with("truncated"),
+        }
     }
 
     /// Returns the reason the change is unsafe for this member, if any.
     fn complaint(&self, command: &KeyCommand) -> Option<String> {
         let (keys, primary, is_cut) = match self {
             Self::Unreported(reason) => return Some(reason.clone()),
-            Self::Listed { keys, primary, is_cut } => (keys, primary, *is_cut),
+            Self::Listed {
+                keys,
+                primary,
+                is_cut,
+            } => (keys, primary, *is_cut),
         };
         match command {
             // Other members could no longer decrypt anything this member sends.
@@ -146,7 +174,11 @@ impl Ring {
             // Without the key, the member could not decrypt what other members send.
             KeyCommand::Use(key) if !keys.contains(&key.to_base64()) => {
                 // The key may be in the truncated part of the list, but a guess must not lock a member out.
-                Some(if is_cut { NOT_SHOWN.to_owned() } else { KeyError::NotInRing.to_string() })
+                Some(if is_cut {
+                    NOT_SHOWN.to_owned()
+                } else {
+                    KeyError::NotInRing.to_string()
+                })
             }
             KeyCommand::Use(_) | KeyCommand::Install(_) | KeyCommand::List => None,
         }
@@ -186,29 +218,59 @@ impl Node {
             KeyCommand::List => ("_serf_list-keys", &[]),
         };
         let payload = encoded(|out| SerfMessage::KeyRequest(KeyRequest { key }).encode(out));
-        let params = QueryParams { relay_factor, end: QueryEnd::WhenAnswered, ..QueryParams::default() };
-        let report = KeyReport { nodes: self.cx.table.live(), ..KeyReport::default() };
+        let params = QueryParams {
+            relay_factor,
+            end: QueryEnd::WhenAnswered,
+            ..QueryParams::default()
+        };
+        let report = KeyReport {
+            nodes: self.cx.table.live(),
+            ..KeyReport::default()
+        };
         let round = KeyRound {
             op,
             command: command.clone(),
             relay_factor,
             is_check,
-            asked: if is_check { self.cx.live_names() } else { BTreeSet::new() },
+            asked: if is_check {
+                self.cx.live_names()
+            } else {
+                BTreeSet::new()
+            },
             report,
             rings: BTreeMap::new(),
         };
-        self.ask(&Question { name, payload: Some(&payload), params }, Matter::Keys(round))
+        self.ask(
+            &Question {
+                name,
+                payload: Some(&payload),
+                params,
+            },
+            Matter::Keys(round),
+        )
     }
 
     pub(in crate::node) fn key_round_over(&mut self, round: KeyRound) {
         if round.is_check {
             match round.who_would_be_locked_out(self.cx.live_names()) {
                 None => {
-                    let KeyRound { op, command, relay_factor, mut report, .. } = round;
+                    let KeyRound {
+                        op,
+                        command,
+                        relay_factor,
+                        mut report,
+                        ..
+                    } = round;
                     if let Err(error) = self.ask_keys(op, &command, relay_factor, false) {
                         // The check passed but the change was never sent, so report a failure.
-                        report = KeyReport { nodes: report.nodes, errors: 1, ..KeyReport::default() };
-                        report.messages.insert(self.cx.own_name().to_string(), error.to_string());
+                        report = KeyReport {
+                            nodes: report.nodes,
+                            errors: 1,
+                            ..KeyReport::default()
+                        };
+                        report
+                            .messages
+                            .insert(self.cx.own_name().to_string(), error.to_string());
                         self.finish(op, Outcome::Keys(report));
                     }
                 }
@@ -243,7 +305,10 @@ fn fit_key_list(
         let message = if shown == keys.len() {
             String::new()
         } else {
-            format!("truncated key list response, showing first {shown} of {} keys", keys.len())
+            format!(
+                "truncated key list response, showing first {shown} of {} keys",
+                keys.len()
+            )
         };
         let response = KeyResponse {
             result: true,
@@ -275,7 +340,9 @@ fn fit_key_list(
 impl Serf {
     /// Handles a query that changes or lists the keyring.
     pub(in crate::node) fn answer_keys(&mut self, cx: &mut Context, query: &Query<'_>, what: &str) {
-        cx.notice(Level::Info, Subsystem::Serf, "key_query", None, || format!("Received {what} query"));
+        cx.notice(Level::Info, Subsystem::Serf, "key_query", None, || {
+            format!("Received {what} query")
+        });
         let is_encrypted = !cx.codec.config().keyring.is_empty();
         if what == "list-keys" {
             self.answer_key_list(cx, query, is_encrypted);
@@ -312,9 +379,13 @@ impl Serf {
         } else {
             "; there is no keyring file, so a restart reverts to the old keys"
         };
-        cx.notice(Level::Info, Subsystem::Serf, "keyring_changed", None, || {
-            format!("the keyring was changed at a member's request: {what}{durability}")
-        });
+        cx.notice(
+            Level::Info,
+            Subsystem::Serf,
+            "keyring_changed",
+            None,
+            || format!("the keyring was changed at a member's request: {what}{durability}"),
+        );
         Ok(())
     }
 
@@ -329,7 +400,8 @@ impl Serf {
         self.next_persist += 1;
         self.persisting.insert(token, ReplyTo::new(query));
         let keyring = cx.codec.config().keyring.clone();
-        cx.outputs.push_back(Output::PersistKeyring { token, keyring });
+        cx.outputs
+            .push_back(Output::PersistKeyring { token, keyring });
     }
 
     pub(in crate::node) fn keyring_persisted(
@@ -340,13 +412,26 @@ impl Serf {
     ) {
         if let Some(reply_to) = self.persisting.remove(&token) {
             let result = result.map_err(|error| format!("Failed to write keyring file: {error}"));
-            self.answer_key_change(cx, &reply_to, result.as_ref().copied().map_err(String::as_str));
+            self.answer_key_change(
+                cx,
+                &reply_to,
+                result.as_ref().copied().map_err(String::as_str),
+            );
         }
     }
 
-    fn answer_key_change(&mut self, cx: &mut Context, reply_to: &ReplyTo, result: Result<(), &str>) {
+    fn answer_key_change(
+        &mut self,
+        cx: &mut Context,
+        reply_to: &ReplyTo,
+        result: Result<(), &str>,
+    ) {
         let message = result.err().unwrap_or_default();
-        let response = KeyResponse { result: result.is_ok(), message, ..KeyResponse::default() };
+        let response = KeyResponse {
+            result: result.is_ok(),
+            message,
+            ..KeyResponse::default()
+        };
         let payload = encoded(|out| SerfMessage::KeyResponse(response).encode(out));
         self.queries.reply(cx, reply_to, 0, Some(&payload));
     }
@@ -357,7 +442,14 @@ impl Serf {
             self.answer_key_change(cx, &ReplyTo::new(query), Err(text));
             return;
         }
-        let keys: Vec<String> = cx.codec.config().keyring.keys().iter().map(Key::to_base64).collect();
+        let keys: Vec<String> = cx
+            .codec
+            .config()
+            .keyring
+            .keys()
+            .iter()
+            .map(Key::to_base64)
+            .collect();
         let primary = keys.first().map_or("", String::as_str);
         let limit = cx.config.query_response_size_limit;
         match fit_key_list(&keys, primary, query, &cx.own_name(), limit) {
@@ -378,9 +470,10 @@ mod tests {
     /// Recorded from a real Serf agent whose keyring held multiple copies of one key.
     #[test]
     fn lists_of_keys_are_cut_as_recorded() {
-        let all: Value =
-            serde_json::from_str(include_str!("../../../tests/vectors/serf/key_list_truncation.json"))
-                .unwrap();
+        let all: Value = serde_json::from_str(include_str!(
+            "../../../tests/vectors/serf/key_list_truncation.json"
+        ))
+        .unwrap();
         let key = all["key"].as_str().unwrap();
         let cases = all["cases"].as_array().unwrap();
         for case in cases {
@@ -391,11 +484,17 @@ mod tests {
             let query = asked(number("query_ltime"), number("query_id") as u32);
             let limit = number("limit") as usize;
             let payload = fit_key_list(&keys, primary, &query, &own_name, limit).unwrap();
-            let Ok(SerfMessage::KeyResponse(list)) = SerfMessage::decode(&payload) else { panic!("{case}") };
+            let Ok(SerfMessage::KeyResponse(list)) = SerfMessage::decode(&payload) else {
+                panic!("{case}")
+            };
             assert!(list.result, "{case}");
             assert_eq!(list.primary_key, primary, "{case}");
             assert_eq!(list.message, case["message"].as_str().unwrap(), "{case}");
-            assert_eq!(list.keys.as_ref().map_or(0, Vec::len) as u64, number("keys_out"), "{case}");
+            assert_eq!(
+                list.keys.as_ref().map_or(0, Vec::len) as u64,
+                number("keys_out"),
+                "{case}"
+            );
             let whole = QueryResponse {
                 ltime: query.ltime,
                 id: query.id,
@@ -408,13 +507,19 @@ mod tests {
             assert_eq!(message.len() as u64, number("encoded_len"), "{case}");
         }
         assert_eq!(cases.len(), 156);
-        eprintln!("compat: lists of keys that do not fit | cases={0} same={0} listed=0", cases.len());
+        eprintln!(
+            "compat: lists of keys that do not fit | cases={0} same={0} listed=0",
+            cases.len()
+        );
     }
 
     #[test]
     fn a_list_of_which_not_even_one_key_fits_is_not_sent() {
         let keys = vec!["KfCPZAKdgHUOdb202afZfE8EbdZqj4+ReTbfJUkfKsg=".to_owned(); 3];
-        assert_eq!(fit_key_list(&keys, &keys[0], &asked(5, 1), "node", 150), None);
+        assert_eq!(
+            fit_key_list(&keys, &keys[0], &asked(5, 1), "node", 150),
+            None
+        );
     }
 
     fn asked(ltime: u64, id: u32) -> Query<'static> {

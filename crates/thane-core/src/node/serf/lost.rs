@@ -52,7 +52,10 @@ impl LostMembers {
     /// The lost members, excluding any that are back in the member list.
     pub(in crate::node) fn iter(&self, cx: &Context) -> impl Iterator<Item = Peer> {
         let lost = self.members.iter().filter(|(name, _)| !cx.is_listed(name));
-        lost.map(|(name, lost)| Peer { name: Arc::clone(name), addr: lost.addr })
+        lost.map(|(name, lost)| Peer {
+            name: Arc::clone(name),
+            addr: lost.addr,
+        })
     }
 
     pub(in crate::node) fn addr_of(&self, name: &str) -> Option<SocketAddr> {
@@ -76,9 +79,18 @@ impl LostMembers {
             let first = Arc::clone(first.0);
             self.members.remove(&first);
         }
-        self.members.insert(name, Lost { addr, since: cx.now });
+        self.members.insert(
+            name,
+            Lost {
+                addr,
+                since: cx.now,
+            },
+        );
         if !std::mem::replace(&mut self.is_ticking, true) {
-            cx.timers.set(cx.now + LOST_INTERVALS * cx.config.reconnect_interval, Timer::LostTick);
+            cx.timers.set(
+                cx.now + LOST_INTERVALS * cx.config.reconnect_interval,
+                Timer::LostTick,
+            );
         }
     }
 
@@ -106,7 +118,10 @@ impl LostMembers {
         if !self.is_ticking {
             return;
         }
-        cx.timers.set(cx.now + LOST_INTERVALS * cx.config.reconnect_interval, Timer::LostTick);
+        cx.timers.set(
+            cx.now + LOST_INTERVALS * cx.config.reconnect_interval,
+            Timer::LostTick,
+        );
         if cx.life != LifeState::Alive {
             return;
         }
@@ -137,7 +152,9 @@ impl LostMembers {
     /// Pings a lost member by name, since its address may now belong to another cluster that must not merge with this
     /// one.
     fn ask(&mut self, cx: &mut Context, at: usize) {
-        let Some((name, lost)) = self.members.iter().nth(at) else { return };
+        let Some((name, lost)) = self.members.iter().nth(at) else {
+            return;
+        };
         let name = Arc::clone(name);
         let to = lost.addr;
         if cx.now.since(lost.since) > LONG_LOST_TIME && cx.rng.below(LONG_LOST_RARITY) > 0 {
@@ -152,14 +169,28 @@ impl LostMembers {
     /// Handles an ack from a lost member by starting a reconnection, which reunites the two sides of the cluster.
     /// Returns whether the ack came from a lost member.
     pub(in crate::node) fn answered(&mut self, cx: &mut Context, seq: u32) -> bool {
-        let Some(name) = self.asked.remove(&seq) else { return false };
+        let Some(name) = self.asked.remove(&seq) else {
+            return false;
+        };
         if let Some(lost) = self.members.get(&name) {
             let to = lost.addr;
-            cx.notice(Level::Info, Subsystem::Serf, "reconnect", Some(name.clone()), || {
-                format!("{name}, which was reaped after it failed, responds at {to}; rejoining it")
-            });
+            cx.notice(
+                Level::Info,
+                Subsystem::Serf,
+                "reconnect",
+                Some(name.clone()),
+                || {
+                    format!(
+                        "{name}, which was reaped after it failed, responds at {to}; rejoining it"
+                    )
+                },
+            );
             let purpose = if cx.guards_reconnects() {
-                Purpose::Ask { seq: cx.next_seq(), target: name.clone(), op: None }
+                Purpose::Ask {
+                    seq: cx.next_seq(),
+                    target: name.clone(),
+                    op: None,
+                }
             } else {
                 cx.join_purpose(None)
             };

@@ -91,7 +91,11 @@ impl Queries {
 
     /// The number of remembered queries, outgoing queries in progress, and queries awaiting the application's response.
     pub(crate) fn held(&self) -> [usize; 3] {
-        [self.buffer.remembered(), self.asking.len(), self.delivered.len()]
+        [
+            self.buffer.remembered(),
+            self.asking.len(),
+            self.delivered.len(),
+        ]
     }
 
     /// Handles an incoming query.
@@ -137,7 +141,10 @@ impl Queries {
                 self.deliver(cx, query);
             }
         }
-        Verdict { asks_the_core, goes_on: is_whole && query.flags & QUERY_FLAG_NO_BROADCAST == 0 }
+        Verdict {
+            asks_the_core,
+            goes_on: is_whole && query.flags & QUERY_FLAG_NO_BROADCAST == 0,
+        }
     }
 }
 
@@ -150,7 +157,9 @@ impl Queries {
         let own_tags = (id == cx.own).then_some(&cx.config.tags);
         let is_on_networks = !cx.config.networks.is_empty();
         let tag = |key: &str| match own_tags {
-            Some(tags) if key != NETWORKS_TAG || !is_on_networks => tags.get(key).map(String::as_bytes),
+            Some(tags) if key != NETWORKS_TAG || !is_on_networks => {
+                tags.get(key).map(String::as_bytes)
+            }
             _ => tags::raw_value(&entry.meta, key),
         };
         let filters = query.filters.iter().flatten().copied();
@@ -172,7 +181,14 @@ impl Queries {
 /// Returns whether a query is well-formed: its filters, and the payload of a key query, must start with a type byte.
 /// Differs from Serf: a malformed query is not forwarded.
 fn is_whole(query: &Query<'_>) -> bool {
-    let needs_payload = matches!(asked_of_the_core(query), Some("install-key" | "use-key" | "remove-key"));
-    query.filters.iter().flatten().all(|filter| !filter.is_empty())
+    let needs_payload = matches!(
+        asked_of_the_core(query),
+        Some("install-key" | "use-key" | "remove-key")
+    );
+    query
+        .filters
+        .iter()
+        .flatten()
+        .all(|filter| !filter.is_empty())
         && (!needs_payload || query.payload.is_some_and(|payload| !payload.is_empty()))
 }

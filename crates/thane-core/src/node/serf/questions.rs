@@ -79,8 +79,15 @@ impl Node {
             return Err(CommandError::NotSupported);
         }
         let payload = (!payload.is_empty()).then_some(payload);
-        let question = Question { name, payload, params: params.clone() };
-        let (id, message) = self.serf.queries.ask_for_application(&mut self.cx, &question)?;
+        let question = Question {
+            name,
+            payload,
+            params: params.clone(),
+        };
+        let (id, message) = self
+            .serf
+            .queries
+            .ask_for_application(&mut self.cx, &question)?;
         self.tell_question(&message, self.cx.detector_has_company());
         Ok(id)
     }
@@ -177,9 +184,9 @@ impl Serf {
         }
         let is_answer = relay.inner.first() == Some(&serf::kind::QUERY_RESPONSE);
         let known = relay.dest.filter(|dest| {
-            cx.table
-                .find(relay.dest_name)
-                .is_some_and(|id| cx.table[id].addr() == *dest && cx.table[id].state != State::Forgotten)
+            cx.table.find(relay.dest_name).is_some_and(|id| {
+                cx.table[id].addr() == *dest && cx.table[id].state != State::Forgotten
+            })
         });
         match known {
             Some(dest) if is_answer => {

@@ -53,7 +53,9 @@ impl Node {
         let own = self.cx.own_name();
         let mut alive = restored.alive;
         let mut failed = restored.failed;
-        if let Some(former) = alive.iter().find(|peer| peer.name == own && !self.cx.is_own_address(peer.addr))
+        if let Some(former) = alive
+            .iter()
+            .find(|peer| peer.name == own && !self.cx.is_own_address(peer.addr))
         {
             self.moved_from(former.addr);
         }
@@ -61,8 +63,15 @@ impl Node {
         let is_other = |peer: &Peer| peer.name != own && !self.cx.is_own_address(peer.addr);
         alive.retain(is_other);
         failed.retain(is_other);
-        for peer in restored.lost.iter().filter(|peer| peer.name != own).chain(&failed) {
-            self.serf.lost.remember(&mut self.cx, Arc::clone(&peer.name), peer.addr);
+        for peer in restored
+            .lost
+            .iter()
+            .filter(|peer| peer.name != own)
+            .chain(&failed)
+        {
+            self.serf
+                .lost
+                .remember(&mut self.cx, Arc::clone(&peer.name), peer.addr);
         }
         self.rejoin.failed_from = alive.len();
         self.rejoin.known = alive;
@@ -71,7 +80,11 @@ impl Node {
             self.rejoin.missed_until = Time::NEVER;
             self.cx.search.rejoin.begin(self.cx.now + SEARCH_MAX);
         }
-        let earlier = self.rejoin.known.iter().map(|peer| (Arc::clone(&peer.name), peer.addr));
+        let earlier = self
+            .rejoin
+            .known
+            .iter()
+            .map(|peer| (Arc::clone(&peer.name), peer.addr));
         self.rejoin.earlier = earlier.collect();
         self.cx.search.former = self.earlier_names().cloned().collect();
         self.cx.has_cluster |= !self.rejoin.known.is_empty();
@@ -94,16 +107,28 @@ impl Node {
     /// Returns the state to store in a Serf snapshot.
     pub fn to_restore(&self) -> Restored {
         let peers = |wanted: fn(Status) -> bool| {
-            let members = self.cx.table.iter().filter(|(_, entry)| entry.status.is_some_and(wanted));
+            let members = self
+                .cx
+                .table
+                .iter()
+                .filter(|(_, entry)| entry.status.is_some_and(wanted));
             members
-                .map(|(_, entry)| Peer { name: entry.name.clone(), addr: entry.reached_at() })
+                .map(|(_, entry)| Peer {
+                    name: entry.name.clone(),
+                    addr: entry.reached_at(),
+                })
                 .collect::<Vec<Peer>>()
         };
         let mut alive = peers(|status| matches!(status, Status::Alive | Status::Leaving));
         // Members from the previous run that have not been found yet must stay in the next snapshot. (The members that
         // had failed are among the lost members.)
         let sought = &self.rejoin.known[..self.rejoin.failed_from.min(self.rejoin.known.len())];
-        alive.extend(sought.iter().filter(|peer| !self.cx.is_listed(&peer.name)).cloned());
+        alive.extend(
+            sought
+                .iter()
+                .filter(|peer| !self.cx.is_listed(&peer.name))
+                .cloned(),
+        );
         Restored {
             marks: self.marks(),
             alive,
@@ -133,8 +158,17 @@ impl Node {
     }
 
     fn restore_marks(&mut self, marks: Marks, seen: Vec<SeenEvent>) {
-        let Marks { member, event, declined, query, incarnation } = marks;
-        if [member, event, declined, query].into_iter().any(|mark| mark > LAMPORT_JUMP_MAX) {
+        let Marks {
+            member,
+            event,
+            declined,
+            query,
+            incarnation,
+        } = marks;
+        if [member, event, declined, query]
+            .into_iter()
+            .any(|mark| mark > LAMPORT_JUMP_MAX)
+        {
             self.cx.notice(Level::Warn, Subsystem::Serf, "restored_absurd", None, || {
                 format!(
                     "ignoring the snapshot's clocks ({member}, {event}, {query}): they are implausibly large"
@@ -189,17 +223,32 @@ impl Node {
         if self.rejoin.known.is_empty() || self.rejoin.trying.is_some() {
             return;
         }
-        let some: Vec<Peer> =
-            self.rejoin.known.iter().skip(self.rejoin.next).take(PEERS_PER_ATTEMPT).cloned().collect();
+        let some: Vec<Peer> = self
+            .rejoin
+            .known
+            .iter()
+            .skip(self.rejoin.next)
+            .take(PEERS_PER_ATTEMPT)
+            .cloned()
+            .collect();
         if some.is_empty() {
             self.rejoin_pause();
             return;
         }
         self.rejoin.next += some.len();
         for peer in &some {
-            self.cx.notice(Level::Info, Subsystem::Serf, "rejoin", Some(Arc::clone(&peer.name)), || {
-                format!("Attempting re-join to previously known node: {}: {}", peer.name, peer.addr)
-            });
+            self.cx.notice(
+                Level::Info,
+                Subsystem::Serf,
+                "rejoin",
+                Some(Arc::clone(&peer.name)),
+                || {
+                    format!(
+                        "Attempting re-join to previously known node: {}: {}",
+                        peer.name, peer.addr
+                    )
+                },
+            );
         }
         // Missed events are delivered, and `restore` has marked the events that were already seen.
         if let Ok(op) = self.start_rejoin(&some) {
@@ -223,7 +272,14 @@ impl Node {
     /// Stops looking for a member that was removed on purpose. Without this, the last member of a cluster would stay stale.
     pub(in crate::node) fn stop_seeking(&mut self, name: &str) {
         self.cx.search.former.remove(name);
-        let Some(at) = self.rejoin.known.iter().position(|peer| *peer.name == *name) else { return };
+        let Some(at) = self
+            .rejoin
+            .known
+            .iter()
+            .position(|peer| *peer.name == *name)
+        else {
+            return;
+        };
         self.rejoin.known.remove(at);
         self.rejoin.failed_from -= usize::from(at < self.rejoin.failed_from);
         self.cx.counters.lost_given_up += 1;
@@ -238,12 +294,13 @@ impl Node {
         self.shuffle_known();
         self.rejoin.pause = backoff(self.rejoin.pause, PAUSE_MIN, PAUSE_MAX);
         let pause = self.cx.rng.jitter(self.rejoin.pause);
-        self.cx.notice(Level::Warn, Subsystem::Serf, "rejoin_failed", None, || {
-            format!(
-                "Failed to re-join any previously known node; the next attempt is in {} s",
-                pause.as_secs().max(1)
-            )
-        });
+        self.cx
+            .notice(Level::Warn, Subsystem::Serf, "rejoin_failed", None, || {
+                format!(
+                    "Failed to re-join any previously known node; the next attempt is in {} s",
+                    pause.as_secs().max(1)
+                )
+            });
         self.cx.timers.set(self.cx.now + pause, Timer::RejoinTick);
     }
 
@@ -261,14 +318,27 @@ impl Node {
         let tried = std::mem::take(&mut self.rejoin.tried);
         match outcome {
             // This node may have taken over another member's former address, and exchanged state only with itself.
-            Outcome::Join { contacted: 1.., failed } if self.cx.detector_has_company() => {
+            Outcome::Join {
+                contacted: 1..,
+                failed,
+            } if self.cx.detector_has_company() => {
                 self.rejoin.known = Vec::new();
                 self.cx.search.rejoin.succeed();
-                let has_failed = |peer: &Peer| failed.iter().any(|failure| failure.addr == peer.addr);
+                let has_failed =
+                    |peer: &Peer| failed.iter().any(|failure| failure.addr == peer.addr);
                 if let Some(peer) = tried.into_iter().find(|peer| !has_failed(peer)) {
-                    self.cx.notice(Level::Info, Subsystem::Serf, "rejoined", Some(peer.name.clone()), || {
-                        format!("Re-joined to previously known node: {}: {}", peer.name, peer.addr)
-                    });
+                    self.cx.notice(
+                        Level::Info,
+                        Subsystem::Serf,
+                        "rejoined",
+                        Some(peer.name.clone()),
+                        || {
+                            format!(
+                                "Re-joined to previously known node: {}: {}",
+                                peer.name, peer.addr
+                            )
+                        },
+                    );
                 }
             }
             _ => self.rejoin_step(),

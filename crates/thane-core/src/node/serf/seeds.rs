@@ -158,8 +158,14 @@ impl Node {
 
     /// Returns the seeds that respond but belong to another cluster, each with the evidence.
     pub fn foreign_seeds(&self) -> Vec<(SocketAddr, String)> {
-        let foreign = self.seeds.foreign.iter().filter(|(addr, _)| !self.is_member_at(**addr));
-        foreign.map(|(addr, reason)| (*addr, reason.clone())).collect()
+        let foreign = self
+            .seeds
+            .foreign
+            .iter()
+            .filter(|(addr, _)| !self.is_member_at(**addr));
+        foreign
+            .map(|(addr, reason)| (*addr, reason.clone()))
+            .collect()
     }
 
     /// Returns the addresses that the seeds currently resolve to. If they are not known, starts a lookup.
@@ -167,7 +173,10 @@ impl Node {
         if !self.cx.has_seeds || self.cx.life != LifeState::Alive || self.cx.config.cell.is_some() {
             return Some(Vec::new());
         }
-        let current = self.seeds.last_lookup.filter(|(at, _)| self.cx.now.since(*at) < LOOKUP_LIFETIME);
+        let current = self
+            .seeds
+            .last_lookup
+            .filter(|(at, _)| self.cx.now.since(*at) < LOOKUP_LIFETIME);
         if current.is_some() {
             return Some(self.resolved_seeds().collect());
         }
@@ -181,12 +190,21 @@ impl Node {
 
     /// Returns the addresses from the last lookup.
     pub(in crate::node) fn resolved_seeds(&self) -> impl Iterator<Item = SocketAddr> {
-        let has_addresses = self.seeds.last_lookup.is_some_and(|(_, has_addresses)| has_addresses);
-        self.seeds.places.iter().copied().filter(move |_| has_addresses)
+        let has_addresses = self
+            .seeds
+            .last_lookup
+            .is_some_and(|(_, has_addresses)| has_addresses);
+        self.seeds
+            .places
+            .iter()
+            .copied()
+            .filter(move |_| has_addresses)
     }
 
     fn is_member_at(&self, addr: SocketAddr) -> bool {
-        self.cx.live_members().any(|(_, entry)| [entry.addr(), entry.reached_at()].contains(&addr))
+        self.cx
+            .live_members()
+            .any(|(_, entry)| [entry.addr(), entry.reached_at()].contains(&addr))
     }
 
     /// Returns whether there are addresses, and all are this node's own. A node that looks up or joins such addresses starts a
@@ -210,13 +228,21 @@ impl Node {
         if !addrs.is_empty() {
             self.seeds.places = addrs.iter().copied().take(PLACES_MAX).collect();
         }
-        let Seeds { places, aliases, foreign, .. } = &mut self.seeds;
+        let Seeds {
+            places,
+            aliases,
+            foreign,
+            ..
+        } = &mut self.seeds;
         aliases.retain(|addr, until| places.contains(addr) && self.cx.now < *until);
         foreign.retain(|addr, _| places.contains(addr));
 
         // The names often resolve to all members, including this node.
-        let mut others: Vec<_> =
-            addrs.iter().copied().filter(|addr| !self.cx.is_own_address(*addr)).collect();
+        let mut others: Vec<_> = addrs
+            .iter()
+            .copied()
+            .filter(|addr| !self.cx.is_own_address(*addr))
+            .collect();
         if addrs.is_empty() {
             self.cx.search.seeds.fail();
         } else if others.is_empty() {
@@ -229,13 +255,22 @@ impl Node {
         self.update_standing();
         let requirement = match self.seeds.standing {
             Standing::Alone => Requirement::NoNamesakes,
-            Standing::Astray => Requirement::CommonSeeds { has_live_seed: false },
-            Standing::Seeded => Requirement::CommonSeeds { has_live_seed: true },
+            Standing::Astray => Requirement::CommonSeeds {
+                has_live_seed: false,
+            },
+            Standing::Seeded => Requirement::CommonSeeds {
+                has_live_seed: true,
+            },
         };
         if self.seeds.standing == Standing::Seeded {
-            let is_stranger =
-                |addr: &SocketAddr| !self.seeds.aliases.contains_key(addr) && !self.is_member_at(*addr);
-            others = others.into_iter().take(PLACES_MAX).filter(is_stranger).collect();
+            let is_stranger = |addr: &SocketAddr| {
+                !self.seeds.aliases.contains_key(addr) && !self.is_member_at(*addr)
+            };
+            others = others
+                .into_iter()
+                .take(PLACES_MAX)
+                .filter(is_stranger)
+                .collect();
             if others.is_empty() {
                 return self.end_visit(&[]);
             }
@@ -265,7 +300,9 @@ impl Node {
         let is_peer = |(id, entry): (MemberId, &Entry)| {
             id != self.cx.own && entry.is_live() && entry.abilities.has(Capabilities::DIGESTS)
         };
-        !self.layers.is_empty() && self.cx.config.delegate.is_none() && self.cx.table.iter().any(is_peer)
+        !self.layers.is_empty()
+            && self.cx.config.delegate.is_none()
+            && self.cx.table.iter().any(is_peer)
     }
 
     pub(in crate::node) fn layers_compared(&mut self) {
@@ -302,13 +339,25 @@ impl Node {
             let is_place = places.contains(&entry.addr()) || places.contains(&entry.reached_at());
             is_place && id != own && entry.is_live()
         };
-        let seen = self.seeds.seen.and_then(|id| Some((id, self.cx.table.get(id)?)));
+        let seen = self
+            .seeds
+            .seen
+            .and_then(|id| Some((id, self.cx.table.get(id)?)));
         if seen.is_some_and(|(id, entry)| is_seed(id, entry)) {
             return true;
         }
-        let found = self.cx.table.iter().find(|(id, entry)| is_seed(*id, entry)).map(|(id, _)| id);
+        let found = self
+            .cx
+            .table
+            .iter()
+            .find(|(id, entry)| is_seed(*id, entry))
+            .map(|(id, _)| id);
         self.seeds.seen = found;
-        let has_alias = self.seeds.aliases.values().any(|until| self.cx.now < *until);
+        let has_alias = self
+            .seeds
+            .aliases
+            .values()
+            .any(|until| self.cx.now < *until);
         found.is_some() || has_alias || self.is_only_seed(&self.seeds.places)
     }
 
@@ -354,14 +403,21 @@ impl Node {
         if std::mem::replace(&mut self.seeds.standing, standing) == standing {
             return;
         }
-        self.seeds.pause = if standing == Standing::Seeded { VISIT_INTERVAL } else { Duration::ZERO };
+        self.seeds.pause = if standing == Standing::Seeded {
+            VISIT_INTERVAL
+        } else {
+            Duration::ZERO
+        };
         // The other members probably notice the same change at the same time.
         let spread = match standing {
             Standing::Seeded => VISIT_INTERVAL,
             Standing::Astray if self.cx.table.live() > SMALL_CLUSTER => PAUSE_MIN,
             Standing::Astray | Standing::Alone => Duration::ZERO,
         };
-        self.seeds.turn = Turn { since: self.cx.now, per_member: spread.mul_f64(self.cx.rng.unit()) };
+        self.seeds.turn = Turn {
+            since: self.cx.now,
+            per_member: spread.mul_f64(self.cx.rng.unit()),
+        };
     }
 
     fn next_turn(&self) -> Time {
@@ -373,7 +429,11 @@ impl Node {
         let standing = self.seeds.standing;
         if standing != Standing::Seeded {
             self.cx.notice(level, Subsystem::Serf, "seeds", None, || {
-                let whom = if standing == Standing::Astray { "seed" } else { "other member" };
+                let whom = if standing == Standing::Astray {
+                    "seed"
+                } else {
+                    "other member"
+                };
                 format!("No {whom} is known to be alive; looking up the seeds")
             });
         }
@@ -394,11 +454,15 @@ impl Node {
             None => {
                 self.seeds.foreign.remove(&addr);
                 if !self.is_member_at(addr) && self.seeds.places.contains(&addr) {
-                    self.seeds.aliases.insert(addr, self.cx.now + ALIAS_LIFETIME);
+                    self.seeds
+                        .aliases
+                        .insert(addr, self.cx.now + ALIAS_LIFETIME);
                 }
             }
             Some(ExchangeError::Resolving) => {}
-            Some(ExchangeError::Dial { .. } | ExchangeError::TimedOut(_) | ExchangeError::Broken(_)) => {
+            Some(
+                ExchangeError::Dial { .. } | ExchangeError::TimedOut(_) | ExchangeError::Broken(_),
+            ) => {
                 self.seeds.foreign.remove(&addr);
             }
             Some(error) => {
@@ -420,12 +484,15 @@ impl Node {
 
     /// Whether this join is a visit of the seeds by a node that is already in a cluster.
     pub(in crate::node) fn is_visit(&self, op: OpId) -> bool {
-        matches!(self.seeds.step, Step::Joining(ours) if ours == op) && self.seeds.standing != Standing::Alone
+        matches!(self.seeds.step, Step::Joining(ours) if ours == op)
+            && self.seeds.standing != Standing::Alone
     }
 
     /// Records the result of joining seeds, whether this search or the application started the join.
     pub(in crate::node) fn seeds_tried(&mut self, outcome: &Outcome) {
-        let Outcome::Join { contacted, failed } = outcome else { return };
+        let Outcome::Join { contacted, failed } = outcome else {
+            return;
+        };
         // A list of seeds often includes this node, which always responds.
         if *contacted > 0 && (failed.is_empty() || self.cx.detector_has_company()) {
             self.cx.search.seeds.succeed();
@@ -439,17 +506,28 @@ impl Node {
         if !matches!(self.seeds.step, Step::Joining(ours) if ours == op) {
             return false;
         }
-        let Outcome::Join { contacted, failed } = outcome else { return true };
-        self.seeds.failed = if *contacted > 0 { Vec::new() } else { failed.clone() };
+        let Outcome::Join { contacted, failed } = outcome else {
+            return true;
+        };
+        self.seeds.failed = if *contacted > 0 {
+            Vec::new()
+        } else {
+            failed.clone()
+        };
         if self.cx.config.cell.is_some() {
             self.seeds_visited(failed);
             return true;
         }
         if *contacted > 0 && self.cx.detector_has_company() {
-            let level = if self.seeds.standing == Standing::Seeded { Level::Debug } else { Level::Info };
-            self.cx.notice(level, Subsystem::Serf, "seeds_joined", None, || {
-                "Joined other members through the seeds".to_owned()
-            });
+            let level = if self.seeds.standing == Standing::Seeded {
+                Level::Debug
+            } else {
+                Level::Info
+            };
+            self.cx
+                .notice(level, Subsystem::Serf, "seeds_joined", None, || {
+                    "Joined other members through the seeds".to_owned()
+                });
         }
         self.end_visit(failed);
         true
@@ -459,17 +537,28 @@ impl Node {
     fn end_visit(&mut self, failed: &[JoinFailure]) {
         let was_alone = self.seeds.standing == Standing::Alone;
         self.update_standing();
-        let is_postponed = failed.iter().any(|failure| failure.error == ExchangeError::Resolving);
-        self.seeds.postponed_visits =
-            if is_postponed { self.seeds.postponed_visits.saturating_add(1) } else { 0 };
+        let is_postponed = failed
+            .iter()
+            .any(|failure| failure.error == ExchangeError::Resolving);
+        self.seeds.postponed_visits = if is_postponed {
+            self.seeds.postponed_visits.saturating_add(1)
+        } else {
+            0
+        };
         if self.seeds.postponed_visits == 1 {
-            self.seeds.turn = Turn { since: self.cx.now + REVISIT_DELAY, per_member: Duration::ZERO };
+            self.seeds.turn = Turn {
+                since: self.cx.now + REVISIT_DELAY,
+                per_member: Duration::ZERO,
+            };
             return self.seeds_wait_until(self.next_turn());
         }
         match (self.seeds.standing, failed.first()) {
             (Standing::Seeded | Standing::Astray, _) if was_alone => self.seeds_step(),
             (Standing::Seeded, _) => {
-                self.seeds.turn = Turn { since: self.cx.now, per_member: self.cx.rng.jitter(VISIT_INTERVAL) };
+                self.seeds.turn = Turn {
+                    since: self.cx.now,
+                    per_member: self.cx.rng.jitter(VISIT_INTERVAL),
+                };
                 self.seeds_wait_until(self.next_turn());
             }
             (_, Some(failure)) => self.seeds_pause(&failure.to_string()),
@@ -489,7 +578,10 @@ impl Node {
         let pause_max = if is_astray { VISIT_INTERVAL } else { PAUSE_MAX };
         self.seeds.pause = backoff(self.seeds.pause, PAUSE_MIN, pause_max);
         // The jitter keeps nodes that were cut off together from retrying together.
-        self.seeds.turn = Turn { since: self.cx.now, per_member: self.cx.rng.jitter(self.seeds.pause) };
+        self.seeds.turn = Turn {
+            since: self.cx.now,
+            per_member: self.cx.rng.jitter(self.seeds.pause),
+        };
         let next = self.next_turn();
         self.seeds_wait_until(next);
         let seconds = next.since(self.cx.now).as_secs().max(1);
@@ -514,7 +606,12 @@ impl Node {
 impl Node {
     fn cell_seeds_step(&mut self) {
         let is_turn = self.seeds.pause < CELL_PERIOD
-            || self.cx.config.cell.as_ref().is_some_and(|own| own.is_gateway)
+            || self
+                .cx
+                .config
+                .cell
+                .as_ref()
+                .is_some_and(|own| own.is_gateway)
             || self.cx.rng.unit() * (self.cx.live_with_cell().count() as f64) < 1.0
                 && !self.cx.is_behind_gateways();
         if is_turn {
@@ -534,8 +631,14 @@ impl Node {
             }
             return self.seeds_visited(&[]);
         }
-        let replay = if self.cx.table.with_status() > 1 { Replay::Old } else { Replay::Ignore };
-        self.seeds.step = self.start_join(&seeds, replay).map_or(Step::Off, Step::Joining);
+        let replay = if self.cx.table.with_status() > 1 {
+            Replay::Old
+        } else {
+            Replay::Ignore
+        };
+        self.seeds.step = self
+            .start_join(&seeds, replay)
+            .map_or(Step::Off, Step::Joining);
     }
 
     fn seeds_visited(&mut self, failed: &[JoinFailure]) {
@@ -544,10 +647,15 @@ impl Node {
             return self.cell_seeds_wait(CELL_PERIOD);
         }
         if let Some(failure) = failed.first().filter(|_| self.seeds.pause < CELL_PERIOD) {
-            let level = if self.cx.detector_has_company() { Level::Info } else { Level::Warn };
-            self.cx.notice(level, Subsystem::Serf, "seeds_failed", None, || {
-                format!("A seed did not lead to a cell of this fleet: {failure}")
-            });
+            let level = if self.cx.detector_has_company() {
+                Level::Info
+            } else {
+                Level::Warn
+            };
+            self.cx
+                .notice(level, Subsystem::Serf, "seeds_failed", None, || {
+                    format!("A seed did not lead to a cell of this fleet: {failure}")
+                });
         }
         self.cell_seeds_wait(backoff(self.seeds.pause, PAUSE_MIN, CELL_PERIOD));
     }

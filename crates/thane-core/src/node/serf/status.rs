@@ -42,9 +42,10 @@ impl Node {
         let message = match SerfMessage::decode(payload) {
             Ok(message) => message,
             Err(error) => {
-                self.cx.drop_message(Subsystem::Serf, "serf_message_dropped", || {
-                    format!("dropped a message of type {}: {error}", payload[0])
-                });
+                self.cx
+                    .drop_message(Subsystem::Serf, "serf_message_dropped", || {
+                        format!("dropped a message of type {}: {error}", payload[0])
+                    });
                 return;
             }
         };
@@ -55,9 +56,16 @@ impl Node {
             }
             SerfMessage::Join(join) => {
                 // In a crowd, state exchanges carry the intents of new members, but a refuted leave is still urgent.
-                let status = self.cx.table.find(join.node).and_then(|id| self.cx.table[id].status);
-                let can_wait = self.cx.is_in_crowd() && matches!(status, None | Some(Status::Alive));
-                let news = self.serf.join_intent(&mut self.cx, join.ltime, join.node, via);
+                let status = self
+                    .cx
+                    .table
+                    .find(join.node)
+                    .and_then(|id| self.cx.table[id].status);
+                let can_wait =
+                    self.cx.is_in_crowd() && matches!(status, None | Some(Status::Alive));
+                let news = self
+                    .serf
+                    .join_intent(&mut self.cx, join.ltime, join.node, via);
                 (news && !can_wait).then_some(Queue::Intents)
             }
             SerfMessage::UserEvent(_) if self.history_may_come() => {
@@ -65,12 +73,16 @@ impl Node {
                 None
             }
             SerfMessage::UserEvent(event) => {
-                let heard: Heard = self.serf.user_events.hear_message(&mut self.cx, event, payload);
+                let heard: Heard = self
+                    .serf
+                    .user_events
+                    .hear_message(&mut self.cx, event, payload);
                 (heard == Heard::News).then_some(Queue::Events)
             }
-            SerfMessage::Query(query) => {
-                self.serf.query_arrived(&mut self.cx, query).then_some(Queue::Queries)
-            }
+            SerfMessage::Query(query) => self
+                .serf
+                .query_arrived(&mut self.cx, query)
+                .then_some(Queue::Queries),
             SerfMessage::QueryResponse(response) => {
                 self.serf.queries.response(&mut self.cx, response);
                 None
@@ -80,9 +92,13 @@ impl Node {
                 None
             }
             _ => {
-                self.cx.drop_message(Subsystem::Serf, "serf_message_dropped", || {
-                    format!("dropped a message of type {}, which is not valid on its own", payload[0])
-                });
+                self.cx
+                    .drop_message(Subsystem::Serf, "serf_message_dropped", || {
+                        format!(
+                            "dropped a message of type {}, which is not valid on its own",
+                            payload[0]
+                        )
+                    });
                 None
             }
         };
@@ -101,7 +117,12 @@ impl Node {
 
 impl Serf {
     /// Handles a leave intent. Returns whether to gossip it further.
-    pub(in crate::node) fn leave_intent(&mut self, cx: &mut Context, leave: &Leave<'_>, via: Path) -> bool {
+    pub(in crate::node) fn leave_intent(
+        &mut self,
+        cx: &mut Context,
+        leave: &Leave<'_>,
+        via: Path,
+    ) -> bool {
         if self.clock.witness(leave.ltime) == Err(LamportJump) {
             cx.refuse_jump(leave.ltime);
             return false;
@@ -126,7 +147,10 @@ impl Serf {
         cx.counters.intents_accepted += 1;
         // Update the time even if nothing else changes, or the intent would circulate forever.
         cx.table[id].status_ltime = leave.ltime;
-        let cause = Cause::LeaveIntent { ltime: leave.ltime, via };
+        let cause = Cause::LeaveIntent {
+            ltime: leave.ltime,
+            via,
+        };
         match cx.table[id].status {
             Some(Status::Alive) => {
                 cx.set_status(id, Some(Status::Leaving));
@@ -188,7 +212,13 @@ impl Serf {
     /// Differs from Serf: if the member is live here, a list that is no newer than this node's state is ignored, since
     /// the peer does not yet know that the member has returned. And if the member is already leaving or left here, the
     /// time is not incremented. In Serf, it grows by one with every exchange and overtakes real intents.
-    pub(in crate::node) fn listed_as_left(&mut self, cx: &mut Context, name: &str, listed: u64, via: Path) {
+    pub(in crate::node) fn listed_as_left(
+        &mut self,
+        cx: &mut Context,
+        name: &str,
+        listed: u64,
+        via: Path,
+    ) {
         let mut ltime = listed.saturating_add(1);
         if let Some(id) = Self::serf_knows(cx, name)
             && id != cx.own
@@ -201,7 +231,15 @@ impl Serf {
                 ltime = listed;
             }
         }
-        self.leave_intent(cx, &Leave { ltime, node: name, prune: false }, via);
+        self.leave_intent(
+            cx,
+            &Leave {
+                ltime,
+                node: name,
+                prune: false,
+            },
+            via,
+        );
     }
 
     /// Refutes with a join intent if a peer has a later status time for this node than the node itself has. That time
@@ -215,13 +253,18 @@ impl Serf {
     }
 
     fn serf_knows(cx: &Context, name: &str) -> Option<MemberId> {
-        cx.table.find(name).filter(|id| cx.table[*id].status.is_some())
+        cx.table
+            .find(name)
+            .filter(|id| cx.table[*id].status.is_some())
     }
 
     fn remember_intent(cx: &mut Context, name: &str, kind: IntentKind, ltime: u64) -> bool {
         let interner = cx.config.interner.as_ref();
-        let named =
-            |name: &str| interner.and_then(|interner| interner.name(name)).unwrap_or_else(|| name.into());
+        let named = |name: &str| {
+            interner
+                .and_then(|interner| interner.name(name))
+                .unwrap_or_else(|| name.into())
+        };
         match cx.recent_intents.upsert(name, kind, ltime, cx.now, named) {
             Upsert::News => true,
             Upsert::Old => false,
@@ -282,7 +325,8 @@ impl Serf {
 
     /// Reaps members that have been gone long enough, and expired intents.
     pub(in crate::node) fn reap_tick(&mut self, cx: &mut Context) {
-        cx.timers.set(cx.now + cx.config.reap_interval, Timer::ReapTick);
+        cx.timers
+            .set(cx.now + cx.config.reap_interval, Timer::ReapTick);
         let lists = [
             (cx.table.failed().to_vec(), cx.config.reconnect_timeout),
             (cx.table.left().to_vec(), cx.config.tombstone_timeout),
@@ -301,7 +345,8 @@ impl Serf {
                 }
             }
         }
-        cx.recent_intents.reap(cx.now, cx.config.recent_intent_timeout);
+        cx.recent_intents
+            .reap(cx.now, cx.config.recent_intent_timeout);
         Self::ask_the_leaving(cx);
     }
 
@@ -335,7 +380,12 @@ impl Serf {
             let ltime = cx.table[id].status_ltime;
             let to = cx.table[id].reached_at();
             let mut message = Vec::new();
-            SerfMessage::Leave(Leave { ltime, node: &name, prune: false }).encode(&mut message);
+            SerfMessage::Leave(Leave {
+                ltime,
+                node: &name,
+                prune: false,
+            })
+            .encode(&mut message);
             cx.send_serf_directly(to, &name, &message);
         }
     }
@@ -345,7 +395,8 @@ impl Serf {
     /// Differs from Serf: the member's name is verified first. Its address may now belong to a member of another
     /// cluster, and a state exchange would merge the two clusters.
     pub(in crate::node) fn reconnect_tick(cx: &mut Context) {
-        cx.timers.set(cx.now + cx.config.reconnect_interval, Timer::ReconnectTick);
+        cx.timers
+            .set(cx.now + cx.config.reconnect_interval, Timer::ReconnectTick);
         let failed = cx.table.failed();
         if failed.is_empty() || cx.life != LifeState::Alive {
             return;
@@ -360,17 +411,31 @@ impl Serf {
         let to = entry.reached_at();
         let name = entry.name.clone();
         let says_its_name = entry.protocol_max() >= TCP_PING_PROTOCOL_MIN;
-        if cx.table.iter().any(|(id, other)| id != failed && other.is_live() && other.reached_at() == to) {
+        if cx
+            .table
+            .iter()
+            .any(|(id, other)| id != failed && other.is_live() && other.reached_at() == to)
+        {
             // Another member has the address now, so the failed member is not there.
             return;
         }
         // If the member has two addresses, pick one at random.
-        let to = FailureDetector::other_way(cx, failed).filter(|_| cx.rng.below(2) == 0).unwrap_or(to);
-        cx.notice(Level::Info, Subsystem::Serf, "reconnect", Some(name.clone()), || {
-            format!("trying to reach failed member {name} at {to}")
-        });
+        let to = FailureDetector::other_way(cx, failed)
+            .filter(|_| cx.rng.below(2) == 0)
+            .unwrap_or(to);
+        cx.notice(
+            Level::Info,
+            Subsystem::Serf,
+            "reconnect",
+            Some(name.clone()),
+            || format!("trying to reach failed member {name} at {to}"),
+        );
         let purpose = if says_its_name {
-            Purpose::Ask { seq: cx.next_seq(), target: name, op: None }
+            Purpose::Ask {
+                seq: cx.next_seq(),
+                target: name,
+                op: None,
+            }
         } else {
             cx.join_purpose(None)
         };

@@ -109,9 +109,17 @@ impl UserEvents {
         if name.len() + payload.len() > limit {
             return Err(CommandError::UserEventTooLarge { limit });
         }
-        let ltime = if coalesce { self.time_among_others(cx, name) } else { self.clock.time() };
-        let event =
-            UserEventMessage { ltime, name, payload: (!payload.is_empty()).then_some(payload), coalesce };
+        let ltime = if coalesce {
+            self.time_among_others(cx, name)
+        } else {
+            self.clock.time()
+        };
+        let event = UserEventMessage {
+            ltime,
+            name,
+            payload: (!payload.is_empty()).then_some(payload),
+            coalesce,
+        };
         let mut message = Vec::new();
         SerfMessage::UserEvent(event).encode(&mut message);
         if message.len() > limit {
@@ -120,7 +128,10 @@ impl UserEvents {
         // Differs from Serf: there, such a message stays in the queue forever.
         let room = cx.packet_room().saturating_sub(PART_BYTES + 1);
         if message.len() > room {
-            return Err(CommandError::NeverFits { size: message.len(), room });
+            return Err(CommandError::NeverFits {
+                size: message.len(),
+                room,
+            });
         }
         cx.may_send(Queue::Events)?;
         self.hear(cx, &event);
@@ -128,8 +139,15 @@ impl UserEvents {
         if message.len() + ID_BYTES <= room
             && let Some(number) = number_for(cx, ltime)
         {
-            let id = SendId { sender: sender(&cx.own_name()), number };
-            Extra { id: Some(id), clock: None }.write(&mut message);
+            let id = SendId {
+                sender: sender(&cx.own_name()),
+                number,
+            };
+            Extra {
+                id: Some(id),
+                clock: None,
+            }
+            .write(&mut message);
             self.sends.sent(id, &event, cx.now);
         }
         cx.queue_ours(Queue::Events, &message);
@@ -141,8 +159,12 @@ impl UserEvents {
     fn time_among_others(&self, cx: &Context, name: &str) -> u64 {
         let clock = self.clock.time();
         let oldest = clock.saturating_sub(cx.config.event_buffer_size as u64 / REMEMBERED_SHARE);
-        let theirs = self.volleys.to_join(name, cx.now, cx.config.gossip_interval);
-        theirs.filter(|ltime| *ltime >= oldest && *ltime > self.buffer.declined()).unwrap_or(clock)
+        let theirs = self
+            .volleys
+            .to_join(name, cx.now, cx.config.gossip_interval);
+        theirs
+            .filter(|ltime| *ltime >= oldest && *ltime > self.buffer.declined())
+            .unwrap_or(clock)
     }
 
     /// Handles an event from gossip. `message` is the encoded event, with its type byte.
@@ -153,7 +175,9 @@ impl UserEvents {
         message: &[u8],
     ) -> Heard {
         let extra = Extra::read(message);
-        let Some(id) = extra.id else { return self.hear(cx, event) };
+        let Some(id) = extra.id else {
+            return self.hear(cx, event);
+        };
         if let Some(clock) = extra.clock {
             self.came_back(cx, event, id, clock);
             return Heard::Again;
@@ -170,7 +194,11 @@ impl UserEvents {
             if is_too_old || self.sends.has_twin(id, event) {
                 let mut message = Vec::new();
                 SerfMessage::UserEvent(*event).encode(&mut message);
-                Extra { id: Some(id), clock: Some(clock) }.write(&mut message);
+                Extra {
+                    id: Some(id),
+                    clock: Some(clock),
+                }
+                .write(&mut message);
                 send_back(cx, id.sender, &message);
             }
             self.sends.heard(id, event, false);
@@ -180,7 +208,13 @@ impl UserEvents {
 
     /// Handles an event that another member returned to this node as too old or a duplicate. If this node's clock was
     /// rolled back, the event is sent again with a new time.
-    fn came_back(&mut self, cx: &mut Context, event: &UserEventMessage<'_>, id: SendId, clock: u64) {
+    fn came_back(
+        &mut self,
+        cx: &mut Context,
+        event: &UserEventMessage<'_>,
+        id: SendId,
+        clock: u64,
+    ) {
         if !self.sends.came_back(id, event, cx.now) {
             return;
         }
@@ -191,14 +225,20 @@ impl UserEvents {
         }
         let remembered = cx.config.event_buffer_size as u64;
         // During a flood, late copies are rejected as too old even though the event was delivered.
-        if clock > event.ltime.saturating_add(remembered) && clock <= before.saturating_add(remembered) {
+        if clock > event.ltime.saturating_add(remembered)
+            && clock <= before.saturating_add(remembered)
+        {
             return;
         }
         let ltime = self.clock.time();
         let event = UserEventMessage { ltime, ..*event };
         let mut message = Vec::new();
         SerfMessage::UserEvent(event).encode(&mut message);
-        Extra { id: Some(id), clock: None }.write(&mut message);
+        Extra {
+            id: Some(id),
+            clock: None,
+        }
+        .write(&mut message);
         self.take(cx, &event, true);
         self.volleys.sent(ltime);
         cx.counters.user_events_sent_again += 1;
@@ -215,8 +255,18 @@ impl UserEvents {
     }
 
     /// Processes an event. `is_delivered` means that the application has already received it under a different time.
-    fn take(&mut self, cx: &mut Context, event: &UserEventMessage<'_>, is_delivered: bool) -> Heard {
-        let UserEventMessage { ltime, name, payload, coalesce } = *event;
+    fn take(
+        &mut self,
+        cx: &mut Context,
+        event: &UserEventMessage<'_>,
+        is_delivered: bool,
+    ) -> Heard {
+        let UserEventMessage {
+            ltime,
+            name,
+            payload,
+            coalesce,
+        } = *event;
         let payload = payload.unwrap_or_default();
         let before = self.clock.time();
         if self.clock.witness(ltime) == Err(LamportJump) {
@@ -257,7 +307,11 @@ impl UserEvents {
             Verdict::TooOld => {
                 cx.counters.user_events_too_old += 1;
                 let size = cx.config.event_buffer_size;
-                let level = if cx.expects_late_copies() { Level::Debug } else { Level::Warn };
+                let level = if cx.expects_late_copies() {
+                    Level::Debug
+                } else {
+                    Level::Warn
+                };
                 cx.notice(level, Subsystem::Serf, "user_event_too_old", None, || {
                     format!(
                         "dropped user event {name:?} with Lamport time {ltime}: more than {size} behind this \
@@ -281,10 +335,15 @@ impl UserEvents {
 
     /// Looks for missing events.
     pub(crate) fn look(&mut self, cx: &mut Context, may_compare: bool) {
-        let Some(until) = self.missing.until.take() else { return };
+        let Some(until) = self.missing.until.take() else {
+            return;
+        };
         let remembered = cx.config.event_buffer_size as u64;
         // The peer may already have forgotten the oldest events.
-        let oldest = self.clock.time().saturating_sub(remembered - remembered / 8);
+        let oldest = self
+            .clock
+            .time()
+            .saturating_sub(remembered - remembered / 8);
         let from = self.missing.from.max(oldest);
         let newest = self.buffer.newest();
         let is_due = newest <= until || until.saturating_sub(from) >= remembered / COMPARED_SHARE;
@@ -326,7 +385,8 @@ fn number_for(cx: &Context, ltime: u64) -> Option<u32> {
 
 /// Sends an event back to its sender. `to` is the hash of the sender's name.
 fn send_back(cx: &mut Context, to: u32, message: &[u8]) {
-    let is_sender = |id, entry: &Entry| id != cx.own && entry.is_live() && sender(&entry.name) == to;
+    let is_sender =
+        |id, entry: &Entry| id != cx.own && entry.is_live() && sender(&entry.name) == to;
     let found = cx.table.iter().find(|(id, entry)| is_sender(*id, entry));
     if let Some((to, name)) = found.map(|(_, entry)| (entry.reached_at(), entry.name.clone())) {
         cx.send_serf_directly(to, &name, message);
@@ -349,12 +409,17 @@ fn compare(
     may_compare: bool,
 ) -> bool {
     let own = cx.own;
-    let chosen = cx.table.choose(&mut cx.rng, 1, |id, entry| id != own && entry.state == State::Alive);
-    let Some(id) = chosen.first() else { return false };
+    let chosen = cx.table.choose(&mut cx.rng, 1, |id, entry| {
+        id != own && entry.state == State::Alive
+    });
+    let Some(id) = chosen.first() else {
+        return false;
+    };
     let purpose = match cx.exchange_with(*id, may_compare) {
-        Purpose::Compare { target, .. } if is_missing || is_unsure => {
-            Purpose::Compare { target, events: times }
-        }
+        Purpose::Compare { target, .. } if is_missing || is_unsure => Purpose::Compare {
+            target,
+            events: times,
+        },
         whole if is_missing => whole,
         _ => return false,
     };

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use thane_wire::{Error, wire};
 
 use super::{
-    Body, EXPIRY_PART, EXPIRY_VERSION, Hash, IDENTITY_PART, VERSION, hash, is_behind, part_of, subject,
+    Body, EXPIRY_PART, EXPIRY_VERSION, Hash, IDENTITY_PART, VERSION, hash, is_behind, part_of,
+    subject,
 };
 use crate::trust::bodies::{PolicyBody, TokenBody, last_expiry};
 use crate::trust::grant::Grant;
@@ -65,16 +66,32 @@ impl Plan {
             Scope::Tokens => covered.extend(records.iter().filter(|it| last_expiry(it) < u64::MAX)),
             Scope::Policies => {}
             Scope::Identities { in_use } => {
-                covered.extend(records.iter().filter(|it| part_of(it) == Some(IDENTITY_PART)));
+                covered.extend(
+                    records
+                        .iter()
+                        .filter(|it| part_of(it) == Some(IDENTITY_PART)),
+                );
                 let (kept, admitted) = join_tokens(&covered, keys, in_use, body.horizon);
                 body.version = VERSION;
                 body.keys = keys.to_vec();
-                body.kept = entries(kept.into_iter().map(|record| (subject(record), record.serial())));
+                body.kept = entries(
+                    kept.into_iter()
+                        .map(|record| (subject(record), record.serial())),
+                );
                 body.admitted = entries(admitted);
             }
         }
-        let forgotten = covered.iter().copied().filter(|record| body.forgets(record)).cloned().collect();
-        Self { body, forgotten, covered: covered.len() }
+        let forgotten = covered
+            .iter()
+            .copied()
+            .filter(|record| body.forgets(record))
+            .cloned()
+            .collect();
+        Self {
+            body,
+            forgotten,
+            covered: covered.len(),
+        }
     }
 
     /// The records that members will drop.
@@ -94,7 +111,12 @@ impl Plan {
     /// record to forget is forged.
     pub fn sign(&self, key: &SigningKey) -> Result<Vec<Record>, Error> {
         // A compromised replica could otherwise provoke a checkpoint whenever it likes.
-        if !self.forgotten.iter().take(DUE_MAX).all(Record::has_valid_signature) {
+        if !self
+            .forgotten
+            .iter()
+            .take(DUE_MAX)
+            .all(Record::has_valid_signature)
+        {
             return Err(Error::invalid(
                 "a record has an invalid signature; do not trust the member that it came from",
             ));
@@ -107,25 +129,39 @@ impl Plan {
             EXPIRY_VERSION => vec![EXPIRY_PART],
             _ => [&[IDENTITY_PART][..], &hash(&encoded)].concat(),
         };
-        Ok(vec![key.sign(kind::CHECKPOINT, &id, self.body.horizon, &encoded)?])
+        Ok(vec![key.sign(
+            kind::CHECKPOINT,
+            &id,
+            self.body.horizon,
+            &encoded,
+        )?])
     }
 }
 
 /// Returns whether a record is a policy or token that grants something at this time. An unreadable one may.
 pub fn is_live(record: &Record, at_ms: u64) -> bool {
     match record.kind() {
-        kind::TOKEN => wire::decode(record.body())
-            .map_or(true, |TokenBody { expires, .. }| expires.is_none_or(|expires| expires > at_ms)),
-        kind::POLICY => wire::decode(record.body()).map_or(true, |PolicyBody { rules }| rules.is_some()),
+        kind::TOKEN => wire::decode(record.body()).map_or(true, |TokenBody { expires, .. }| {
+            expires.is_none_or(|expires| expires > at_ms)
+        }),
+        kind::POLICY => {
+            wire::decode(record.body()).map_or(true, |PolicyBody { rules }| rules.is_some())
+        }
         _ => false,
     }
 }
 
 fn horizon(records: &[Record], cutoff_ms: u64) -> u64 {
-    let changes = records.iter().filter(|record| record.kind() != kind::CHECKPOINT);
+    let changes = records
+        .iter()
+        .filter(|record| record.kind() != kind::CHECKPOINT);
     let mut serials: Vec<_> = changes.map(Record::serial).collect();
     serials.sort_unstable();
-    serials.into_iter().nth_back(NEWEST_RETAINED).unwrap_or(0).min(cutoff_ms)
+    serials
+        .into_iter()
+        .nth_back(NEWEST_RETAINED)
+        .unwrap_or(0)
+        .min(cutoff_ms)
 }
 
 /// Returns the join tokens and closed tokens that stay, and the members that those tokens admit.
@@ -135,25 +171,48 @@ fn join_tokens<'a>(
     in_use: &BTreeSet<PublicKey>,
     horizon: u64,
 ) -> (Vec<&'a Record>, Vec<(Hash, u64)>) {
-    let of_kind = |kind| records.iter().copied().filter(move |record| record.kind() == kind);
-    let mut closings: BTreeMap<_, _> = of_kind(kind::CLOSED_TOKEN).map(|it| (it.id(), it)).collect();
+    let of_kind = |kind| {
+        records
+            .iter()
+            .copied()
+            .filter(move |record| record.kind() == kind)
+    };
+    let mut closings: BTreeMap<_, _> = of_kind(kind::CLOSED_TOKEN)
+        .map(|it| (it.id(), it))
+        .collect();
     let mut kept = Vec::new();
     let mut admitted = Vec::new();
     let mut retired = Vec::new();
     for token in of_kind(kind::JOIN_TOKEN) {
         let closing = closings.remove(token.id());
         let is_used = PublicKey::try_from(&token.id()[..]).is_ok_and(|id| in_use.contains(&id));
-        if !is_used && [token].into_iter().chain(closing).all(|record| is_behind(record, horizon)) {
+        if !is_used
+            && [token]
+                .into_iter()
+                .chain(closing)
+                .all(|record| is_behind(record, horizon))
+        {
             retired.push(token.id());
             continue;
         }
         kept.push(token);
         // New members never receive a closing by a key that is no longer trusted.
         if let Some(closing) = closing.filter(|closing| keys.contains(closing.signer())) {
-            admitted.extend(closing.body().as_chunks::<32>().0.iter().map(|member| (hash(member), 0)));
+            admitted.extend(
+                closing
+                    .body()
+                    .as_chunks::<32>()
+                    .0
+                    .iter()
+                    .map(|member| (hash(member), 0)),
+            );
         } else {
-            let names = Grant::of(token).map_or_else(|| "*".to_owned(), |grant| grant.names().to_owned());
-            admitted.push((hash(names.as_bytes()), token.serial().saturating_sub(SKEW_MAX_MS)));
+            let names =
+                Grant::of(token).map_or_else(|| "*".to_owned(), |grant| grant.names().to_owned());
+            admitted.push((
+                hash(names.as_bytes()),
+                token.serial().saturating_sub(SKEW_MAX_MS),
+            ));
         }
     }
     // The rest are parts, or close tokens that have never been used, whose serials may be after the horizon.
@@ -167,5 +226,8 @@ fn entries(entries: impl IntoIterator<Item = (Hash, u64)>) -> Bytes {
     let mut entries: Vec<_> = entries.into_iter().collect();
     entries.sort_unstable();
     entries.dedup_by_key(|(hash, _)| *hash);
-    entries.into_iter().flat_map(|(hash, serial)| hash.into_iter().chain(serial.to_be_bytes())).collect()
+    entries
+        .into_iter()
+        .flat_map(|(hash, serial)| hash.into_iter().chain(serial.to_be_bytes()))
+        .collect()
 }

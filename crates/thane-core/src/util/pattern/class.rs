@@ -28,9 +28,19 @@ pub(super) fn push_char(out: &mut String, c: char) {
 
 /// Appends a range, excluding surrogates, which are not characters.
 fn push_range(out: &mut String, low: u32, high: u32) {
-    let low = if (0xd800..0xe000).contains(&low) { 0xe000 } else { low };
-    let high = if (0xd800..0xe000).contains(&high) { 0xd7ff } else { high };
-    let (Some(low_char), Some(high_char)) = (char::from_u32(low), char::from_u32(high)) else { return };
+    let low = if (0xd800..0xe000).contains(&low) {
+        0xe000
+    } else {
+        low
+    };
+    let high = if (0xd800..0xe000).contains(&high) {
+        0xd7ff
+    } else {
+        high
+    };
+    let (Some(low_char), Some(high_char)) = (char::from_u32(low), char::from_u32(high)) else {
+        return;
+    };
     if low <= high {
         push_char(out, low_char);
         out.push('-');
@@ -90,21 +100,31 @@ fn bracket_char(cursor: &mut Cursor<'_>, open: &str) -> Result<u32, PatternError
     if cursor.rest.starts_with('\\') {
         return escape::character(cursor);
     }
-    let unclosed =
-        || cursor.error_at(open, "unclosed character class; add a ], or write \\[ for a literal bracket");
+    let unclosed = || {
+        cursor.error_at(
+            open,
+            "unclosed character class; add a ], or write \\[ for a literal bracket",
+        )
+    };
     cursor.peek().ok_or_else(unclosed)?;
     Ok(cursor.next().map_or(0, u32::from))
 }
 
 /// Parses a POSIX class such as `[:alpha:]`. Returns false if the input does not start with one.
 fn named(cursor: &mut Cursor<'_>, out: &mut String) -> Result<bool, PatternError> {
-    let Some(end) = cursor.rest.strip_prefix("[:").and_then(|rest| rest.find(":]")) else {
+    let Some(end) = cursor
+        .rest
+        .strip_prefix("[:")
+        .and_then(|rest| rest.find(":]"))
+    else {
         return Ok(false);
     };
     let before = cursor.rest;
     let whole = cursor.take(end + 4);
     let name = &whole[2..whole.len() - 2];
-    let (name, negated) = name.strip_prefix('^').map_or((name, false), |name| (name, true));
+    let (name, negated) = name
+        .strip_prefix('^')
+        .map_or((name, false), |name| (name, true));
     let ranges = match name {
         "alnum" => "0-9A-Za-z",
         "alpha" => "A-Za-z",
@@ -120,7 +140,12 @@ fn named(cursor: &mut Cursor<'_>, out: &mut String) -> Result<bool, PatternError
         "upper" => "A-Z",
         "word" => WORD,
         "xdigit" => "0-9A-Fa-f",
-        _ => return Err(cursor.error(before, "unknown character class; list the characters instead")),
+        _ => {
+            return Err(cursor.error(
+                before,
+                "unknown character class; list the characters instead",
+            ));
+        }
     };
     push_set(out, ranges, negated);
     Ok(true)
@@ -129,7 +154,9 @@ fn named(cursor: &mut Cursor<'_>, out: &mut String) -> Result<bool, PatternError
 /// Parses a class such as `\d` or `\p{Greek}`. Returns false if the input does not start with one.
 pub(super) fn group(cursor: &mut Cursor<'_>, out: &mut String) -> Result<bool, PatternError> {
     let mut ahead = cursor.rest.chars();
-    let (Some('\\'), Some(letter)) = (ahead.next(), ahead.next()) else { return Ok(false) };
+    let (Some('\\'), Some(letter)) = (ahead.next(), ahead.next()) else {
+        return Ok(false);
+    };
     let ranges = match letter {
         'd' | 'D' => DIGIT,
         's' | 'S' => SPACE,
@@ -170,7 +197,9 @@ fn unicode(cursor: &mut Cursor<'_>, out: &mut String) -> Result<(), PatternError
         name if CATEGORIES.binary_search(&name).is_ok() => {
             push_set(out, &format!("\\p{{gc={name}}}"), negated);
         }
-        name if SCRIPTS.binary_search(&name).is_ok() => push_set(out, &format!("\\p{{sc={name}}}"), negated),
+        name if SCRIPTS.binary_search(&name).is_ok() => {
+            push_set(out, &format!("\\p{{sc={name}}}"), negated)
+        }
         _ => {
             return Err(cursor.error(
                 before,

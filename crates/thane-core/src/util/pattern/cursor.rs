@@ -11,7 +11,10 @@ pub(super) struct Cursor<'a> {
 
 impl<'a> Cursor<'a> {
     pub(super) fn new(source: &'a str) -> Self {
-        Self { source, rest: source }
+        Self {
+            source,
+            rest: source,
+        }
     }
 
     pub(super) fn peek(&self) -> Option<char> {

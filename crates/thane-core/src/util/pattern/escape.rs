@@ -9,7 +9,10 @@ pub(super) fn character(cursor: &mut Cursor<'_>) -> Result<u32, PatternError> {
     let before = cursor.rest;
     cursor.eat("\\");
     let Some(c) = cursor.next() else {
-        return Err(cursor.error(before, "trailing backslash; write \\\\ for a literal backslash"));
+        return Err(cursor.error(
+            before,
+            "trailing backslash; write \\\\ for a literal backslash",
+        ));
     };
     let value = match c {
         'a' => Some(0x07),
@@ -20,9 +23,14 @@ pub(super) fn character(cursor: &mut Cursor<'_>) -> Result<u32, PatternError> {
         'v' => Some(0x0b),
         'x' => hexadecimal(cursor),
         '0' => Some(octal(cursor, 0)),
-        '1'..='7' if cursor.peek().is_some_and(|c| c.is_digit(8)) => Some(octal(cursor, c as u32 - 0x30)),
+        '1'..='7' if cursor.peek().is_some_and(|c| c.is_digit(8)) => {
+            Some(octal(cursor, c as u32 - 0x30))
+        }
         '1'..='9' => {
-            return Err(cursor.error(before, "back-references are not supported; repeat the text instead"));
+            return Err(cursor.error(
+                before,
+                "back-references are not supported; repeat the text instead",
+            ));
         }
         c if c.is_ascii() && !c.is_ascii_alphanumeric() => Some(c as u32),
         _ => None,
@@ -38,7 +46,9 @@ pub(super) fn character(cursor: &mut Cursor<'_>) -> Result<u32, PatternError> {
 /// Up to two more octal digits.
 fn octal(cursor: &mut Cursor<'_>, mut value: u32) -> u32 {
     for _ in 0..2 {
-        let Some(digit) = cursor.peek().and_then(|c| c.to_digit(8)) else { break };
+        let Some(digit) = cursor.peek().and_then(|c| c.to_digit(8)) else {
+            break;
+        };
         cursor.next();
         value = value * 8 + digit;
     }

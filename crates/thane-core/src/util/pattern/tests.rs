@@ -15,7 +15,11 @@ fn matches(expression: &str, text: &str) -> bool {
 #[track_caller]
 fn check(cases: &[(&str, &str, bool)]) {
     for (expression, text, expected) in cases {
-        assert_eq!(matches(expression, text), *expected, "{expression:?} on {text:?}");
+        assert_eq!(
+            matches(expression, text),
+            *expected,
+            "{expression:?} on {text:?}"
+        );
     }
 }
 
@@ -105,9 +109,18 @@ fn names_of_characters_are_gos() {
         assert!(!matches(&format!(r"\p{{{name}}}"), ""), "{name}");
     }
     assert!(CATEGORIES.is_sorted() && SCRIPTS.is_sorted());
-    for bad in
-        ["greek", "Grek", "L ", "Letter", "Uppercase_Letter", "sc=Greek", "Alphabetic", "", "^", "Garay"]
-    {
+    for bad in [
+        "greek",
+        "Grek",
+        "L ",
+        "Letter",
+        "Uppercase_Letter",
+        "sc=Greek",
+        "Alphabetic",
+        "",
+        "^",
+        "Garay",
+    ] {
         Pattern::new(&format!(r"\p{{{bad}}}")).unwrap_err();
     }
 }
@@ -176,7 +189,11 @@ fn each_invalid_utf8_byte_counts_as_one_character() {
         ("^[^a]b$", b"\x80b", true),
         ("^é$", "é".as_bytes(), true),
     ] {
-        assert_eq!(Pattern::new(expression).unwrap().is_match(text), expected, "{expression:?} on {text:?}");
+        assert_eq!(
+            Pattern::new(expression).unwrap().is_match(text),
+            expected,
+            "{expression:?} on {text:?}"
+        );
     }
 }
 
@@ -218,7 +235,10 @@ fn errors_give_the_position_and_a_fix() {
         (r"\p", r"character 1, `\\p`: "),
     ] {
         let error = Pattern::new(bad).expect_err(bad).to_string();
-        let (_, remedy) = error.strip_prefix(spot).map(|rest| ("", rest)).expect(&error);
+        let (_, remedy) = error
+            .strip_prefix(spot)
+            .map(|rest| ("", rest))
+            .expect(&error);
         assert!(!remedy.is_empty() && !error.contains('\n'), "{error}");
     }
 }
@@ -251,7 +271,11 @@ fn anchors_stand_outside_without_a_group() {
         ("", "x", false),
     ] {
         let pattern = Pattern::anchored(expression).unwrap();
-        assert_eq!(pattern.is_match(text.as_bytes()), expected, "{expression:?} on {text:?}");
+        assert_eq!(
+            pattern.is_match(text.as_bytes()),
+            expected,
+            "{expression:?} on {text:?}"
+        );
     }
     assert_eq!(Pattern::anchored("a**").unwrap_err().character(), Some(2));
     // The anchor may be repeated.
@@ -269,7 +293,10 @@ fn the_cache_keeps_what_was_used_last_and_nothing_large() {
     assert!(cache.is_match("new", b"new"));
     assert_eq!(cache.entries.len(), CACHE_ENTRIES_MAX);
     let kept = |cache: &PatternCache, expression: &str| {
-        cache.entries.iter().any(|(known, _)| **known == *expression)
+        cache
+            .entries
+            .iter()
+            .any(|(known, _)| **known == *expression)
     };
     assert!(kept(&cache, "^0$") && kept(&cache, "new") && !kept(&cache, "^1$"));
 

@@ -48,9 +48,10 @@ pub(super) fn translate(expression: &str, capture: Capture) -> Result<String, Pa
         translator.part(c)?;
     }
     match translator.outer.last() {
-        Some((_, _, open)) => Err(translator
-            .cursor
-            .error_at(open, "unclosed group; add a ), or write \\( for a literal parenthesis")),
+        Some((_, _, open)) => Err(translator.cursor.error_at(
+            open,
+            "unclosed group; add a ), or write \\( for a literal parenthesis",
+        )),
         None => Ok(translator.out),
     }
 }
@@ -77,7 +78,9 @@ struct Level {
 
 impl Level {
     fn end_part(&mut self) {
-        self.count = self.count.max(self.part.take().map_or(1, |part| part.count));
+        self.count = self
+            .count
+            .max(self.part.take().map_or(1, |part| part.count));
     }
 }
 
@@ -117,7 +120,14 @@ impl<'a> Translator<'a> {
             }
             '^' => self.symbol(1, if self.has(LINES) { "(?m:^)" } else { r"\A" }),
             '$' => self.symbol(1, if self.has(LINES) { "(?m:$)" } else { r"\z" }),
-            '.' => self.symbol(1, if self.has(DOT_ALL) { "(?s:.)" } else { r"[^\x{a}]" }),
+            '.' => self.symbol(
+                1,
+                if self.has(DOT_ALL) {
+                    "(?s:.)"
+                } else {
+                    r"[^\x{a}]"
+                },
+            ),
             '[' => {
                 let mut set = String::new();
                 class::brackets(&mut self.cursor, &mut set)?;
@@ -146,7 +156,11 @@ impl<'a> Translator<'a> {
 
     fn begin(&mut self) {
         self.level.end_part();
-        self.level.part = Some(Part { start: self.out.len(), count: 1, repetitions: 0 });
+        self.level.part = Some(Part {
+            start: self.out.len(),
+            count: 1,
+            repetitions: 0,
+        });
     }
 
     /// Emits a part to which case folding may apply.
@@ -203,15 +217,30 @@ impl<'a> Translator<'a> {
 
     // ---- groups ----
 
-    fn open(&mut self, before: &'a str, flags_inside: u8, capture: Capture) -> Result<(), PatternError> {
+    fn open(
+        &mut self,
+        before: &'a str,
+        flags_inside: u8,
+        capture: Capture,
+    ) -> Result<(), PatternError> {
         if self.outer.len() == NESTING_MAX {
-            return Err(self.cursor.error(before, "more than 40 nested groups; reduce the nesting"));
+            return Err(self
+                .cursor
+                .error(before, "more than 40 nested groups; reduce the nesting"));
         }
         self.level.end_part();
-        let inside = Level { start: self.out.len(), ..Level::default() };
-        self.outer.push((std::mem::replace(&mut self.level, inside), self.flags, before));
+        let inside = Level {
+            start: self.out.len(),
+            ..Level::default()
+        };
+        self.outer.push((
+            std::mem::replace(&mut self.level, inside),
+            self.flags,
+            before,
+        ));
         self.flags = flags_inside;
-        self.out.push_str(if capture == Capture::Yes { "(" } else { "(?:" });
+        self.out
+            .push_str(if capture == Capture::Yes { "(" } else { "(?:" });
         Ok(())
     }
 
@@ -219,14 +248,19 @@ impl<'a> Translator<'a> {
         let before = self.cursor.rest;
         self.cursor.next();
         let Some((level, flags, _)) = self.outer.pop() else {
-            let what = "unmatched closing parenthesis; remove it, or write \\) for a literal parenthesis";
+            let what =
+                "unmatched closing parenthesis; remove it, or write \\) for a literal parenthesis";
             return Err(self.cursor.error(before, what));
         };
         let mut inside = std::mem::replace(&mut self.level, level);
         inside.end_part();
         self.flags = flags;
         self.out.push(')');
-        self.level.part = Some(Part { start: inside.start, count: inside.count, repetitions: 0 });
+        self.level.part = Some(Part {
+            start: inside.start,
+            count: inside.count,
+            repetitions: 0,
+        });
         Ok(())
     }
 
@@ -258,8 +292,7 @@ impl<'a> Translator<'a> {
                     return Ok(());
                 }
                 _ => {
-                    let what =
-                        "unsupported group syntax; use (?:..), (?P<name>..) or the flags i, m, s and U";
+                    let what = "unsupported group syntax; use (?:..), (?P<name>..) or the flags i, m, s and U";
                     return Err(self.cursor.error(before, what));
                 }
             };
@@ -270,18 +303,26 @@ impl<'a> Translator<'a> {
 
     fn named_group(&mut self, before: &'a str) -> Result<(), PatternError> {
         let Some(end) = self.cursor.rest.find('>') else {
-            return Err(self
-                .cursor
-                .error(before, "missing > after the group name; add it (look-behind is not supported)"));
+            return Err(self.cursor.error(
+                before,
+                "missing > after the group name; add it (look-behind is not supported)",
+            ));
         };
         let name = self.cursor.take(end);
         self.cursor.next();
-        if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
-            let what = "a group name may contain only letters, digits and _; look-around is not supported";
+        if name.is_empty()
+            || !name
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+        {
+            let what =
+                "a group name may contain only letters, digits and _; look-around is not supported";
             return Err(self.cursor.error(before, what));
         }
         if !self.names.insert(name) {
-            return Err(self.cursor.error(before, "duplicate group name; choose a different name"));
+            return Err(self
+                .cursor
+                .error(before, "duplicate group name; choose a different name"));
         }
         self.open(before, self.flags, self.capture)
     }
@@ -296,19 +337,25 @@ impl<'a> Translator<'a> {
         high: Option<u32>,
     ) -> Result<(), PatternError> {
         if low > REPEAT_MAX || high.is_some_and(|high| high > REPEAT_MAX) {
-            return Err(self.cursor.error(before, "the repetition count exceeds 1000; use a smaller count"));
+            return Err(self.cursor.error(
+                before,
+                "the repetition count exceeds 1000; use a smaller count",
+            ));
         }
         if high.is_some_and(|high| high < low) {
-            return Err(self
-                .cursor
-                .error(before, "invalid repetition: the maximum is less than the minimum; swap them"));
+            return Err(self.cursor.error(
+                before,
+                "invalid repetition: the maximum is less than the minimum; swap them",
+            ));
         }
         let operator = match high {
             Some(high) => format!("{{{low},{high}}}"),
             None => format!("{{{low},}}"),
         };
         self.repeat(before, last_repetition, &operator)?;
-        let Some(part) = &mut self.level.part else { return Ok(()) };
+        let Some(part) = &mut self.level.part else {
+            return Ok(());
+        };
         // Go multiplies nested counts, and stops at a count of 0.
         part.count = match high.unwrap_or(low) {
             0 => 1,
@@ -330,7 +377,8 @@ impl<'a> Translator<'a> {
     ) -> Result<(), PatternError> {
         let ungreedy = self.cursor.eat("?") != self.has(UNGREEDY);
         if let Some(last) = last_repetition {
-            let what = "nested repetition operator; put the first repetition in a group, as in (?:a*)*";
+            let what =
+                "nested repetition operator; put the first repetition in a group, as in (?:a*)*";
             return Err(self.cursor.error(last, what));
         }
         let Some(part) = &mut self.level.part else {
@@ -340,9 +388,10 @@ impl<'a> Translator<'a> {
         // A flag group can separate two repetitions, in which case the second repeats the first.
         if part.repetitions > 0 {
             if part.repetitions == NESTING_MAX {
-                return Err(self
-                    .cursor
-                    .error(before, "too many repetition operators on one expression; remove some"));
+                return Err(self.cursor.error(
+                    before,
+                    "too many repetition operators on one expression; remove some",
+                ));
             }
             self.out.insert_str(part.start, "(?:");
             self.out.push(')');

@@ -23,14 +23,28 @@ pub(in crate::agent) struct Ignored {
 /// Finds the first setting of each kind of protection in a definition file.
 pub(super) fn ignored_protections(shown: &str, text: &str, tree: &Tree) -> Vec<Ignored> {
     let consequences = [
-        (Protection::Encryption, "traffic between members is not encrypted"),
-        (Protection::AccessControl, "clients have full access without a token"),
+        (
+            Protection::Encryption,
+            "traffic between members is not encrypted",
+        ),
+        (
+            Protection::AccessControl,
+            "clients have full access without a token",
+        ),
     ];
     let find = |(wanted, consequence)| {
-        let entry = entries(tree).iter().find(|entry| protection(entry) == Some(wanted))?;
+        let entry = entries(tree)
+            .iter()
+            .find(|entry| protection(entry) == Some(wanted))?;
         let place = place(shown, text, entry.at);
-        let what = format!("{place}: Thane ignores the Consul setting {}, so {consequence}", entry.name);
-        Some(Ignored { protection: wanted, what })
+        let what = format!(
+            "{place}: Thane ignores the Consul setting {}, so {consequence}",
+            entry.name
+        );
+        Some(Ignored {
+            protection: wanted,
+            what,
+        })
     };
     consequences.into_iter().filter_map(find).collect()
 }
@@ -67,8 +81,10 @@ pub(super) fn is_agent_configuration(tree: &Tree) -> bool {
     let is_only_consuls = |entry: &&Entry| {
         CONSUL_SETTINGS.contains(&&*entry.name) && KEYS.iter().all(|key| key.name != entry.name)
     };
-    let is_acl_block = |entry: &Entry| entry.name == "acl" && matches!(entry.tree.value, Value::Map(_));
-    entries(tree).iter().filter(is_only_consuls).count() > 1 || entries(tree).iter().any(is_acl_block)
+    let is_acl_block =
+        |entry: &Entry| entry.name == "acl" && matches!(entry.tree.value, Value::Map(_));
+    entries(tree).iter().filter(is_only_consuls).count() > 1
+        || entries(tree).iter().any(is_acl_block)
 }
 
 fn entries(tree: &Tree) -> &[Entry] {

@@ -45,8 +45,12 @@ pub(super) struct Decoded {
 /// # Errors
 /// All unknown keys and wrong types, or else the first invalid duration.
 pub(super) fn decode(tree: &Tree, is_toml: bool) -> Result<Decoded, Refusal> {
-    let mut decoder =
-        Decoder { found: Decoded::default(), is_toml, faults: Vec::new(), late_faults: Vec::new() };
+    let mut decoder = Decoder {
+        found: Decoded::default(),
+        is_toml,
+        faults: Vec::new(),
+        late_faults: Vec::new(),
+    };
     match &tree.value {
         Value::Null => {}
         Value::Map(entries) => decoder.group("", entries),
@@ -108,7 +112,12 @@ impl Decoder {
                 }
             }
         }
-        self.unknown(group, entries.iter().filter(|entry| !taken.contains(&&*entry.name)));
+        self.unknown(
+            group,
+            entries
+                .iter()
+                .filter(|entry| !taken.contains(&&*entry.name)),
+        );
     }
 
     fn unknown<'a>(&mut self, group: &str, unknown: impl Iterator<Item = &'a Entry>) {
@@ -118,7 +127,9 @@ impl Decoder {
         }
         unknown.sort_by(|a, b| a.name.cmp(&b.name));
         let names: Vec<&str> = unknown.iter().map(|entry| &*entry.name).collect();
-        let remedies = unknown.iter().map(|entry| (entry.at, meant::remedy(&entry.name, group)));
+        let remedies = unknown
+            .iter()
+            .map(|entry| (entry.at, meant::remedy(&entry.name, group)));
         self.faults.push(Fault {
             message: format!("'{group}' has invalid keys: {}", names.join(", ")),
             remedies: remedies.collect(),
@@ -128,7 +139,10 @@ impl Decoder {
     /// Checks for a duplicate key. The last occurrence wins, as in Serf, except that a duplicate secret is an error
     /// because we cannot tell which value is right.
     fn repeated(&mut self, key: &'static Key, last: &Entry, entries: &[Entry]) {
-        let Some(first) = entries.iter().find(|entry| entry.name == last.name && entry.at != last.at) else {
+        let Some(first) = entries
+            .iter()
+            .find(|entry| entry.name == last.name && entry.at != last.at)
+        else {
             return;
         };
         if is_about_secrets(key) {
@@ -139,7 +153,10 @@ impl Decoder {
             ];
             self.faults.push(Fault { message, remedies });
         } else {
-            let note = format!("{} is set again here, which overrides its earlier value", key.name);
+            let note = format!(
+                "{} is set again here, which overrides its earlier value",
+                key.name
+            );
             self.found.notes.push((last.at, note));
         }
     }
@@ -155,14 +172,19 @@ impl Decoder {
             return;
         }
         if is_blank && key.name == "rpc_auth" && tree.value != Value::Null {
-            self.found.notes.push((tree.at, "rpc_auth is empty, so clients need no token".to_owned()));
+            self.found.notes.push((
+                tree.at,
+                "rpc_auth is empty, so clients need no token".to_owned(),
+            ));
         }
         let setting = match key.kind {
             _ if tree.value == Value::Null => None,
-            Kind::Addresses if matches!(tree.value, Value::List(_)) => {
-                self.list(key, tree).map(|addresses| Setting::Text(addresses.join(",")))
+            Kind::Addresses if matches!(tree.value, Value::List(_)) => self
+                .list(key, tree)
+                .map(|addresses| Setting::Text(addresses.join(","))),
+            Kind::Text | Kind::Addresses | Kind::Secret => {
+                self.text(key, key.name, tree).map(Setting::Text)
             }
-            Kind::Text | Kind::Addresses | Kind::Secret => self.text(key, key.name, tree).map(Setting::Text),
             Kind::Bool | Kind::Switch | Kind::Ignored => match tree.value {
                 Value::Bool(on) => Some(Setting::Bool(on)),
                 _ => self.wrong_type(key, key.name, tree, "bool"),
@@ -173,7 +195,9 @@ impl Decoder {
                 Value::Integer(number) => Some(Setting::Int(number)),
                 _ => self.wrong_type(key, key.name, tree, "int"),
             },
-            Kind::Duration => self.text(key, key.name, tree).and_then(|text| self.duration(tree, &text)),
+            Kind::Duration => self
+                .text(key, key.name, tree)
+                .and_then(|text| self.duration(tree, &text)),
             Kind::List => self.list(key, tree).map(Setting::List),
             Kind::Map => self.map(key, tree),
         };
@@ -199,8 +223,10 @@ impl Decoder {
             Ok(duration) => Some(Setting::Duration(duration)),
             Err(message) => {
                 let remedy = "write a number with its unit, such as 30s, 1m30s or 24h".to_owned();
-                self.late_faults
-                    .push(Fault { message: message.to_string(), remedies: vec![(tree.at, remedy)] });
+                self.late_faults.push(Fault {
+                    message: message.to_string(),
+                    remedies: vec![(tree.at, remedy)],
+                });
                 None
             }
         }
@@ -217,14 +243,19 @@ impl Decoder {
             return None;
         };
         let texts = elements.iter().enumerate();
-        let texts =
-            texts.filter_map(|(index, element)| self.text(key, &format!("{}[{index}]", key.name), element));
+        let texts = texts.filter_map(|(index, element)| {
+            self.text(key, &format!("{}[{index}]", key.name), element)
+        });
         Some(texts.collect())
     }
 
     fn map(&mut self, key: &Key, tree: &Tree) -> Option<Setting> {
         let Value::Map(entries) = &tree.value else {
-            let message = format!("'{}' expected a map, got '{}'", key.name, tree.value.kind_name());
+            let message = format!(
+                "'{}' expected a map, got '{}'",
+                key.name,
+                tree.value.kind_name()
+            );
             self.wrong(tree, message, "a map of strings, {\"KEY\": \"VALUE\"}");
             return None;
         };
@@ -240,7 +271,11 @@ impl Decoder {
 
     /// Detects settings that were put among the tags by mistake. Every member could see them there.
     fn setting_among_tags(&mut self, tags: &Key, entry: &Entry) {
-        let place = if self.is_toml { "above [tags]" } else { "outside of \"tags\"" };
+        let place = if self.is_toml {
+            "above [tags]"
+        } else {
+            "outside of \"tags\""
+        };
         if let Some(secret) = secret_tag(&entry.name, &entry.tree.value) {
             self.faults.push(Fault {
                 message: format!(
@@ -273,7 +308,11 @@ impl Decoder {
     fn wrong_type<T>(&mut self, key: &Key, path: &str, tree: &Tree, expected: &str) -> Option<T> {
         let found = tree.value.type_name();
         let value = &tree.value;
-        let value = if key.kind == Kind::Secret { "(not shown)".to_owned() } else { value.to_string() };
+        let value = if key.kind == Kind::Secret {
+            "(not shown)".to_owned()
+        } else {
+            value.to_string()
+        };
         let wanted = match expected {
             "bool" => "true or false",
             "int" => "a number without quotes",
@@ -288,7 +327,10 @@ impl Decoder {
     }
 
     fn wrong(&mut self, tree: &Tree, message: String, wanted: &str) {
-        self.faults.push(Fault { message, remedies: vec![(tree.at, format!("expected {wanted}"))] });
+        self.faults.push(Fault {
+            message,
+            remedies: vec![(tree.at, format!("expected {wanted}"))],
+        });
     }
 }
 
@@ -318,8 +360,11 @@ fn split(name: &'static str) -> (&'static str, &'static str) {
 
 /// Returns the names of all key groups.
 fn groups() -> Vec<&'static str> {
-    let mut groups: Vec<&str> =
-        KEYS.iter().map(|key| split(key.name).0).filter(|group| !group.is_empty()).collect();
+    let mut groups: Vec<&str> = KEYS
+        .iter()
+        .map(|key| split(key.name).0)
+        .filter(|group| !group.is_empty())
+        .collect();
     groups.dedup();
     groups
 }
@@ -327,7 +372,11 @@ fn groups() -> Vec<&'static str> {
 /// Finds the entry for a key, preferring an exact match to a case-insensitive one. The last match wins.
 fn choose<'a>(entries: &'a [Entry], name: &str) -> Option<&'a Entry> {
     let exact = entries.iter().rfind(|entry| entry.name == name);
-    exact.or_else(|| entries.iter().rfind(|entry| entry.name.eq_ignore_ascii_case(name)))
+    exact.or_else(|| {
+        entries
+            .iter()
+            .rfind(|entry| entry.name.eq_ignore_ascii_case(name))
+    })
 }
 
 #[cfg(test)]
@@ -367,7 +416,9 @@ mod tests {
                 layer.set(
                     key.name,
                     match key.kind {
-                        Kind::Text | Kind::Addresses | Kind::Secret => Setting::Text("x".to_owned()),
+                        Kind::Text | Kind::Addresses | Kind::Secret => {
+                            Setting::Text("x".to_owned())
+                        }
                         Kind::Bool | Kind::Switch | Kind::Ignored => Setting::Bool(true),
                         Kind::Int | Kind::PositiveInt => Setting::Int(7),
                         Kind::Duration => Setting::Duration(parse_duration("90m").unwrap()),
@@ -397,7 +448,10 @@ mod tests {
                     None => format!("{{\"{}\": {value}}}", key.name),
                 };
                 let found = messages(&text);
-                assert!(found.len() == 1 && found[0].contains(key.name), "{text}: {found:?}");
+                assert!(
+                    found.len() == 1 && found[0].contains(key.name),
+                    "{text}: {found:?}"
+                );
             }
         }
     }
@@ -413,33 +467,53 @@ mod tests {
                 "'node_name' expected type 'string', got unconvertible type 'float64', value: '5'",
             ]
         );
-        assert_eq!(messages(r#"{"mdns": "x"}"#), ["'mdns' expected a map, got 'string'"]);
+        assert_eq!(
+            messages(r#"{"mdns": "x"}"#),
+            ["'mdns' expected a map, got 'string'"]
+        );
     }
 
     #[test]
     fn secrets_do_not_get_into_messages() {
         assert_eq!(
             messages(r#"{"rpc_auth": 12345}"#),
-            ["'rpc_auth' expected type 'string', got unconvertible type 'float64', value: '(not shown)'"]
+            [
+                "'rpc_auth' expected type 'string', got unconvertible type 'float64', value: '(not shown)'"
+            ]
         );
     }
 
     #[test]
     fn slips_are_recognised_where_they_are() {
-        let Err(Refusal::Many(faults)) = read(r#"{"nod_name": "x", "leave_on_interrupt": true}"#) else {
+        let Err(Refusal::Many(faults)) = read(r#"{"nod_name": "x", "leave_on_interrupt": true}"#)
+        else {
             panic!()
         };
         assert_eq!(
             faults[0].remedies,
-            [(18, "unknown key leave_on_interrupt".to_owned()), (1, "did you mean node_name?".to_owned()),]
+            [
+                (18, "unknown key leave_on_interrupt".to_owned()),
+                (1, "did you mean node_name?".to_owned()),
+            ]
         );
     }
 
     #[test]
     fn null_is_ignored_and_the_exact_name_wins() {
         let empty = read("null").unwrap();
-        assert_eq!(read(r#"{"node_name": null, "tags": null, "mdns": null}"#).unwrap(), empty);
-        assert_eq!(read(r#"{"node_name": "a", "node_name": "b"}"#).unwrap().text("node_name"), Some("b"));
-        assert_eq!(messages(r#"{"node_name": "a", "Node_Name": "b"}"#), ["'' has invalid keys: Node_Name"]);
+        assert_eq!(
+            read(r#"{"node_name": null, "tags": null, "mdns": null}"#).unwrap(),
+            empty
+        );
+        assert_eq!(
+            read(r#"{"node_name": "a", "node_name": "b"}"#)
+                .unwrap()
+                .text("node_name"),
+            Some("b")
+        );
+        assert_eq!(
+            messages(r#"{"node_name": "a", "Node_Name": "b"}"#),
+            ["'' has invalid keys: Node_Name"]
+        );
     }
 }

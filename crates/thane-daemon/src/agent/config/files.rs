@@ -21,7 +21,10 @@ use crate::agent::home;
 #[derive(Debug)]
 pub(in crate::agent) enum Rejected {
     /// The file's service or check definitions have these problems.
-    Definitions { file: String, problems: Vec<Problem> },
+    Definitions {
+        file: String,
+        problems: Vec<Problem>,
+    },
     /// The file cannot be read or parsed, or its settings are invalid. The message includes the file name.
     Other(String),
 }
@@ -69,15 +72,25 @@ pub(super) fn read(paths: &[String]) -> anyhow::Result<(Vec<Layer>, Specs)> {
 /// # Errors
 /// The message for the first file that cannot be used.
 pub(super) fn read_contents(files: &[(String, Vec<u8>)]) -> anyhow::Result<(Vec<Layer>, Specs)> {
-    combine(files.iter().map(|(name, contents)| understand(name, contents)))
+    combine(
+        files
+            .iter()
+            .map(|(name, contents)| understand(name, contents)),
+    )
 }
 
-fn combine(files: impl Iterator<Item = Result<Contents, Rejected>>) -> anyhow::Result<(Vec<Layer>, Specs)> {
+fn combine(
+    files: impl Iterator<Item = Result<Contents, Rejected>>,
+) -> anyhow::Result<(Vec<Layer>, Specs)> {
     let files: Result<(Vec<_>, Vec<_>), _> = files.collect();
     let (mut layers, defined) = files?;
     // Merging two hosts' files would give the agent one host's name and the other's token.
-    let with_token = layers.iter().filter(|layer: &&Layer| layer.text("join_token").is_some());
-    if let [first, second, ..] = with_token.flat_map(|layer| &layer.secret_files).collect::<Vec<_>>()[..]
+    let with_token = layers
+        .iter()
+        .filter(|layer: &&Layer| layer.text("join_token").is_some());
+    if let [first, second, ..] = with_token
+        .flat_map(|layer| &layer.secret_files)
+        .collect::<Vec<_>>()[..]
         && first != second
     {
         let first = first.display();
@@ -97,7 +110,10 @@ fn combine(files: impl Iterator<Item = Result<Contents, Rejected>>) -> anyhow::R
 
 /// The problems of all files that [`read`] would reject.
 pub(in crate::agent) fn file_errors(paths: &[String]) -> Vec<String> {
-    let rejected = paths.iter().flat_map(|path| read_path(path)).filter_map(Result::err);
+    let rejected = paths
+        .iter()
+        .flat_map(|path| read_path(path))
+        .filter_map(Result::err);
     rejected.flat_map(|rejected| rejected.messages()).collect()
 }
 
@@ -120,17 +136,29 @@ fn read_path(given: &str) -> Vec<Result<Contents, Rejected>> {
 fn list(given: &str) -> anyhow::Result<(String, Vec<PathBuf>)> {
     let path = home::expand(given)?;
     let shown = path.display().to_string();
-    let unreadable =
-        |error: io::Error| anyhow!("Error reading '{shown}': open {shown}: {}", error_text(&error));
+    let unreadable = |error: io::Error| {
+        anyhow!(
+            "Error reading '{shown}': open {shown}: {}",
+            error_text(&error)
+        )
+    };
     let is_directory = fs::metadata(&path).map_err(unreadable)?.is_dir();
-    let files = if is_directory { folder::documents(&path).map_err(unreadable)? } else { vec![path] };
+    let files = if is_directory {
+        folder::documents(&path).map_err(unreadable)?
+    } else {
+        vec![path]
+    };
     Ok((shown, files))
 }
 
 fn read_file(path: &Path) -> Result<Contents, Rejected> {
     let shown = path.display().to_string();
-    let text = contents(path, FILE_BYTES_MAX)
-        .map_err(|error| format!("Error reading '{shown}': open {shown}: {}", error_text(&error)))?;
+    let text = contents(path, FILE_BYTES_MAX).map_err(|error| {
+        format!(
+            "Error reading '{shown}': open {shown}: {}",
+            error_text(&error)
+        )
+    })?;
     let (mut layer, definitions) = understand(&shown, &text)?;
     layer.set_file(path);
     Ok((layer, definitions))
@@ -141,14 +169,21 @@ fn read_file(path: &Path) -> Result<Contents, Rejected> {
 /// # Errors
 /// The first error with its position, formatted for display. For a definition file, all errors are reported.
 pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<Contents, Rejected> {
-    let text = &*text::decode(file).map_err(|reason| format!("Error decoding '{shown}': {reason}"))?;
+    let text =
+        &*text::decode(file).map_err(|reason| format!("Error decoding '{shown}': {reason}"))?;
     let format = Format::of(Path::new(shown)).unwrap_or(Format::Json);
     let tree = document::parse(text, format).map_err(|error| error.in_file(shown, text))?;
     if has_definitions(&tree, format) {
-        let defined = definitions::read_specs(shown, text, &tree, format)
-            .map_err(|problems| Rejected::Definitions { file: shown.to_owned(), problems })?;
+        let defined = definitions::read_specs(shown, text, &tree, format).map_err(|problems| {
+            Rejected::Definitions {
+                file: shown.to_owned(),
+                problems,
+            }
+        })?;
         let mut layer = Layer::default();
-        layer.ignored.extend(consul::ignored_protections(shown, text, &tree));
+        layer
+            .ignored
+            .extend(consul::ignored_protections(shown, text, &tree));
         return Ok((layer, defined));
     }
     let found = decode(&tree, format == Format::Toml).map_err(|refusal| {
@@ -165,13 +200,19 @@ pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<Contents,
     let mut layer = found.layer;
     // An empty file is valid TOML, but it can also be the result of a full disk.
     if text.trim().is_empty() {
-        layer.warnings.push(format!("Warning: '{shown}' is empty, so it has no effect"));
+        layer
+            .warnings
+            .push(format!("Warning: '{shown}' is empty, so it has no effect"));
     }
     for (at, note) in found.notes {
-        layer.warnings.push(format!("Warning: {}: {note}", place(shown, text, at)));
+        layer
+            .warnings
+            .push(format!("Warning: {}: {note}", place(shown, text, at)));
     }
     for (at, key) in found.blank {
-        layer.asked_in_vain.push(format!("{key} at {}", place(shown, text, at)));
+        layer
+            .asked_in_vain
+            .push(format!("{key} at {}", place(shown, text, at)));
     }
     Ok((layer, Specs::default()))
 }
@@ -179,18 +220,28 @@ pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<Contents,
 /// Formats Serf's messages, followed by the position and suggested fix for each.
 fn explain(shown: &str, text: &str, refusal: Refusal) -> String {
     let remedies = |faults: &[Fault]| {
-        let mut remedies: Vec<&(usize, String)> = faults.iter().flat_map(|fault| &fault.remedies).collect();
+        let mut remedies: Vec<&(usize, String)> =
+            faults.iter().flat_map(|fault| &fault.remedies).collect();
         remedies.sort_unstable();
-        let lines = remedies.iter().map(|(at, remedy)| format!("{}: {remedy}", place(shown, text, *at)));
+        let lines = remedies
+            .iter()
+            .map(|(at, remedy)| format!("{}: {remedy}", place(shown, text, *at)));
         lines.collect::<Vec<_>>()
     };
     match refusal {
         Refusal::One(fault) => {
             let remedies = remedies(std::slice::from_ref(&fault));
-            format!("Error decoding '{shown}': {}; at {}", fault.message, remedies.join("; "))
+            format!(
+                "Error decoding '{shown}': {}; at {}",
+                fault.message,
+                remedies.join("; ")
+            )
         }
         Refusal::Many(faults) => {
-            let messages: Vec<String> = faults.iter().map(|fault| format!("* {}", fault.message)).collect();
+            let messages: Vec<String> = faults
+                .iter()
+                .map(|fault| format!("* {}", fault.message))
+                .collect();
             format!(
                 "Error decoding '{shown}': {} error(s) decoding:\n\n{}\n\n{}",
                 faults.len(),

@@ -102,7 +102,16 @@ pub(super) struct Key {
 
 impl Key {
     const fn new(name: &'static str, kind: Kind, help: &'static str) -> Self {
-        Self { name, kind, flag: None, also: &[], default: "", zero_counts: false, reloads: false, help }
+        Self {
+            name,
+            kind,
+            flag: None,
+            also: &[],
+            default: "",
+            zero_counts: false,
+            reloads: false,
+            help,
+        }
     }
 
     const fn flag(self, topic: Topic, name: &'static str) -> Self {
@@ -146,7 +155,9 @@ pub(super) const REPLACED_LISTS: [&str; 1] = ["voters"];
 /// # Panics
 /// If there is no such key. Callers pass constants, so that would be a bug.
 pub(super) fn key(name: &str) -> &'static Key {
-    KEYS.iter().find(|key| key.name == name).unwrap_or_else(|| panic!("no key {name} is defined"))
+    KEYS.iter()
+        .find(|key| key.name == name)
+        .unwrap_or_else(|| panic!("no key {name} is defined"))
 }
 
 /// All keys, in the order in which the help lists them within each [`Topic`].
@@ -483,7 +494,11 @@ mod tests {
 
     #[test]
     fn only_these_keys_are_reloaded() {
-        let reloaded: Vec<&str> = KEYS.iter().filter(|key| key.reloads).map(|key| key.name).collect();
+        let reloaded: Vec<&str> = KEYS
+            .iter()
+            .filter(|key| key.reloads)
+            .map(|key| key.name)
+            .collect();
         assert_eq!(
             reloaded,
             [

@@ -67,11 +67,17 @@ impl Override {
         let [loser, winner] = [&self.loser, &self.winner].map(|path| path.display());
         let name = self.loser.file_name().unwrap_or_default().to_string_lossy();
         let is_same_directory = self.loser.parent() == self.winner.parent();
-        let reversal =
-            if is_same_directory { format!("rename it to zz-{name}") } else { "pass it last".to_owned() };
+        let reversal = if is_same_directory {
+            format!("rename it to zz-{name}")
+        } else {
+            "pass it last".to_owned()
+        };
         Exposure {
             kind: Exposure::OVERRIDDEN,
-            what: format!("{} in {loser} has no effect, because {winner} overrides it", self.key),
+            what: format!(
+                "{} in {loser} has no effect, because {winner} overrides it",
+                self.key
+            ),
             remedy: format!(
                 "The file that is read last wins. To use the value in {loser}, {reversal}. Otherwise remove the setting."
             ),
@@ -82,19 +88,26 @@ impl Override {
 impl Layer {
     /// The default values.
     pub(super) fn defaults() -> Self {
-        let settings = KEYS.iter().filter(|key| !key.default.is_empty()).map(|key| {
-            let text = key.default;
-            let setting = match key.kind {
-                Kind::Text => Setting::Text(text.to_owned()),
-                Kind::Switch => Setting::Bool(text == "true"),
-                Kind::Duration => Setting::Duration(
-                    parse_duration(text).unwrap_or_else(|error| panic!("default of {}: {error}", key.name)),
-                ),
-                other => panic!("key {} of kind {other:?} cannot have a default", key.name),
-            };
-            (key.name, setting)
-        });
-        Self { settings: settings.collect(), ..Self::default() }
+        let settings = KEYS
+            .iter()
+            .filter(|key| !key.default.is_empty())
+            .map(|key| {
+                let text = key.default;
+                let setting = match key.kind {
+                    Kind::Text => Setting::Text(text.to_owned()),
+                    Kind::Switch => Setting::Bool(text == "true"),
+                    Kind::Duration => Setting::Duration(
+                        parse_duration(text)
+                            .unwrap_or_else(|error| panic!("default of {}: {error}", key.name)),
+                    ),
+                    other => panic!("key {} of kind {other:?} cannot have a default", key.name),
+                };
+                (key.name, setting)
+            });
+        Self {
+            settings: settings.collect(),
+            ..Self::default()
+        }
     }
 
     /// Sets a key that this source has not set yet.
@@ -112,13 +125,24 @@ impl Layer {
             }
             Protection::AccessControl => self.text("rpc_auth").is_none() && !self.bool("acl"),
         };
-        self.ignored.iter().filter(is_lost).map(|ignored| ignored.what.clone()).collect()
+        self.ignored
+            .iter()
+            .filter(is_lost)
+            .map(|ignored| ignored.what.clone())
+            .collect()
     }
 
     /// Records the path of this source's file.
     pub(super) fn set_file(&mut self, file: &Path) {
-        self.origins = self.settings.keys().map(|name| (*name, file.to_owned())).collect();
-        if KEYS.iter().any(|key| key.kind == Kind::Secret && self.text(key.name).is_some()) {
+        self.origins = self
+            .settings
+            .keys()
+            .map(|name| (*name, file.to_owned()))
+            .collect();
+        if KEYS
+            .iter()
+            .any(|key| key.kind == Kind::Secret && self.text(key.name).is_some())
+        {
             self.secret_files.push(file.to_owned());
         }
     }
@@ -131,18 +155,24 @@ impl Layer {
         self.secret_files.extend(later.secret_files);
         self.ignored.extend(later.ignored);
         for (name, setting) in later.settings {
-            let Key { kind, zero_counts, .. } = *key(name);
+            let Key {
+                kind, zero_counts, ..
+            } = *key(name);
             if (setting.is_empty(kind) && !zero_counts) || kind == Kind::Ignored {
                 continue;
             }
             match (self.settings.get_mut(name), setting) {
-                (Some(Setting::List(elements)), Setting::List(more)) if !REPLACED_LISTS.contains(&name) => {
+                (Some(Setting::List(elements)), Setting::List(more))
+                    if !REPLACED_LISTS.contains(&name) =>
+                {
                     elements.extend(more);
                 }
                 (Some(Setting::Map(pairs)), Setting::Map(more)) => pairs.extend(more),
                 (earlier, setting) => {
-                    let loser =
-                        self.origins.remove(name).filter(|_| earlier.is_some_and(|it| *it != setting));
+                    let loser = self
+                        .origins
+                        .remove(name)
+                        .filter(|_| earlier.is_some_and(|it| *it != setting));
                     if let Some(winner) = later.origins.get(name) {
                         self.origins.insert(name, winner.clone());
                         let winner = winner.clone();
@@ -162,7 +192,10 @@ impl Layer {
     /// Returns the place where encryption was requested with an empty key, unless another source supplies a key.
     pub(in crate::agent) fn missing_key(&self) -> Option<&str> {
         let has_key = ENCRYPTION.iter().any(|name| self.text(name).is_some());
-        self.asked_in_vain.first().map(String::as_str).filter(|_place| !has_key)
+        self.asked_in_vain
+            .first()
+            .map(String::as_str)
+            .filter(|_place| !has_key)
     }
 
     /// Returns the keys that differ in `new` but only take effect after a restart.
@@ -182,7 +215,10 @@ impl Layer {
     }
 
     pub(in crate::agent) fn bool(&self, name: &str) -> bool {
-        matches!(self.get(name, &[Kind::Bool, Kind::Switch]), Some(Setting::Bool(true)))
+        matches!(
+            self.get(name, &[Kind::Bool, Kind::Switch]),
+            Some(Setting::Bool(true))
+        )
     }
 
     /// Returns an integer, or 0 if it is not set.
@@ -216,7 +252,11 @@ impl Layer {
 
     fn get(&self, name: &str, kinds: &[Kind]) -> Option<&Setting> {
         let key = key(name);
-        assert!(kinds.contains(&key.kind), "key {name} does not have the requested kind: {:?}", key.kind);
+        assert!(
+            kinds.contains(&key.kind),
+            "key {name} does not have the requested kind: {:?}",
+            key.kind
+        );
         self.settings.get(key.name)
     }
 }
@@ -226,7 +266,10 @@ mod tests {
     use super::*;
 
     fn layer(settings: &[(&'static str, Setting)]) -> Layer {
-        Layer { settings: settings.iter().cloned().collect(), ..Layer::default() }
+        Layer {
+            settings: settings.iter().cloned().collect(),
+            ..Layer::default()
+        }
     }
 
     fn texts(list: &[&str]) -> Setting {
@@ -234,7 +277,11 @@ mod tests {
     }
 
     fn pairs(list: &[(&str, &str)]) -> Setting {
-        Setting::Map(list.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+        Setting::Map(
+            list.iter()
+                .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+                .collect(),
+        )
     }
 
     /// Checks each merge rule with an earlier value, a later value, and the expected result.
@@ -246,19 +293,54 @@ mod tests {
         for (name, earlier, later, expected) in [
             ("node_name", text("a"), text("b"), text("b")),
             ("node_name", text("a"), text(""), text("a")),
-            ("replay_on_join", Setting::Bool(true), Setting::Bool(false), Setting::Bool(true)),
-            ("replay_on_join", Setting::Bool(false), Setting::Bool(true), Setting::Bool(true)),
-            ("enable_compression", Setting::Bool(true), Setting::Bool(false), Setting::Bool(false)),
-            ("enable_compression", Setting::Bool(false), Setting::Bool(true), Setting::Bool(true)),
+            (
+                "replay_on_join",
+                Setting::Bool(true),
+                Setting::Bool(false),
+                Setting::Bool(true),
+            ),
+            (
+                "replay_on_join",
+                Setting::Bool(false),
+                Setting::Bool(true),
+                Setting::Bool(true),
+            ),
+            (
+                "enable_compression",
+                Setting::Bool(true),
+                Setting::Bool(false),
+                Setting::Bool(false),
+            ),
+            (
+                "enable_compression",
+                Setting::Bool(false),
+                Setting::Bool(true),
+                Setting::Bool(true),
+            ),
             ("protocol", int(4), int(-3), int(4)),
             ("protocol", int(4), int(2), int(2)),
             ("retry_max_attempts", int(4), int(0), int(4)),
             ("retry_max_attempts", int(4), int(-1), int(-1)),
             ("retry_interval", duration(5), duration(0), duration(5)),
             ("retry_interval", duration(5), duration(-1), duration(-1)),
-            ("dead_node_reclaim_time", duration(5), duration(0), duration(0)),
-            ("start_join", texts(&["a"]), texts(&["b", "a"]), texts(&["a", "b", "a"])),
-            ("voters", texts(&["a"]), texts(&["b", "c"]), texts(&["b", "c"])),
+            (
+                "dead_node_reclaim_time",
+                duration(5),
+                duration(0),
+                duration(0),
+            ),
+            (
+                "start_join",
+                texts(&["a"]),
+                texts(&["b", "a"]),
+                texts(&["a", "b", "a"]),
+            ),
+            (
+                "voters",
+                texts(&["a"]),
+                texts(&["b", "c"]),
+                texts(&["b", "c"]),
+            ),
             (
                 "tags",
                 pairs(&[("a", "1"), ("b", "1")]),
@@ -275,14 +357,22 @@ mod tests {
     #[test]
     fn defaults_apply_unless_overridden() {
         let mut config = Layer::defaults();
-        assert_eq!((config.text("bind"), config.text("log_level")), (Some("0.0.0.0"), Some("INFO")));
         assert_eq!(
-            config.duration("retry_interval").map(|interval| interval.to_string()),
+            (config.text("bind"), config.text("log_level")),
+            (Some("0.0.0.0"), Some("INFO"))
+        );
+        assert_eq!(
+            config
+                .duration("retry_interval")
+                .map(|interval| interval.to_string()),
             Some("30s".to_owned())
         );
         assert!(config.bool("enable_compression") && !config.bool("enable_syslog"));
         config.merge(layer(&[("bind", Setting::Text("127.0.0.1".to_owned()))]));
         assert_eq!(config.text("bind"), Some("127.0.0.1"));
-        assert_eq!((config.int("protocol"), config.list("start_join").len()), (0, 0));
+        assert_eq!(
+            (config.int("protocol"), config.list("start_join").len()),
+            (0, 0)
+        );
     }
 }

@@ -12,7 +12,9 @@ const FLAGS_ONLY: [&str; 2] = ["configfile", "configdir"];
 pub(super) fn key_called(name: &str) -> Option<&'static Key> {
     let name = plain(name);
     let is = |spelling: &str| plain(spelling) == name;
-    KEYS.iter().find(|key| is(key.name)).or_else(|| KEYS.iter().find(|key| spellings(key).any(is)))
+    KEYS.iter()
+        .find(|key| is(key.name))
+        .or_else(|| KEYS.iter().find(|key| spellings(key).any(is)))
 }
 
 /// Suggests a fix for a name that is not a key in `group`.
@@ -22,13 +24,22 @@ pub(super) fn remedy(name: &str, group: &str) -> String {
     }
     let typed = plain(name);
     if FLAGS_ONLY.contains(&typed.as_str()) {
-        return format!("{name} is a flag, not a key: a configuration file cannot include other files");
+        return format!(
+            "{name} is a flag, not a key: a configuration file cannot include other files"
+        );
     }
     let spelt: Vec<(String, &Key)> = KEYS
         .iter()
-        .flat_map(|key| spellings(key).chain([key.name]).map(move |spelling| (plain(spelling), key)))
+        .flat_map(|key| {
+            spellings(key)
+                .chain([key.name])
+                .map(move |spelling| (plain(spelling), key))
+        })
         .collect();
-    let near = nearest(&typed, spelt.iter().map(|(spelling, _key)| spelling.as_str()));
+    let near = nearest(
+        &typed,
+        spelt.iter().map(|(spelling, _key)| spelling.as_str()),
+    );
     match near.and_then(|near| spelt.iter().find(|(spelling, _key)| spelling == near)) {
         Some((_spelling, key)) => suggestion(key, group),
         None => format!("unknown key {name}"),
@@ -52,12 +63,19 @@ fn suggestion(key: &Key, group: &str) -> String {
 pub(in crate::agent) fn flag_remedy(name: &str) -> Option<String> {
     let key = key_called(name)?;
     Some(match key.flag {
-        Some(Flag { name: flag, form: Form::Opposite, .. }) => {
+        Some(Flag {
+            name: flag,
+            form: Form::Opposite,
+            ..
+        }) => {
             format!("did you mean -{flag}, which has the opposite meaning?")
         }
         Some(flag) => format!("did you mean -{}?", flag.name),
         None => {
-            format!("set {} in a configuration file (-config-file) instead.", key.name)
+            format!(
+                "set {} in a configuration file (-config-file) instead.",
+                key.name
+            )
         }
     })
 }
@@ -65,12 +83,19 @@ pub(in crate::agent) fn flag_remedy(name: &str) -> Option<String> {
 /// Returns a key's aliases: its flag, its name within its group, and its names in other tools.
 fn spellings(key: &'static Key) -> impl Iterator<Item = &'static str> {
     let in_group = key.name.split_once('.').map(|(_group, name)| name);
-    key.flag.map(|flag| flag.name).into_iter().chain(key.also.iter().copied()).chain(in_group)
+    key.flag
+        .map(|flag| flag.name)
+        .into_iter()
+        .chain(key.also.iter().copied())
+        .chain(in_group)
 }
 
 /// Normalizes a name to lowercase letters and digits, so that all of its spellings compare equal.
 fn plain(name: &str) -> String {
-    name.chars().filter(char::is_ascii_alphanumeric).map(|letter| letter.to_ascii_lowercase()).collect()
+    name.chars()
+        .filter(char::is_ascii_alphanumeric)
+        .map(|letter| letter.to_ascii_lowercase())
+        .collect()
 }
 
 #[cfg(test)]
@@ -80,11 +105,21 @@ mod tests {
     #[test]
     fn every_flag_and_every_spelling_leads_to_its_key() {
         for key in KEYS {
-            let name = key.name.split_once('.').map_or(key.name, |(_group, name)| name);
+            let name = key
+                .name
+                .split_once('.')
+                .map_or(key.name, |(_group, name)| name);
             for spelling in spellings(key).chain([key.name]) {
-                for written in [spelling.to_owned(), spelling.replace('-', "_"), spelling.to_uppercase()] {
+                for written in [
+                    spelling.to_owned(),
+                    spelling.replace('-', "_"),
+                    spelling.to_uppercase(),
+                ] {
                     let said = remedy(&written, "");
-                    assert!(said.starts_with(&format!("did you mean {name}")), "{written}: {said}");
+                    assert!(
+                        said.starts_with(&format!("did you mean {name}")),
+                        "{written}: {said}"
+                    );
                 }
             }
         }
@@ -97,9 +132,17 @@ mod tests {
             ("encrypt", "", "did you mean encrypt_key?"),
             ("bind_addr", "", "did you mean bind?"),
             ("retryMax", "", "did you mean retry_max_attempts?"),
-            ("disable_compression", "", "did you mean enable_compression, which has the opposite meaning?"),
+            (
+                "disable_compression",
+                "",
+                "did you mean enable_compression, which has the opposite meaning?",
+            ),
             ("mdns_iface", "", "did you mean interface in 'mdns'?"),
-            ("encrypt_key", "mdns", "did you mean encrypt_key? It belongs before 'mdns', not inside it"),
+            (
+                "encrypt_key",
+                "mdns",
+                "did you mean encrypt_key? It belongs before 'mdns', not inside it",
+            ),
             ("nod_name", "", "did you mean node_name?"),
             ("encrpyt", "", "did you mean encrypt_key?"),
             (
@@ -122,11 +165,20 @@ mod tests {
                 "enable-compression",
                 Some("did you mean -disable-compression, which has the opposite meaning?"),
             ),
-            ("rpc-auth", Some("set rpc_auth in a configuration file (-config-file) instead.")),
+            (
+                "rpc-auth",
+                Some("set rpc_auth in a configuration file (-config-file) instead."),
+            ),
             ("unheard-of", None),
         ] {
             let found = flag_remedy(name);
-            assert!(found.as_deref().unwrap_or("none").contains(said.unwrap_or("none")), "{name}: {found:?}");
+            assert!(
+                found
+                    .as_deref()
+                    .unwrap_or("none")
+                    .contains(said.unwrap_or("none")),
+                "{name}: {found:?}"
+            );
         }
     }
 }

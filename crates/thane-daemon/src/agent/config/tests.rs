@@ -4,11 +4,17 @@ use super::*;
 use crate::agent::test_directory::TestDirectory;
 
 fn parsed(arguments: &[String]) -> Parsed {
-    add_flags(FlagSet::new("agent", "", "")).parse(arguments).unwrap()
+    add_flags(FlagSet::new("agent", "", ""))
+        .parse(arguments)
+        .unwrap()
 }
 
 /// Writes `files` to a temporary directory, and reads the settings from the paths in `order`.
-fn layered<T: AsRef<[u8]>>(files: &[(&str, T)], order: &[&str], flags: &[&str]) -> Result<Layer, String> {
+fn layered<T: AsRef<[u8]>>(
+    files: &[(&str, T)],
+    order: &[&str],
+    flags: &[&str],
+) -> Result<Layer, String> {
     everything(files, order, flags).map(|(layer, _definitions)| layer)
 }
 
@@ -27,7 +33,11 @@ fn everything<T: AsRef<[u8]>>(
     let mut arguments: Vec<String> = flags.iter().copied().map(String::from).collect();
     for (number, name) in order.iter().enumerate() {
         // The two flags are interchangeable.
-        let flag = if number % 2 == 0 { "config-file" } else { "config-dir" };
+        let flag = if number % 2 == 0 {
+            "config-file"
+        } else {
+            "config-dir"
+        };
         arguments.push(format!("-{flag}={}", directory.path(name).display()));
     }
     let root = format!("{}/", directory.path("").display()).replace("//", "/");
@@ -46,10 +56,19 @@ fn flags_override_files_and_later_files_override_earlier_files() {
     )
     .unwrap();
     assert_eq!(config.text("node_name"), Some("b"));
-    assert_eq!(config.map("tags"), [("k".into(), "flag".into()), ("only".into(), "a".into())].into());
+    assert_eq!(
+        config.map("tags"),
+        [("k".into(), "flag".into()), ("only".into(), "a".into())].into()
+    );
     assert_eq!(config.list("start_join"), ["1", "2", "3"]);
-    assert!(config.bool("replay_on_join"), "a later source cannot turn a boolean off");
-    assert_eq!((config.text("profile"), config.int("protocol")), (Some("wan"), 0));
+    assert!(
+        config.bool("replay_on_join"),
+        "a later source cannot turn a boolean off"
+    );
+    assert_eq!(
+        (config.text("profile"), config.int("protocol")),
+        (Some("wan"), 0)
+    );
 }
 
 #[test]
@@ -67,7 +86,10 @@ fn directories_are_read_by_name_in_the_order_of_bytes_and_not_deeper() {
     ];
     let config = layered(&files, &["d", "z.json"], &[]).unwrap();
     assert_eq!(config.text("node_name"), Some("z"));
-    assert_eq!(config.map("tags").into_keys().collect::<Vec<_>>(), ["hidden", "toml", "upper"]);
+    assert_eq!(
+        config.map("tags").into_keys().collect::<Vec<_>>(),
+        ["hidden", "toml", "upper"]
+    );
     let config = layered(&files, &["z.json", "d"], &[]).unwrap();
     assert_eq!(config.text("node_name"), Some("b"));
 }
@@ -75,14 +97,28 @@ fn directories_are_read_by_name_in_the_order_of_bytes_and_not_deeper() {
 #[test]
 fn a_setting_that_loses_to_another_file_is_reported() {
     let files = [
-        ("local.toml", "http_addr = \"a:1\"\nbind = \"b\"\nretry_join = [\"c\"]\nlog_level = \"ERR\""),
-        ("member.toml", "http_addr = \"a:2\"\nbind = \"b\"\nretry_join = [\"d\"]\njoin_token = \"t\""),
+        (
+            "local.toml",
+            "http_addr = \"a:1\"\nbind = \"b\"\nretry_join = [\"c\"]\nlog_level = \"ERR\"",
+        ),
+        (
+            "member.toml",
+            "http_addr = \"a:2\"\nbind = \"b\"\nretry_join = [\"d\"]\njoin_token = \"t\"",
+        ),
         ("zz.toml", "log_level = \"WARN\""),
     ];
     let config = layered(&files, &files.map(|(name, _)| name), &["-log-level=INFO"]).unwrap();
-    let [first, second] = &config.overrides[..] else { panic!("{:?}", config.overrides) };
-    assert!(first.is_by_generated_file && first.describe().what.starts_with("http_addr in "), "{first:?}");
-    assert!(!second.is_by_generated_file && second.describe().remedy.contains("zz-local.toml"), "{second:?}");
+    let [first, second] = &config.overrides[..] else {
+        panic!("{:?}", config.overrides)
+    };
+    assert!(
+        first.is_by_generated_file && first.describe().what.starts_with("http_addr in "),
+        "{first:?}"
+    );
+    assert!(
+        !second.is_by_generated_file && second.describe().remedy.contains("zz-local.toml"),
+        "{second:?}"
+    );
 }
 
 #[test]
@@ -92,14 +128,21 @@ fn toml_has_the_same_keys_and_types() {
     let json = r#"{"node_name": "t", "protocol": 4, "retry_interval": "1m", "start_join": ["a", "b"],
                    "enable_compression": false, "tags": {"role": "web"}, "mdns": {"disable_ipv6": true}}"#;
     let from_toml = layered(&[("c.toml", toml)], &["c.toml"], &[]).unwrap();
-    assert_eq!(from_toml, layered(&[("c.json", json)], &["c.json"], &[]).unwrap());
+    assert_eq!(
+        from_toml,
+        layered(&[("c.json", json)], &["c.json"], &[]).unwrap()
+    );
     assert!(!from_toml.bool("enable_compression") && from_toml.bool("mdns.disable_ipv6"));
 }
 
 #[test]
 fn problems_are_reported_with_their_position_and_a_fix() {
     for (file, text, message) in [
-        ("c.json", "", "Error decoding 'c.json': EOF; the file is empty, but must contain at least {}"),
+        (
+            "c.json",
+            "",
+            "Error decoding 'c.json': EOF; the file is empty, but must contain at least {}",
+        ),
         (
             "c.json",
             "{\"node_name\":\n }",
@@ -129,11 +172,18 @@ fn problems_are_reported_with_their_position_and_a_fix() {
              c.toml:2:13: expected a quoted string",
         ),
     ] {
-        assert_eq!(layered(&[(file, text)], &[file], &[]), Err(message.to_owned()), "{text}");
+        assert_eq!(
+            layered(&[(file, text)], &[file], &[]),
+            Err(message.to_owned()),
+            "{text}"
+        );
     }
     let large = format!("{{\"node_name\": \"{}\"}}", "x".repeat(1024 * 1024));
     let refused = layered(&[("c.json", &large)], &["c.json"], &[]).unwrap_err();
-    assert!(refused.contains("the file is larger than 1048576 bytes"), "{refused}");
+    assert!(
+        refused.contains("the file is larger than 1048576 bytes"),
+        "{refused}"
+    );
 }
 
 #[test]
@@ -145,27 +195,40 @@ fn invalid_flags_are_reported_before_files_are_read() {
             "Error: time: missing unit in duration \"5\"; write -retry-interval with a unit, such as 30s or 1m30s",
         ),
     ] {
-        assert_eq!(layered::<&str>(&[], &["missing.json"], &[flag]), Err(message.to_owned()));
+        assert_eq!(
+            layered::<&str>(&[], &["missing.json"], &[flag]),
+            Err(message.to_owned())
+        );
     }
     assert_eq!(
         layered::<&str>(&[], &["missing.json"], &[]),
-        Err("Error reading 'missing.json': open missing.json: no such file or directory".to_owned())
+        Err(
+            "Error reading 'missing.json': open missing.json: no such file or directory".to_owned()
+        )
     );
 }
 
 #[test]
 fn the_last_source_decides_compression() {
     let file = [("c.json", r#"{"enable_compression": false}"#)];
-    for (flags, expected) in
-        [(&[][..], false), (&["-disable-compression=false"], true), (&["-disable-compression"], false)]
-    {
+    for (flags, expected) in [
+        (&[][..], false),
+        (&["-disable-compression=false"], true),
+        (&["-disable-compression"], false),
+    ] {
         assert_eq!(
-            layered(&file, &["c.json"], flags).unwrap().bool("enable_compression"),
+            layered(&file, &["c.json"], flags)
+                .unwrap()
+                .bool("enable_compression"),
             expected,
             "{flags:?}"
         );
     }
-    assert!(layered::<&str>(&[], &[], &[]).unwrap().bool("enable_compression"));
+    assert!(
+        layered::<&str>(&[], &[], &[])
+            .unwrap()
+            .bool("enable_compression")
+    );
 }
 
 const SETTINGS: &str = "{\"node_name\": \"Küche\",\r\n \"tags\": {\"role\": \"web\"}}\r\n";
@@ -178,16 +241,29 @@ fn files_are_read_as_editors_save_them() {
     let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let big: Vec<u8> = SETTINGS.encode_utf16().flat_map(u16::to_be_bytes).collect();
     for file in [marked.as_bytes(), &little, &big] {
-        assert_eq!(layered(&[("c.json", file)], &["c.json"], &[]).as_ref(), Ok(&plain));
+        assert_eq!(
+            layered(&[("c.json", file)], &["c.json"], &[]).as_ref(),
+            Ok(&plain)
+        );
     }
     let toml = "\u{feff}node_name = \"Küche\"\r\n[tags]\r\nrole = \"web\"\r\n";
     let utf16: Vec<u8> = toml.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for file in [toml.as_bytes(), &utf16] {
-        assert_eq!(layered(&[("C.TOML", file)], &["C.TOML"], &[]).as_ref(), Ok(&plain));
+        assert_eq!(
+            layered(&[("C.TOML", file)], &["C.TOML"], &[]).as_ref(),
+            Ok(&plain)
+        );
     }
-    let refused = layered(&[("c.json", b"{\"node_name\":\n\"K\xfcche\"}")], &["c.json"], &[]).unwrap_err();
+    let refused = layered(
+        &[("c.json", b"{\"node_name\":\n\"K\xfcche\"}")],
+        &["c.json"],
+        &[],
+    )
+    .unwrap_err();
     assert!(
-        refused.contains("not UTF-8") && refused.contains("'ü'") && refused.contains("line 2, column 3"),
+        refused.contains("not UTF-8")
+            && refused.contains("'ü'")
+            && refused.contains("line 2, column 3"),
         "{refused}"
     );
 }
@@ -206,9 +282,15 @@ fn of_a_directory_capitals_are_read_and_leftovers_are_not() {
         ("d/agent.json.orig", broken),
         ("d/agent.json.dpkg-old", broken),
     ];
-    assert_eq!(layered(&files, &["d"], &[]).unwrap().text("node_name"), Some("capital"));
+    assert_eq!(
+        layered(&files, &["d"], &[]).unwrap().text("node_name"),
+        Some("capital")
+    );
     let nothing = layered(&[("d/agent.conf", "{}")], &["d"], &[]).unwrap();
-    assert!(nothing.warnings[0].contains("contains no *.json, *.hcl or *.toml files"), "{nothing:?}");
+    assert!(
+        nothing.warnings[0].contains("contains no *.json, *.hcl or *.toml files"),
+        "{nothing:?}"
+    );
 }
 
 /// Each of these mistakes could otherwise leave the agent running without encryption.
@@ -216,17 +298,52 @@ fn of_a_directory_capitals_are_read_and_leftovers_are_not() {
 fn requested_encryption_is_either_enabled_or_an_error() {
     const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
     for (name, text, message) in [
-        ("c.toml", "[tags]\nrole = \"a\"\nencrypt_key = \"KEY\"\n", "write encrypt_key above [tags]"),
-        ("c.toml", "[tags]\nencrypt = \"KEY\"\n", "write encrypt_key above [tags]"),
-        ("c.toml", "[mdns]\nencrypt_key = \"KEY\"\n", "It belongs before 'mdns'"),
-        ("c.json", r#"{"tags": {"encrypt_key": "KEY"}}"#, "write encrypt_key outside of"),
-        ("c.json", r#"{"node_name": "a"} {"encrypt_key": "KEY"}"#, "after top-level value"),
-        ("c.json", r#"{"encrypt_key": "KEY", "encrypt_key": ""}"#, "'encrypt_key' is set more than once"),
-        ("c.json", r#"{"encrypt": "KEY"}"#, "did you mean encrypt_key?"),
-        ("c.json", r#"{"encryptKey": "KEY"}"#, "did you mean encrypt_key?"),
+        (
+            "c.toml",
+            "[tags]\nrole = \"a\"\nencrypt_key = \"KEY\"\n",
+            "write encrypt_key above [tags]",
+        ),
+        (
+            "c.toml",
+            "[tags]\nencrypt = \"KEY\"\n",
+            "write encrypt_key above [tags]",
+        ),
+        (
+            "c.toml",
+            "[mdns]\nencrypt_key = \"KEY\"\n",
+            "It belongs before 'mdns'",
+        ),
+        (
+            "c.json",
+            r#"{"tags": {"encrypt_key": "KEY"}}"#,
+            "write encrypt_key outside of",
+        ),
+        (
+            "c.json",
+            r#"{"node_name": "a"} {"encrypt_key": "KEY"}"#,
+            "after top-level value",
+        ),
+        (
+            "c.json",
+            r#"{"encrypt_key": "KEY", "encrypt_key": ""}"#,
+            "'encrypt_key' is set more than once",
+        ),
+        (
+            "c.json",
+            r#"{"encrypt": "KEY"}"#,
+            "did you mean encrypt_key?",
+        ),
+        (
+            "c.json",
+            r#"{"encryptKey": "KEY"}"#,
+            "did you mean encrypt_key?",
+        ),
     ] {
         let refused = layered(&[(name, text.replace("KEY", KEY))], &[name], &[]).unwrap_err();
-        assert!(refused.contains(message) && !refused.contains(KEY), "{text}: {refused}");
+        assert!(
+            refused.contains(message) && !refused.contains(KEY),
+            "{text}: {refused}"
+        );
     }
     for text in [
         r#"{"encrypt_key": ""}"#,
@@ -235,13 +352,30 @@ fn requested_encryption_is_either_enabled_or_an_error() {
         r#"{"keyring_file": ""}"#,
     ] {
         let alone = layered(&[("c.json", text)], &["c.json"], &[]).unwrap();
-        assert!(alone.missing_key().unwrap().ends_with("/c.json:1:17") || text.contains("ring"), "{text}");
+        assert!(
+            alone.missing_key().unwrap().ends_with("/c.json:1:17") || text.contains("ring"),
+            "{text}"
+        );
         // Another source may supply the key.
-        let keyed = layered(&[("c.json", text)], &["c.json"], &[&format!("-encrypt={KEY}")]).unwrap();
-        assert_eq!((keyed.missing_key(), keyed.text("encrypt_key")), (None, Some(KEY)));
+        let keyed = layered(
+            &[("c.json", text)],
+            &["c.json"],
+            &[&format!("-encrypt={KEY}")],
+        )
+        .unwrap();
+        assert_eq!(
+            (keyed.missing_key(), keyed.text("encrypt_key")),
+            (None, Some(KEY))
+        );
     }
     for flag in ["-encrypt=", "-encrypt= \n", "-keyring-file="] {
-        assert!(layered::<&str>(&[], &[], &[flag]).unwrap().missing_key().is_some(), "{flag:?}");
+        assert!(
+            layered::<&str>(&[], &[], &[flag])
+                .unwrap()
+                .missing_key()
+                .is_some(),
+            "{flag:?}"
+        );
     }
     let tag = format!("-tag=encrypt_key={KEY}");
     let refused = layered::<&str>(&[], &[], &[&tag]).unwrap_err();
@@ -262,10 +396,17 @@ fn suspicious_settings_are_reported_by_name() {
     assert_eq!(found.warnings.len(), 1);
     assert!(found.warnings[0].ends_with("c.toml:3:1: log_level is a tag here, because it appears below [tags]; if you mean the setting, write it above [tags]"));
     let empty = layered(&[("c.toml", " \n")], &["c.toml"], &[]).unwrap();
-    assert!(empty.warnings[0].ends_with("c.toml' is empty, so it has no effect"), "{empty:?}");
+    assert!(
+        empty.warnings[0].ends_with("c.toml' is empty, so it has no effect"),
+        "{empty:?}"
+    );
     let refused = layered(&[("c.toml", "[tags]\nprotocol = 4\n")], &["c.toml"], &[]).unwrap_err();
-    assert!(refused.contains("c.toml:2:1: write protocol above [tags]"), "{refused}");
-    let json = r#"{"node_name": "a", "node_name": "b", "tags": {"log_level": "x"}, "rpc_auth": ""}"#;
+    assert!(
+        refused.contains("c.toml:2:1: write protocol above [tags]"),
+        "{refused}"
+    );
+    let json =
+        r#"{"node_name": "a", "node_name": "b", "tags": {"log_level": "x"}, "rpc_auth": ""}"#;
     let found = layered(&[("c.json", json)], &["c.json"], &[]).unwrap();
     assert_eq!(found.text("node_name"), Some("b"));
     let said = found.warnings.join("\n");
@@ -281,22 +422,46 @@ fn suspicious_settings_are_reported_by_name() {
 fn definition_files_do_not_affect_settings() {
     let files = [
         ("d/agent.toml", "node_name = \"a\"\n"),
-        ("d/db.hcl", "service { name = \"db\" }\nretry_join = [\"elsewhere\"]\nnode_name = \"consul\""),
+        (
+            "d/db.hcl",
+            "service { name = \"db\" }\nretry_join = [\"elsewhere\"]\nnode_name = \"consul\"",
+        ),
         ("d/more.toml", "[[checks]]\nname = \"disk\"\nttl = \"1m\"\n"),
-        ("d/web.json", r#"{"service": {"name": "web"}, "encrypt": "MDEyMzQ1Njc4OWFiY2RlZg=="}"#),
+        (
+            "d/web.json",
+            r#"{"service": {"name": "web"}, "encrypt": "MDEyMzQ1Njc4OWFiY2RlZg=="}"#,
+        ),
     ];
     let (config, definitions) = everything(&files, &["d"], &[]).unwrap();
-    assert_eq!((config.text("node_name"), config.text("encrypt_key")), (Some("a"), None));
+    assert_eq!(
+        (config.text("node_name"), config.text("encrypt_key")),
+        (Some("a"), None)
+    );
     assert!(config.list("retry_join").is_empty());
-    let names: Vec<_> = definitions.services.iter().map(|it| &*it.definition.service.name).collect();
-    assert_eq!((&*names, &*definitions.checks[0].definition.definition.name), (&["db", "web"][..], "disk"));
-    assert!(definitions.services[1].place.ends_with("d/web.json:1:13"), "{definitions:?}");
-    let [first, second] = &config.warnings[..] else { panic!("{config:?}") };
+    let names: Vec<_> = definitions
+        .services
+        .iter()
+        .map(|it| &*it.definition.service.name)
+        .collect();
+    assert_eq!(
+        (&*names, &*definitions.checks[0].definition.definition.name),
+        (&["db", "web"][..], "disk")
+    );
+    assert!(
+        definitions.services[1].place.ends_with("d/web.json:1:13"),
+        "{definitions:?}"
+    );
+    let [first, second] = &config.warnings[..] else {
+        panic!("{config:?}")
+    };
     assert!(
         first.ends_with("d/db.hcl:2:1: ignoring Consul agent settings: retry_join, node_name"),
         "{first}"
     );
-    assert!(second.ends_with("ignoring Consul agent settings: encrypt"), "{second}");
+    assert!(
+        second.ends_with("ignoring Consul agent settings: encrypt"),
+        "{second}"
+    );
 }
 
 #[test]
@@ -312,10 +477,16 @@ fn an_invalid_definition_is_reported_with_file_line_and_key() {
             "Error decoding 'd/b.hcl': strings must be in double quotes: \"b\"; at d/b.hcl:2:10\n      name = b\n             ^",
         ),
     ] {
-        assert_eq!(everything(&[good, file], &["d"], &[]), Err(expected.to_owned()));
+        assert_eq!(
+            everything(&[good, file], &["d"], &[]),
+            Err(expected.to_owned())
+        );
     }
     // A key in a definition file must be rejected rather than silently ignored.
-    let key = ("d/b.json", r#"{"service": {"name": "b"}, "encrypt_key": "MDEyMzQ1Njc4OWFiY2RlZg=="}"#);
+    let key = (
+        "d/b.json",
+        r#"{"service": {"name": "b"}, "encrypt_key": "MDEyMzQ1Njc4OWFiY2RlZg=="}"#,
+    );
     let refused = everything(&[good, key], &["d"], &[]).unwrap_err();
     assert!(
         refused.contains("d/b.json:1:28: encrypt_key: ") && refused.contains("in a separate file"),

@@ -94,10 +94,11 @@ impl Receipt {
 impl Drop for Receipt {
     fn drop(&mut self) {
         if *self.has_run.get_mut() {
-            self.record.update(|state| match state.pending.get_mut(&self.key) {
-                Some(count @ 2..) => *count -= 1,
-                _ => _ = state.pending.remove(&self.key),
-            });
+            self.record
+                .update(|state| match state.pending.get_mut(&self.key) {
+                    Some(count @ 2..) => *count -= 1,
+                    _ => _ = state.pending.remove(&self.key),
+                });
         }
     }
 }
@@ -108,11 +109,20 @@ fn file_name(pattern: &str) -> String {
 
 /// Deletes the records of all other patterns. A handler that is added again later starts from the keys at that time.
 pub(super) fn remove_others(directory: &Path, patterns: &BTreeSet<String>) {
-    let wanted: BTreeSet<PathBuf> =
-        patterns.iter().map(|pattern| directory.join(file_name(pattern))).collect();
-    for path in fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path()) {
-        let is_obsolete =
-            path.extension().is_some_and(|extension| extension == "json") && !wanted.contains(&path);
+    let wanted: BTreeSet<PathBuf> = patterns
+        .iter()
+        .map(|pattern| directory.join(file_name(pattern)))
+        .collect();
+    for path in fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|it| it.path())
+    {
+        let is_obsolete = path
+            .extension()
+            .is_some_and(|extension| extension == "json")
+            && !wanted.contains(&path);
         if is_obsolete && let Err(error) = fs::remove_file(&path) {
             warn!(target: "agent", "Cannot delete {}: {error}", path.display());
         }
@@ -122,7 +132,10 @@ pub(super) fn remove_others(directory: &Path, patterns: &BTreeSet<String>) {
 fn parse(bytes: &[u8], pattern: &str) -> anyhow::Result<BTreeMap<Arc<str>, Fingerprint>> {
     let file: File = serde_json::from_slice(bytes)?;
     if file.version != VERSION {
-        bail!("it has version {}, but this release reads version {VERSION}", file.version);
+        bail!(
+            "it has version {}, but this release reads version {VERSION}",
+            file.version
+        );
     }
     if file.pattern != pattern {
         bail!("it belongs to {}", file.pattern);
@@ -144,14 +157,18 @@ impl HandledKeys {
     /// Loads the record of the previous run, and returns whether there is one.
     pub(super) async fn load(self: &Arc<Self>) -> bool {
         let record = Arc::clone(self);
-        spawn_blocking(move || record.read()).await.unwrap_or_default()
+        spawn_blocking(move || record.read())
+            .await
+            .unwrap_or_default()
     }
 
     fn read(&self) -> bool {
         let keys = match fs::read(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return false,
             // An unreadable record counts as empty: running a handler again is safer than skipping a change.
-            read => read.map_err(Into::into).and_then(|bytes| parse(&bytes, &self.pattern)),
+            read => read
+                .map_err(Into::into)
+                .and_then(|bytes| parse(&bytes, &self.pattern)),
         };
         let keys = keys.unwrap_or_else(|problem| {
             let path = self.path.display();
@@ -159,7 +176,11 @@ impl HandledKeys {
             warn!(target: "agent", "Cannot read {path}: {problem}; running the handler of {pattern} for every key");
             BTreeMap::new()
         });
-        *lock(&self.state) = State { keys, is_complete: true, ..State::default() };
+        *lock(&self.state) = State {
+            keys,
+            is_complete: true,
+            ..State::default()
+        };
         true
     }
 
@@ -182,7 +203,11 @@ impl HandledKeys {
     /// Records that handlers are about to run for a key.
     pub(super) fn begin(self: &Arc<Self>, key: &Arc<str>) -> Receipt {
         self.update(|state| *state.pending.entry(Arc::clone(key)).or_default() += 1);
-        Receipt { record: Arc::clone(self), key: Arc::clone(key), has_run: AtomicBool::new(false) }
+        Receipt {
+            record: Arc::clone(self),
+            key: Arc::clone(key),
+            has_run: AtomicBool::new(false),
+        }
     }
 
     /// Records that every existing key has been observed.
@@ -197,7 +222,9 @@ impl HandledKeys {
             self.changed.notified().await;
             let record = Arc::clone(&self);
             let began = Instant::now();
-            let Ok(saved) = spawn_blocking(move || record.save()).await else { return };
+            let Ok(saved) = spawn_blocking(move || record.save()).await else {
+                return;
+            };
             if let Err(error) = &saved
                 && !is_failing
             {
@@ -229,9 +256,18 @@ impl HandledKeys {
             return Ok(());
         }
         let mut keys = state.keys.clone();
-        keys.extend(state.pending.keys().map(|key| (Arc::clone(key), Fingerprint::PENDING)));
+        keys.extend(
+            state
+                .pending
+                .keys()
+                .map(|key| (Arc::clone(key), Fingerprint::PENDING)),
+        );
         drop(state);
-        let written = self.write(&File { version: VERSION, pattern: self.pattern.clone(), keys });
+        let written = self.write(&File {
+            version: VERSION,
+            pattern: self.pattern.clone(),
+            keys,
+        });
         written.inspect_err(|_| self.update(|_| ()))
     }
 
@@ -264,8 +300,16 @@ mod tests {
         let file = include_bytes!("../../../tests/vectors/handled-keys-v1.json");
         let keys = parse(file, "kv:config/*").unwrap();
         assert_eq!(keys.get("config/pending"), Some(&Fingerprint::PENDING));
-        assert!(keys.get("config/color").is_some_and(|fingerprint| *fingerprint != Fingerprint::PENDING));
-        assert!(parse(file, "kv:other").unwrap_err().to_string().contains("belongs to kv:config/*"));
+        assert!(
+            keys.get("config/color")
+                .is_some_and(|fingerprint| *fingerprint != Fingerprint::PENDING)
+        );
+        assert!(
+            parse(file, "kv:other")
+                .unwrap_err()
+                .to_string()
+                .contains("belongs to kv:config/*")
+        );
         assert!(
             parse(br#"{"version":2,"pattern":"kv:a","keys":{}}"#, "kv:a")
                 .unwrap_err()
@@ -276,11 +320,15 @@ mod tests {
 
     #[test]
     fn a_change_counts_as_handled_only_after_its_handler_has_run() {
-        let directory = std::env::temp_dir().join(format!("thane-handled-keys-{}", std::process::id()));
+        let directory =
+            std::env::temp_dir().join(format!("thane-handled-keys-{}", std::process::id()));
         let record = HandledKeys::new(&directory, "kv:*");
-        let [done, interrupted, deleted]: [Arc<str>; 3] = ["done", "interrupted", "deleted"].map(Arc::from);
+        let [done, interrupted, deleted]: [Arc<str>; 3] =
+            ["done", "interrupted", "deleted"].map(Arc::from);
         let state = Some(Fingerprint(7));
-        assert!(!record.read() && record.observe(&done, state) && record.observe(&interrupted, state));
+        assert!(
+            !record.read() && record.observe(&done, state) && record.observe(&interrupted, state)
+        );
         record.begin(&done).handler_ran();
         drop((record.begin(&interrupted), record.begin(&deleted)));
         record.complete();
@@ -289,7 +337,10 @@ mod tests {
         let record = HandledKeys::new(&directory, "kv:*");
         assert!(record.read());
         let differs = [(&done, state), (&interrupted, state), (&deleted, None)];
-        assert_eq!(differs.map(|(key, state)| record.observe(key, state)), [false, true, true]);
+        assert_eq!(
+            differs.map(|(key, state)| record.observe(key, state)),
+            [false, true, true]
+        );
         remove_others(&directory, &BTreeSet::new());
         fs::remove_dir(&directory).unwrap();
     }

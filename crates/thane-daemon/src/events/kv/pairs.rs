@@ -61,7 +61,10 @@ impl PairWatch {
 
     /// Sets whether the watch keeps waiting while the replica is stale.
     pub(crate) fn accepting_stale(self, accepts_stale: bool) -> Self {
-        Self { accepts_stale, ..self }
+        Self {
+            accepts_stale,
+            ..self
+        }
     }
 
     /// Waits for the next update. Cancel-safe.
@@ -92,7 +95,14 @@ impl PairWatch {
 
     fn compare(&mut self) {
         let began = Instant::now();
-        let Self { kv, scope, principal, known, pending, .. } = self;
+        let Self {
+            kv,
+            scope,
+            principal,
+            known,
+            pending,
+            ..
+        } = self;
         kv.read(|store| {
             known.retain(|key, _| {
                 let exists = store.get(key).is_some();
@@ -104,8 +114,10 @@ impl PairWatch {
                 Scope::Prefix(prefix) => (prefix, usize::MAX),
                 Scope::Sessions => return,
             };
-            for pair in
-                store.list(prefix, None).take(count).filter(|pair| principal.sees(Kind::Key, &pair.key))
+            for pair in store
+                .list(prefix, None)
+                .take(count)
+                .filter(|pair| principal.sees(Kind::Key, &pair.key))
             {
                 if known.insert(Arc::clone(&pair.key), pair.modified) != Some(pair.modified) {
                     pending.push_back(PairUpdate::Put(pair.clone()));

@@ -68,7 +68,12 @@ pub(crate) struct Watched {
 impl Watched {
     pub(crate) fn new(data_dir: Option<&Path>, default_space: Option<KeySpace>) -> Self {
         let directory = data_dir.map(|data_dir| data_dir.join(handled::DIRECTORY));
-        Self { directory, default_space, tasks: JoinSet::new(), by_pattern: BTreeMap::new() }
+        Self {
+            directory,
+            default_space,
+            tasks: JoinSet::new(),
+            by_pattern: BTreeMap::new(),
+        }
     }
 
     fn is_consistent(&self, pattern: &str) -> bool {
@@ -78,21 +83,35 @@ impl Watched {
 
     /// Each key space has its own record, so that a change of the setting does not look like the deletion of all keys.
     fn record_name(&self, pattern: &str) -> String {
-        if self.is_consistent(pattern) { format!("consistent {pattern}") } else { pattern.to_owned() }
+        if self.is_consistent(pattern) {
+            format!("consistent {pattern}")
+        } else {
+            pattern.to_owned()
+        }
     }
 
     /// Watches these patterns from now on, and no others. Existing watches continue.
     pub(crate) fn watch(&mut self, patterns: &BTreeSet<String>, node: &Node, hub: &Arc<Hub>) {
-        let removed: Vec<_> =
-            self.by_pattern.keys().filter(|pattern| !patterns.contains(*pattern)).cloned().collect();
-        for (task, record) in removed.iter().filter_map(|pattern| self.by_pattern.remove(pattern)) {
+        let removed: Vec<_> = self
+            .by_pattern
+            .keys()
+            .filter(|pattern| !patterns.contains(*pattern))
+            .cloned()
+            .collect();
+        for (task, record) in removed
+            .iter()
+            .filter_map(|pattern| self.by_pattern.remove(pattern))
+        {
             task.abort();
             if let Some(record) = record {
                 record.close();
             }
         }
         if let Some(directory) = &self.directory {
-            handled::remove_others(directory, &patterns.iter().map(|it| self.record_name(it)).collect());
+            handled::remove_others(
+                directory,
+                &patterns.iter().map(|it| self.record_name(it)).collect(),
+            );
         }
         for pattern in patterns {
             if !self.by_pattern.contains_key(pattern) {
@@ -110,13 +129,20 @@ impl Watched {
         let follower = Follower {
             pattern: pattern.into(),
             node: node.clone(),
-            kv: if is_shared(pattern) { node.shared() } else { node.kv() },
+            kv: if is_shared(pattern) {
+                node.shared()
+            } else {
+                node.kv()
+            },
             hub: Arc::clone(hub),
             record: record.clone(),
             places: Arc::new(Semaphore::new(WAITING_MAX)),
         };
         if self.is_consistent(pattern) {
-            self.by_pattern.insert(pattern.to_owned(), (self.tasks.spawn(follower.run_consistent()), record));
+            self.by_pattern.insert(
+                pattern.to_owned(),
+                (self.tasks.spawn(follower.run_consistent()), record),
+            );
             return;
         }
         // Subscribe before the task runs, so that no change is missed.
@@ -125,14 +151,20 @@ impl Watched {
                 let task = self.tasks.spawn(follower.run(changes));
                 self.by_pattern.insert(pattern.to_owned(), (task, record));
             }
-            Err(refused) => warn!(target: "agent", "The handler of {pattern} will never run: {refused}"),
+            Err(refused) => {
+                warn!(target: "agent", "The handler of {pattern} will never run: {refused}")
+            }
         }
     }
 
     /// Stops watching, and saves which changes were handled. Handlers that finish later run again at the next start.
     pub(crate) async fn stop(mut self) {
         self.tasks.shutdown().await;
-        for record in self.by_pattern.into_values().filter_map(|(_, record)| record) {
+        for record in self
+            .by_pattern
+            .into_values()
+            .filter_map(|(_, record)| record)
+        {
             // A failure is logged.
             _ = spawn_blocking(move || record.save_and_close()).await;
         }
@@ -168,8 +200,11 @@ impl Follower {
     async fn run(self, mut changes: Watch) {
         let pattern = &self.pattern;
         if self.kv.status().await.is_err() {
-            let why =
-                if is_shared(pattern) { "this agent is not part of a cell" } else { "disable_kv is set" };
+            let why = if is_shared(pattern) {
+                "this agent is not part of a cell"
+            } else {
+                "disable_kv is set"
+            };
             warn!(target: "agent", "The handler of {pattern} will never run: {why}");
             return;
         }
@@ -181,7 +216,11 @@ impl Follower {
         };
         // After a restart, the saved record determines which changes are new. On the first run, the store determines
         // that, since it knows which keys came from its initial copy.
-        let changes = if record.load().await { None } else { Some(changes) };
+        let changes = if record.load().await {
+            None
+        } else {
+            Some(changes)
+        };
         tokio::select! {
             _stopped = self.track(record, changes) => {}
             () = Arc::clone(record).keep_saving() => {}
@@ -202,7 +241,10 @@ impl Follower {
         let mut unlisted = record.keys();
         let mut is_listed = false;
         loop {
-            #[allow(clippy::single_match_else, reason = "the two branches are equally important")]
+            #[allow(
+                clippy::single_match_else,
+                reason = "the two branches are equally important"
+            )]
             let update = match &mut changes {
                 Some(changes) => tokio::select! {
                     // Mark the change as pending before recording it.
@@ -226,7 +268,9 @@ impl Follower {
                     [key].into()
                 }
                 // A stale store may have lost its files, so a key that is missing from it was not necessarily deleted.
-                KvEvent::Synced if changes.is_none() && self.kv.freshness() != thane::Freshness::Current => {
+                KvEvent::Synced
+                    if changes.is_none() && self.kv.freshness() != thane::Freshness::Current =>
+                {
                     [].into()
                 }
                 KvEvent::Synced => std::mem::take(&mut unlisted),
@@ -275,7 +319,11 @@ impl Follower {
                 Err(_) => tokio::time::sleep(STALE_CHECK_INTERVAL).await,
             }
         };
-        let watch = PairWatch::new(kv, Scope::Prefix(self.prefix().to_owned()), Principal::internal());
+        let watch = PairWatch::new(
+            kv,
+            Scope::Prefix(self.prefix().to_owned()),
+            Principal::internal(),
+        );
         let tracking = self.track_consistent(watch.accepting_stale(true));
         match &self.record {
             None => _ = tracking.await,
@@ -289,7 +337,11 @@ impl Follower {
     /// Runs handlers for each change, and after a restart for each difference between the first listing and the record.
     async fn track_consistent(&self, mut watch: PairWatch) -> Option<()> {
         let record = self.record.as_ref();
-        let mut is_reported = if let Some(record) = record { record.load().await } else { false };
+        let mut is_reported = if let Some(record) = record {
+            record.load().await
+        } else {
+            false
+        };
         let mut unlisted = record.map(|record| record.keys()).unwrap_or_default();
         loop {
             let update = watch.next().await.ok()?;
@@ -297,17 +349,25 @@ impl Follower {
             let changes = match update {
                 PairUpdate::Put(pair) => vec![(Arc::clone(&pair.key), Some(pair))],
                 PairUpdate::Gone(key) => vec![(key, None)],
-                PairUpdate::Complete => {
-                    std::mem::take(&mut unlisted).into_iter().map(|key| (key, None)).collect()
-                }
+                PairUpdate::Complete => std::mem::take(&mut unlisted)
+                    .into_iter()
+                    .map(|key| (key, None))
+                    .collect(),
             };
-            for (key, pair) in changes.into_iter().filter(|(key, _)| matches(self.keys(), key)) {
+            for (key, pair) in changes
+                .into_iter()
+                .filter(|(key, _)| matches(self.keys(), key))
+            {
                 unlisted.remove(&key);
                 let place = Arc::clone(&self.places).acquire_owned().await.ok()?;
-                let differs =
-                    record.is_none_or(|it| it.observe(&key, pair.as_ref().map(Fingerprint::of_pair)));
+                let differs = record
+                    .is_none_or(|it| it.observe(&key, pair.as_ref().map(Fingerprint::of_pair)));
                 if differs && is_reported {
-                    self.deliver(key, pair.map(|pair| KeyValue::Value(pair.value.to_vec())), place);
+                    self.deliver(
+                        key,
+                        pair.map(|pair| KeyValue::Value(pair.value.to_vec())),
+                        place,
+                    );
                 }
             }
             if let Some(record) = record.filter(|_| is_complete) {
@@ -335,7 +395,14 @@ impl Follower {
     fn deliver(&self, key: Arc<str>, value: Option<KeyValue>, place: OwnedSemaphorePermit) {
         let held = Arc::new((place, self.record.as_ref().map(|record| record.begin(&key))));
         let pattern = Arc::clone(&self.pattern);
-        self.hub
-            .publish(&News::new(AgentEvent::Key(KeyChange { key, pattern, value, held })), Timing::Coalesced);
+        self.hub.publish(
+            &News::new(AgentEvent::Key(KeyChange {
+                key,
+                pattern,
+                value,
+                held,
+            })),
+            Timing::Coalesced,
+        );
     }
 }

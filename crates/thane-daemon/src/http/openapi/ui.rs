@@ -1,7 +1,9 @@
 //! The data behind the web UI.
 
 use thane_http::openapi::Document;
-use thane_http::openapi::schema::{Schema, any, boolean, integer, list, map, named, object, string};
+use thane_http::openapi::schema::{
+    Schema, any, boolean, integer, list, map, named, object, string,
+};
 
 pub(super) fn describe(api: &mut Document) {
     api.group(
@@ -18,12 +20,18 @@ pub(super) fn describe(api: &mut Document) {
         .query("wait", string(), "`0` ends the stream once the client is up to date.")
         .streams(named("UiState").or(named("UiChange")))
         .errors("overloaded unavailable");
-    api.get("/v1/thane/ui/explain/{member}", "Explain why a member is in its current state")
-        .returns(named("Explanation"))
-        .errors("not-found");
-    api.get("/v1/thane/ui/keys", "List the keys and directories under a prefix")
-        .query("prefix", string(), "")
-        .returns(named("UiKeyList"));
+    api.get(
+        "/v1/thane/ui/explain/{member}",
+        "Explain why a member is in its current state",
+    )
+    .returns(named("Explanation"))
+    .errors("not-found");
+    api.get(
+        "/v1/thane/ui/keys",
+        "List the keys and directories under a prefix",
+    )
+    .query("prefix", string(), "")
+    .returns(named("UiKeyList"));
     api.get("/v1/thane/ui/key/{key}", "Get a key with its value as text")
         .returns(named("UiKey"))
         .errors("not-found");
@@ -37,20 +45,29 @@ pub(super) fn describe(api: &mut Document) {
     .query("prefix", string(), "")
     .returns(named("UiConsistent"))
     .errors("unavailable");
-    api.get("/v1/thane/ui/consistent/{key}", "Get a consistent key with its value as text")
-        .returns(named("UiConsistentKey"))
-        .errors("not-found unavailable");
+    api.get(
+        "/v1/thane/ui/consistent/{key}",
+        "Get a consistent key with its value as text",
+    )
+    .returns(named("UiConsistentKey"))
+    .errors("not-found unavailable");
     let own = object().field("id", string(), "").optional(
         "maintenance",
         string(),
         "The reason, if it is in maintenance.",
     );
-    api.get("/v1/thane/ui/service/{name}", "List this agent's instances of a service").returns(
-        object().field("may_write", boolean(), "Whether the caller may change them.").field(
-            "instances",
-            list(own),
-            "",
-        ),
+    api.get(
+        "/v1/thane/ui/service/{name}",
+        "List this agent's instances of a service",
+    )
+    .returns(
+        object()
+            .field(
+                "may_write",
+                boolean(),
+                "Whether the caller may change them.",
+            )
+            .field("instances", list(own), ""),
     );
 
     stream(api);
@@ -111,32 +128,55 @@ fn key_with_value() -> Schema {
         .field("key", string(), "")
         .field("value", string(), "Truncated to 64 KiB.")
         .field("version", string(), "The version for a compare-and-set.")
-        .field("flags", string(), "The number that Consul clients store alongside the value.")
-        .field("may_write", boolean(), "Whether the caller may change the key.")
+        .field(
+            "flags",
+            string(),
+            "The number that Consul clients store alongside the value.",
+        )
+        .field(
+            "may_write",
+            boolean(),
+            "Whether the caller may change the key.",
+        )
         .optional("fixed", string(), "Why the value cannot be edited as text.")
 }
 
 fn keys(api: &mut Document) {
     let directory = object()
-        .field("name", string(), "The prefix, up to and including the next slash.")
-        .optional("keys", integer(), "The number of keys, unless there are too many to count.");
-    let key = object().field("key", string(), "").field("bytes", integer(), "").optional(
-        "at",
-        integer(),
-        "When a key in the store was last written.",
-    );
+        .field(
+            "name",
+            string(),
+            "The prefix, up to and including the next slash.",
+        )
+        .optional(
+            "keys",
+            integer(),
+            "The number of keys, unless there are too many to count.",
+        );
+    let key = object()
+        .field("key", string(), "")
+        .field("bytes", integer(), "")
+        .optional("at", integer(), "When a key in the store was last written.");
     api.schema(
         "UiKeyList",
         object()
             .field("folders", list(directory), "")
             .field("keys", list(key), "")
             .field("more", boolean(), "Whether the list was truncated.")
-            .field("may_write", boolean(), "Whether the caller may write at least one key."),
+            .field(
+                "may_write",
+                boolean(),
+                "Whether the caller may write at least one key.",
+            ),
     );
     api.schema(
         "UiKey",
         key_with_value()
-            .field("others", list(string()), "Values that were written concurrently.")
+            .field(
+                "others",
+                list(string()),
+                "Values that were written concurrently.",
+            )
             .field("at", integer(), "When the key was last written.")
             .optional("ends", integer(), "When the key expires."),
     );
@@ -144,20 +184,40 @@ fn keys(api: &mut Document) {
 
 fn consistent(api: &mut Document) {
     let contents = object()
-        .field("usage", map(integer()), "The numbers of keys, bytes, sessions, locks and waiters.")
+        .field(
+            "usage",
+            map(integer()),
+            "The numbers of keys, bytes, sessions, locks and waiters.",
+        )
         .field("bytes_max", integer(), "")
-        .field("locks", list(object()), "Each lock with its holder and its waiters.")
-        .field("more_locks", integer(), "The number of locks that are not listed.")
+        .field(
+            "locks",
+            list(object()),
+            "Each lock with its holder and its waiters.",
+        )
+        .field(
+            "more_locks",
+            integer(),
+            "The number of locks that are not listed.",
+        )
         .field("list", named("UiKeyList"), "");
     api.schema(
         "UiConsistent",
         object()
             .field("freshness", string(), "`loading`, `current` or `stale`.")
-            .field("age_ms", integer(), "The time since a stale replica was last current.")
+            .field(
+                "age_ms",
+                integer(),
+                "The time since a stale replica was last current.",
+            )
             .optional("contents", contents, "Absent while the replica is loading."),
     );
     api.schema(
         "UiConsistentKey",
-        key_with_value().optional("session", string(), "The session that holds the key as a lock."),
+        key_with_value().optional(
+            "session",
+            string(),
+            "The session that holds the key as a lock.",
+        ),
     );
 }

@@ -154,7 +154,10 @@ impl Operation for ReadStatsAfterJoin {
         let mut stats = ReadStats.run(cx).await?;
         if node.is_unreached().await {
             let agent = stats.entry("agent".to_owned()).or_default();
-            agent.insert(thane_api::doctor::reach::KEY.to_owned(), node.advertise_addr().to_string());
+            agent.insert(
+                thane_api::doctor::reach::KEY.to_owned(),
+                node.advertise_addr().to_string(),
+            );
         }
         Ok(stats)
     }
@@ -173,7 +176,11 @@ impl Operation for ReadMetrics {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Value, Error> {
-        Ok(cx.backend.metrics().map(Metrics::summary).unwrap_or_default())
+        Ok(cx
+            .backend
+            .metrics()
+            .map(Metrics::summary)
+            .unwrap_or_default())
     }
 }
 
@@ -185,7 +192,9 @@ impl Operation for PageAddress {
     async fn run(self, cx: Context<'_>) -> Result<String, Error> {
         let address = cx.agent().http.get().cloned();
         address.ok_or_else(|| {
-            Error::disabled("the web UI is disabled on this agent: start it with -http-addr=127.0.0.1:8500")
+            Error::disabled(
+                "the web UI is disabled on this agent: start it with -http-addr=127.0.0.1:8500",
+            )
         })
     }
 }

@@ -23,8 +23,12 @@ impl Caller {
         saved: &[Record],
     ) -> Result<(), Error> {
         let of_kind = |kind| saved.iter().filter(move |record| record.kind() == kind);
-        let is_revoked = |key: PublicKey| of_kind(kind::REVOKED_MEMBER).any(|record| record.id()[..] == key);
-        if node.identities().is_some_and(|identities| is_revoked(identities.credential().key())) {
+        let is_revoked =
+            |key: PublicKey| of_kind(kind::REVOKED_MEMBER).any(|record| record.id()[..] == key);
+        if node
+            .identities()
+            .is_some_and(|identities| is_revoked(identities.credential().key()))
+        {
             return Err(Error::conflict(format!(
                 "the backup revokes {}; restore it through another agent",
                 node.name()
@@ -35,9 +39,15 @@ impl Caller {
         let mut problems = Vec::new();
         let bans = Bans::of(saved);
         let closings = of_kind(kind::CLOSED_TOKEN).filter(|closing| takes_effect(known, closing));
-        for token in closings.filter_map(|closing| closing.id().first_chunk()).collect::<BTreeSet<_>>() {
+        for token in closings
+            .filter_map(|closing| closing.id().first_chunk())
+            .collect::<BTreeSet<_>>()
+        {
             let id = format_key(token);
-            let request = ListIdentities { token: id.clone(), ..ListIdentities::default() };
+            let request = ListIdentities {
+                token: id.clone(),
+                ..ListIdentities::default()
+            };
             let list = self.call_if_enabled(request).await?;
             let is_expelled = |member: &&MemberIdentity| match parse_key(&member.key) {
                 Some(key) => {
@@ -47,11 +57,19 @@ impl Caller {
                 None => member.identity == UNSIGNED && member.status != MemberStatus::Left,
             };
             let members = list.iter().flat_map(|list| &list.members);
-            let names: Vec<_> = members.filter(is_expelled).map(|member| member.name.as_str()).collect();
+            let names: Vec<_> = members
+                .filter(is_expelled)
+                .map(|member| member.name.as_str())
+                .collect();
             if !names.is_empty() {
-                problems.push(format!("closing the join token {id} would shut out {}", names.join(", ")));
+                problems.push(format!(
+                    "closing the join token {id} would shut out {}",
+                    names.join(", ")
+                ));
             } else if list.is_none_or(|list| list.is_stale) || node.cells().list().len() > 1 {
-                problems.push(format!("the join token {id} may have members that this agent cannot see"));
+                problems.push(format!(
+                    "the join token {id} may have members that this agent cannot see"
+                ));
             }
         }
         if problems.is_empty() {
@@ -66,15 +84,34 @@ impl Caller {
 }
 
 /// Fails if a member has the name of a revoked member, a different key, and a token from before the revocation.
-async fn ensure_revoked_stay_out(node: &Node, known: &Snapshot, saved: &[Record]) -> Result<(), Error> {
-    let Some(identities) = node.identities() else { return Ok(()) };
+async fn ensure_revoked_stay_out(
+    node: &Node,
+    known: &Snapshot,
+    saved: &[Record],
+) -> Result<(), Error> {
+    let Some(identities) = node.identities() else {
+        return Ok(());
+    };
     let is_revocation = |record: &&Record| record.kind() == kind::REVOKED_MEMBER;
-    let present: BTreeSet<_> = known.records().iter().filter(is_revocation).map(Record::id).collect();
-    let new: Vec<_> = saved.iter().filter(is_revocation).filter(|it| !present.contains(it.id())).collect();
+    let present: BTreeSet<_> = known
+        .records()
+        .iter()
+        .filter(is_revocation)
+        .map(Record::id)
+        .collect();
+    let new: Vec<_> = saved
+        .iter()
+        .filter(is_revocation)
+        .filter(|it| !present.contains(it.id()))
+        .collect();
     let mut names = Vec::new();
     for member in identities.report().await?.members {
-        let Standing::Valid { key, token, .. } = member.standing else { continue };
-        let token = saved.iter().find(|it| it.kind() == kind::JOIN_TOKEN && it.id()[..] == token);
+        let Standing::Valid { key, token, .. } = member.standing else {
+            continue;
+        };
+        let token = saved
+            .iter()
+            .find(|it| it.kind() == kind::JOIN_TOKEN && it.id()[..] == token);
         let means_member = |revocation: &&Record| {
             revocation.body()[..] == *member.name.as_bytes()
                 && token.is_some_and(|it| it.serial() <= revocation.serial())
@@ -94,13 +131,31 @@ async fn ensure_revoked_stay_out(node: &Node, known: &Snapshot, saved: &[Record]
 }
 
 /// Fails if a voter's token in the backup reserves the name of a member whose own token excludes the voters' names.
-async fn ensure_names_stay_free(node: &Node, known: &Snapshot, saved: &[Record]) -> Result<(), Error> {
-    let Some(identities) = node.identities() else { return Ok(()) };
-    let voters: Vec<_> = saved.iter().filter_map(Grant::of).filter(|it| it.role() == Role::Voter).collect();
+async fn ensure_names_stay_free(
+    node: &Node,
+    known: &Snapshot,
+    saved: &[Record],
+) -> Result<(), Error> {
+    let Some(identities) = node.identities() else {
+        return Ok(());
+    };
+    let voters: Vec<_> = saved
+        .iter()
+        .filter_map(Grant::of)
+        .filter(|it| it.role() == Role::Voter)
+        .collect();
     for member in identities.report().await?.members {
-        let (name, Standing::Valid { token, .. }) = (member.name, member.standing) else { continue };
-        let mut own = known.records().iter().filter(|it| it.id()[..] == token).filter_map(Grant::of);
-        if voters.iter().any(|it| it.names().eq_ignore_ascii_case(&name))
+        let (name, Standing::Valid { token, .. }) = (member.name, member.standing) else {
+            continue;
+        };
+        let mut own = known
+            .records()
+            .iter()
+            .filter(|it| it.id()[..] == token)
+            .filter_map(Grant::of);
+        if voters
+            .iter()
+            .any(|it| it.names().eq_ignore_ascii_case(&name))
             && own.any(|it| it.excludes_voters())
         {
             return Err(Error::conflict(format!(
@@ -114,8 +169,13 @@ async fn ensure_names_stay_free(node: &Node, known: &Snapshot, saved: &[Record])
 
 /// Returns whether a closing is for a token that has been used here, and is later than any closing that the cluster has.
 fn takes_effect(known: &Snapshot, closing: &Record) -> bool {
-    let find =
-        |kind| known.records().iter().find(|it| it.kind() == kind && closing.id().starts_with(it.id()));
-    let prevails = |own: &Record| own == closing || known.trusts(own) && own.serial() > closing.serial();
+    let find = |kind| {
+        known
+            .records()
+            .iter()
+            .find(|it| it.kind() == kind && closing.id().starts_with(it.id()))
+    };
+    let prevails =
+        |own: &Record| own == closing || known.trusts(own) && own.serial() > closing.serial();
     find(kind::JOIN_TOKEN).is_some() && !find(kind::CLOSED_TOKEN).is_some_and(prevails)
 }

@@ -44,23 +44,37 @@ impl Operation for OpenRoster {
 /// Returns the records that were signed with trusted keys. No agent would accept any other record.
 pub(super) fn saved(access: &Access) -> Vec<Record> {
     let known = access.snapshot();
-    known.records().iter().filter(|record| known.trusts(record)).cloned().collect()
+    known
+        .records()
+        .iter()
+        .filter(|record| known.trusts(record))
+        .cloned()
+        .collect()
 }
 
 /// Returns the records to submit. A record whose signing key has since been replaced is skipped if the agent has a
 /// record that supersedes it, and is an error otherwise.
 pub(super) fn restorable(access: &Access, saved: Vec<Record>) -> Result<Vec<Record>, Error> {
     let known = access.snapshot();
-    let present: BTreeSet<_> =
-        known.records().iter().filter(|record| known.is_in_effect(record)).map(subject).collect();
-    let (trusted, others): (Vec<_>, Vec<_>) = saved.into_iter().partition(|record| known.trusts(record));
+    let present: BTreeSet<_> = known
+        .records()
+        .iter()
+        .filter(|record| known.is_in_effect(record))
+        .map(subject)
+        .collect();
+    let (trusted, others): (Vec<_>, Vec<_>) =
+        saved.into_iter().partition(|record| known.trusts(record));
     let keys = known.keys().iter().map(|key| key.0).collect();
-    let is_dropped =
-        |checkpoints: &[Checkpoint], record: &Record| checkpoints.iter().any(|it| it.forgets(record, &keys));
+    let is_dropped = |checkpoints: &[Checkpoint], record: &Record| {
+        checkpoints.iter().any(|it| it.forgets(record, &keys))
+    };
     // The backup may come from another cluster with the same operator key.
     let checkpoints: Vec<_> = trusted.iter().filter_map(Checkpoint::of).collect();
     let now = unix_ms();
-    let mut valid = known.records().iter().filter(|it| is_live(it, now) || it.kind() == kind::JOIN_TOKEN);
+    let mut valid = known
+        .records()
+        .iter()
+        .filter(|it| is_live(it, now) || it.kind() == kind::JOIN_TOKEN);
     if let Some(lost) = valid.find(|record| is_dropped(&checkpoints, record)) {
         return Err(Error::conflict(format!(
             "a checkpoint in the backup would drop this cluster's {} {:?}; remove it first, or name the other \
@@ -69,10 +83,16 @@ pub(super) fn restorable(access: &Access, saved: Vec<Record>) -> Result<Vec<Reco
             Snapshot::name_in(lost)
         )));
     }
-    match others.iter().find(|it| !present.contains(&subject(it)) && !is_dropped(known.checkpoints(), it)) {
+    match others
+        .iter()
+        .find(|it| !present.contains(&subject(it)) && !is_dropped(known.checkpoints(), it))
+    {
         Some(lost) => {
             let key = OperatorPublicKey(*lost.signer());
-            Err(unsupported("policies or tokens", &format!("their key {key} is not in operator_public_keys")))
+            Err(unsupported(
+                "policies or tokens",
+                &format!("their key {key} is not in operator_public_keys"),
+            ))
         }
         None => Ok(trusted),
     }

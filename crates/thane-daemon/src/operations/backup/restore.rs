@@ -20,13 +20,21 @@ use tracing::{error, info};
 use super::operator::{self, OpenOperatorRecords, OpenRoster};
 use super::store::Section;
 use super::{
-    OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background, store, topics,
+    OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background,
+    store, topics,
 };
 use crate::operations::identity::Roster;
 use crate::operations::store::InspectStore;
 use crate::operations::{Caller, Consistency, migration};
 
-const SECTIONS: [&str; 6] = ["consistent", "store", "topics", "catalog", "queries", "operator"];
+const SECTIONS: [&str; 6] = [
+    "consistent",
+    "store",
+    "topics",
+    "catalog",
+    "queries",
+    "operator",
+];
 /// Maximum size of a file. Compression adds a little to data that it cannot shrink.
 const FILE_BYTES_MAX: u64 = backup::BYTES_MAX + backup::BYTES_MAX / 16;
 
@@ -72,7 +80,10 @@ impl Restore {
     /// Waits for the result, but reports the current activity once `wait` has passed.
     pub(crate) async fn status(&mut self, wait: Duration) -> Result<RestoreStatus, Error> {
         let report = timeout(wait, self.finished()).await.ok().transpose()?;
-        Ok(RestoreStatus { activity: self.activity.borrow().clone(), report })
+        Ok(RestoreStatus {
+            activity: self.activity.borrow().clone(),
+            report,
+        })
     }
 }
 
@@ -95,9 +106,18 @@ struct Plan {
 impl Caller {
     pub(crate) async fn begin_upload(&mut self) -> Result<Upload, Error> {
         // Mark these checks as routine, because the audit log records the restore that follows the upload.
-        let needs: Vec<_> = Need::backup(Level::Write).into_iter().map(Need::routine).collect();
-        let slot = self.authorize_steps(&needs)?.call(Reserve::Transfer).await?;
-        Ok(Upload { file: Vec::new(), _slot: slot })
+        let needs: Vec<_> = Need::backup(Level::Write)
+            .into_iter()
+            .map(Need::routine)
+            .collect();
+        let slot = self
+            .authorize_steps(&needs)?
+            .call(Reserve::Transfer)
+            .await?;
+        Ok(Upload {
+            file: Vec::new(),
+            _slot: slot,
+        })
     }
 
     /// Starts to restore an uploaded file. If this fails, nothing has changed.
@@ -106,10 +126,16 @@ impl Caller {
         upload: Upload,
         options: RestoreBackup,
     ) -> Result<Restore, Error> {
-        self.authorize_steps(&Need::backup(Level::Write))?.begin_restore(upload, options).await
+        self.authorize_steps(&Need::backup(Level::Write))?
+            .begin_restore(upload, options)
+            .await
     }
 
-    async fn begin_restore(&mut self, upload: Upload, options: RestoreBackup) -> Result<Restore, Error> {
+    async fn begin_restore(
+        &mut self,
+        upload: Upload,
+        options: RestoreBackup,
+    ) -> Result<Restore, Error> {
         let slot = self.call(Reserve::Restore).await?;
         let mut backup = in_background(move || Backup::read(&upload.file[..])).await??;
         select(&mut backup, &options.only)?;
@@ -117,9 +143,14 @@ impl Caller {
         if options.only.is_empty() {
             ensure_same_cell(&self.call(OpenNode).await?, &backup)?;
         }
-        let origin =
-            format!("the backup that {:?} took at {:?}", backup.manifest.member, backup.manifest.created);
-        let plan = Plan { above: options.above, ..self.plan(backup).await? };
+        let origin = format!(
+            "the backup that {:?} took at {:?}",
+            backup.manifest.member, backup.manifest.created
+        );
+        let plan = Plan {
+            above: options.above,
+            ..self.plan(backup).await?
+        };
         if options.only.is_empty() {
             plan.ensure_same_cluster()?;
         }
@@ -144,30 +175,55 @@ impl Caller {
         if let Some(keys) = backup.store {
             match self.call_if_enabled(InspectStore(Kv::clone)).await? {
                 Some(kv) => {
-                    plan.store = Some(Section { kv: connected(kv)?, keys, history: backup.histories.store });
+                    plan.store = Some(Section {
+                        kv: connected(kv)?,
+                        keys,
+                        history: backup.histories.store,
+                    });
                 }
                 None if keys.is_empty() => {}
-                None => return Err(unsupported("keys of the store", "this agent runs with disable_kv")),
+                None => {
+                    return Err(unsupported(
+                        "keys of the store",
+                        "this agent runs with disable_kv",
+                    ));
+                }
             }
         }
         if let Some(keys) = backup.catalog {
             match self.call_if_enabled(OpenCatalog).await? {
                 Some(system) => {
-                    plan.catalog =
-                        Some(Section { kv: connected(system)?, keys, history: backup.histories.catalog });
+                    plan.catalog = Some(Section {
+                        kv: connected(system)?,
+                        keys,
+                        history: backup.histories.catalog,
+                    });
                 }
                 None if keys.is_empty() => {}
-                None => return Err(unsupported("external services", "this agent runs without services")),
+                None => {
+                    return Err(unsupported(
+                        "external services",
+                        "this agent runs without services",
+                    ));
+                }
             }
         }
         if let Some(keys) = backup.queries {
             match self.call_if_enabled(OpenCatalog).await? {
                 Some(system) => {
-                    plan.queries =
-                        Some(Section { kv: connected(system)?, keys, history: backup.histories.queries });
+                    plan.queries = Some(Section {
+                        kv: connected(system)?,
+                        keys,
+                        history: backup.histories.queries,
+                    });
                 }
                 None if keys.is_empty() => {}
-                None => return Err(unsupported("prepared queries", "this agent runs without services")),
+                None => {
+                    return Err(unsupported(
+                        "prepared queries",
+                        "this agent runs without services",
+                    ));
+                }
             }
         }
         if let Some(records) = backup.operator {
@@ -183,18 +239,31 @@ impl Caller {
                 }
                 None if records.is_empty() => {}
                 None => {
-                    return Err(unsupported("policies or tokens", "this agent has no operator_public_keys"));
+                    return Err(unsupported(
+                        "policies or tokens",
+                        "this agent has no operator_public_keys",
+                    ));
                 }
             }
         }
         let node = self.call_if_enabled(OpenTopics).await?;
-        let has_voters = if let Some(node) = &node { has_voters(node).await? } else { false };
+        let has_voters = if let Some(node) = &node {
+            has_voters(node).await?
+        } else {
+            false
+        };
         if let Some(keys) = backup.consistent {
             if has_voters {
-                plan.consistent =
-                    Some((self.call(OpenConsistentKeys(Consistency::Linearizable)).await?, keys));
+                plan.consistent = Some((
+                    self.call(OpenConsistentKeys(Consistency::Linearizable))
+                        .await?,
+                    keys,
+                ));
             } else if !keys.pairs.is_empty() {
-                return Err(unsupported("consistent keys", "this agent knows of no voters (-voters)"));
+                return Err(unsupported(
+                    "consistent keys",
+                    "this agent knows of no voters (-voters)",
+                ));
             }
         }
         if plan.consistent.is_some()
@@ -258,9 +327,16 @@ fn select(backup: &mut Backup, only: &[String]) -> Result<(), Error> {
     for name in only {
         match SECTIONS.iter().position(|section| section == name) {
             Some(at) if present[at] => {}
-            Some(_) => return Err(Error::invalid(format!("the backup has no section {name:?}"))),
+            Some(_) => {
+                return Err(Error::invalid(format!(
+                    "the backup has no section {name:?}"
+                )));
+            }
             None => {
-                return Err(Error::invalid(format!("unknown section {name:?}; use {}", SECTIONS.join(", "))));
+                return Err(Error::invalid(format!(
+                    "unknown section {name:?}; use {}",
+                    SECTIONS.join(", ")
+                )));
             }
         }
     }
@@ -289,8 +365,9 @@ impl Plan {
             saved.extend(keys.pairs.iter().map(|pair| &*pair.key));
         }
         if let Some(Section { kv, keys, .. }) = &self.store {
-            let lasting =
-                kv.list("").filter(|entry| entry.ends.is_none() && &*entry.key != backup::RESTORE_MARKER);
+            let lasting = kv
+                .list("")
+                .filter(|entry| entry.ends.is_none() && &*entry.key != backup::RESTORE_MARKER);
             present.extend(lasting.map(|entry| entry.key));
             saved.extend(keys.iter().map(|key| &*key.key));
         }
@@ -314,12 +391,14 @@ impl Plan {
             report.revision = Some(kv.restore(&keys, self.above, progress).await?);
             report.consistent_keys = Some(keys.pairs.len() as u64);
         }
-        self.execute_gradual_sections(&mut report, show).await.map_err(|error| {
-            Error::new(
-                ErrorKind::InDoubt,
-                format!("the restore is incomplete: {error}; run it again to finish it"),
-            )
-        })?;
+        self.execute_gradual_sections(&mut report, show)
+            .await
+            .map_err(|error| {
+                Error::new(
+                    ErrorKind::InDoubt,
+                    format!("the restore is incomplete: {error}; run it again to finish it"),
+                )
+            })?;
         Ok(report)
     }
 
@@ -356,7 +435,15 @@ impl Plan {
         }
         if let Some((access, records)) = &self.operator {
             show("Restoring policies and tokens".to_owned());
-            report.operator_records = Some(access.submit(records).await?.ensure_accepted()?.tally.new.into());
+            report.operator_records = Some(
+                access
+                    .submit(records)
+                    .await?
+                    .ensure_accepted()?
+                    .tally
+                    .new
+                    .into(),
+            );
             self.roster.import(self.members, &access.snapshot());
         }
         if let Some((node, saved)) = &self.topics {
@@ -366,7 +453,9 @@ impl Plan {
             store::mark_complete(&section.kv).await?;
         }
         if let Some(summary) = deletions.summary() {
-            summary.lines().for_each(|line| info!(target: "agent", "{line}"));
+            summary
+                .lines()
+                .for_each(|line| info!(target: "agent", "{line}"));
             show(summary);
         }
         Ok(())

@@ -11,7 +11,8 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::operator::{self, OpenOperatorRecords, OpenRoster};
 use super::{
-    OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background, store, topics,
+    OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background,
+    store, topics,
 };
 use crate::operations::export::ReadAtOneMoment;
 use crate::operations::store::InspectStore;
@@ -31,8 +32,13 @@ pub(crate) struct Download {
 
 impl Caller {
     /// Takes a backup of everything that the cluster replicates. Fails if any part cannot be read, rather than omitting that part.
-    pub(crate) async fn save_backup(&mut self, consistency: Consistency) -> Result<Download, Error> {
-        self.authorize_steps(&Need::backup(Level::Read))?.take_backup(consistency).await
+    pub(crate) async fn save_backup(
+        &mut self,
+        consistency: Consistency,
+    ) -> Result<Download, Error> {
+        self.authorize_steps(&Need::backup(Level::Read))?
+            .take_backup(consistency)
+            .await
     }
 
     async fn take_backup(&mut self, consistency: Consistency) -> Result<Download, Error> {
@@ -41,16 +47,27 @@ impl Caller {
         if consistency == Consistency::Linearizable {
             own.ensure_admitted()?;
         }
-        let manifest = Manifest { stale: consistency == Consistency::Local, ..Manifest::now(&own) };
-        let mut backup = Backup { manifest, ..Backup::default() };
+        let manifest = Manifest {
+            stale: consistency == Consistency::Local,
+            ..Manifest::now(&own)
+        };
+        let mut backup = Backup {
+            manifest,
+            ..Backup::default()
+        };
 
         let node = self.call_if_enabled(OpenTopics).await?;
         let kv = self.call_if_enabled(InspectStore(Kv::clone)).await?;
         let system = self.call_if_enabled(OpenCatalog).await?;
         let access = self.call_if_enabled(OpenOperatorRecords).await?;
-        let freshness =
-            kv.iter().chain(&system).map(Kv::freshness).chain(access.as_ref().map(Access::freshness));
-        let is_stale = freshness.into_iter().any(|freshness| matches!(freshness, Freshness::Stale { .. }));
+        let freshness = kv
+            .iter()
+            .chain(&system)
+            .map(Kv::freshness)
+            .chain(access.as_ref().map(Access::freshness));
+        let is_stale = freshness
+            .into_iter()
+            .any(|freshness| matches!(freshness, Freshness::Stale { .. }));
         if consistency == Consistency::Linearizable && is_stale {
             return Err(Error::unavailable(
                 "this agent is cut off from other members, so its data may be incomplete; use another agent, remove members that are gone permanently with 'thane force-leave', or save what it has with -stale",
@@ -62,8 +79,10 @@ impl Caller {
         if let Some(node) = &node
             && has_voters(node).await?
         {
-            backup.consistent =
-                self.call_if_enabled(OpenConsistentKeys(consistency)).await?.map(|kv| kv.backup());
+            backup.consistent = self
+                .call_if_enabled(OpenConsistentKeys(consistency))
+                .await?
+                .map(|kv| kv.backup());
         }
         if let Some(kv) = &kv {
             backup.histories.store = Some(history(kv, "").await?);
@@ -76,15 +95,23 @@ impl Caller {
         if let Some(system) = &system {
             backup.histories.catalog = Some(history(system, external::PREFIX).await?);
             backup.histories.queries = Some(history(system, prepared::PREFIX).await?);
-            let mut entries = ReadAtOneMoment(vec![external::PREFIX.to_owned()]).read(system).await?;
+            let mut entries = ReadAtOneMoment(vec![external::PREFIX.to_owned()])
+                .read(system)
+                .await?;
             entries.values_mut().for_each(external::resolve_conflict);
             backup.catalog = Some(store::saved(system, entries).await?);
-            let entries = ReadAtOneMoment(vec![prepared::PREFIX.to_owned()]).read(system).await?;
+            let entries = ReadAtOneMoment(vec![prepared::PREFIX.to_owned()])
+                .read(system)
+                .await?;
             backup.queries = Some(store::saved(system, entries).await?);
         }
         backup.operator = access.as_ref().map(operator::saved);
         backup.members = self.call(OpenRoster).await?.lasting();
-        if backup.store.is_none() && backup.topics.is_none() && backup.catalog.is_none() && access.is_none() {
+        if backup.store.is_none()
+            && backup.topics.is_none()
+            && backup.catalog.is_none()
+            && access.is_none()
+        {
             return Err(Error::disabled(
                 "this agent has no data to back up: it runs with disable_kv and disable_topics",
             ));
@@ -92,7 +119,11 @@ impl Caller {
 
         let revision = backup.revision();
         let file = in_background(|| backup.into_file().map(Box::new)).await??;
-        Ok(Download { revision, file, _slot: slot })
+        Ok(Download {
+            revision,
+            file,
+            _slot: slot,
+        })
     }
 }
 
@@ -100,9 +131,19 @@ impl Download {
     /// Returns the next part, and the rest of the download unless that part is the last.
     pub(crate) async fn next_part(mut self) -> Result<(BackupPart, Option<Self>), Error> {
         in_background(|| {
-            let data = self.file.next_part(PART_BYTES).map_err(|error| Error::internal(error.to_string()))?;
+            let data = self
+                .file
+                .next_part(PART_BYTES)
+                .map_err(|error| Error::internal(error.to_string()))?;
             let is_last = data.len() < PART_BYTES;
-            Ok((BackupPart { data, percent: self.file.percent(), is_last }, (!is_last).then_some(self)))
+            Ok((
+                BackupPart {
+                    data,
+                    percent: self.file.percent(),
+                    is_last,
+                },
+                (!is_last).then_some(self),
+            ))
         })
         .await?
     }

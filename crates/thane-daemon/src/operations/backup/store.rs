@@ -34,16 +34,27 @@ pub(super) async fn wait_for_restore(kv: &Kv) -> Result<(), Error> {
     Ok(())
 }
 
-pub(super) async fn saved(kv: &Kv, entries: BTreeMap<Arc<str>, Entry>) -> Result<Vec<StoreKey>, Error> {
+pub(super) async fn saved(
+    kv: &Kv,
+    entries: BTreeMap<Arc<str>, Entry>,
+) -> Result<Vec<StoreKey>, Error> {
     if entries.contains_key(RESTORE_MARKER) {
         return Err(Error::conflict(format!(
             "a restore is in progress or was interrupted; let it finish, run it again, or accept the current data with 'thane kv -store delete {RESTORE_MARKER}'"
         )));
     }
     let mut keys = Vec::with_capacity(entries.len());
-    for Entry { key, value, ends, .. } in entries.into_values() {
+    for Entry {
+        key, value, ends, ..
+    } in entries.into_values()
+    {
         let writes = backup::writes(kv, &key, &value);
-        keys.push(StoreKey { key, value, expires: ends, writes });
+        keys.push(StoreKey {
+            key,
+            value,
+            expires: ends,
+            writes,
+        });
         if keys.len() % KEYS_PER_TURN == 0 {
             yield_now().await;
         }
@@ -52,7 +63,9 @@ pub(super) async fn saved(kv: &Kv, entries: BTreeMap<Arc<str>, Entry>) -> Result
 }
 
 pub(super) async fn mark_incomplete(kv: &Kv) -> Result<(), Error> {
-    Ok(kv.put(RESTORE_MARKER, jiff::Timestamp::now().to_string()).await?)
+    Ok(kv
+        .put(RESTORE_MARKER, jiff::Timestamp::now().to_string())
+        .await?)
 }
 
 pub(super) async fn mark_complete(kv: &Kv) -> Result<(), Error> {
@@ -87,21 +100,37 @@ pub(super) async fn restore(
     }
 
     // An earlier release shows resets as keys, and saves them.
-    let keys = keys.iter().filter(|key| !key.key.starts_with(RESETS_PREFIX));
+    let keys = keys
+        .iter()
+        .filter(|key| !key.key.starts_with(RESETS_PREFIX));
     let started = unix_ms();
-    let (keys, overdue): (Vec<_>, Vec<_>) = keys.partition(|key| key.expires.is_none_or(|at| at > started));
+    let (keys, overdue): (Vec<_>, Vec<_>) =
+        keys.partition(|key| key.expires.is_none_or(|at| at > started));
     // Either clock may be wrong, so a lease that is still running is left to expire by itself.
-    let (running, expired): (Vec<_>, Vec<_>) =
-        overdue.into_iter().partition(|key| kv.get(&key.key).is_some_and(|entry| entry.ends.is_some()));
-    let wanted: BTreeSet<&str> =
-        keys.iter().chain(&running).map(|key| &*key.key).chain([RESTORE_MARKER]).collect();
-    let mut batch = Batch { kv, edits: Vec::new(), bytes: 0 };
+    let (running, expired): (Vec<_>, Vec<_>) = overdue
+        .into_iter()
+        .partition(|key| kv.get(&key.key).is_some_and(|entry| entry.ends.is_some()));
+    let wanted: BTreeSet<&str> = keys
+        .iter()
+        .chain(&running)
+        .map(|key| &*key.key)
+        .chain([RESTORE_MARKER])
+        .collect();
+    let mut batch = Batch {
+        kv,
+        edits: Vec::new(),
+        bytes: 0,
+    };
     let mut deleted = 0;
     // Delete first, to free up space in a store that is nearly full.
     for (index, entry) in kv.list(prefix).enumerate() {
         if !wanted.contains(&*entry.key) {
-            let delete =
-                Edit { key: entry.key.to_string(), action: Action::Delete, expects: None, lasts: None };
+            let delete = Edit {
+                key: entry.key.to_string(),
+                action: Action::Delete,
+                expects: None,
+                lasts: None,
+            };
             batch.add(vec![delete]).await?;
             deleted += 1;
         }
@@ -120,39 +149,66 @@ pub(super) async fn restore(
         }
     }
     batch.write().await?;
-    Ok(Tally { restored: (keys.len() + running.len()) as u64, deleted, expired: expired.len() as u64 })
+    Ok(Tally {
+        restored: (keys.len() + running.len()) as u64,
+        deleted,
+        expired: expired.len() as u64,
+    })
 }
 
 /// Moves expiry times back if the backup seems to be from the future, so that no key gets more time than it had left.
 pub(super) fn limit_lifetimes(backup: &mut Backup) {
-    let created = backup.manifest.created.parse().map_or(0, jiff::Timestamp::as_millisecond);
-    let ahead = u64::try_from(created).unwrap_or_default().saturating_sub(unix_ms());
-    for at in backup.store.iter_mut().flatten().filter_map(|key| key.expires.as_mut()) {
+    let created = backup
+        .manifest
+        .created
+        .parse()
+        .map_or(0, jiff::Timestamp::as_millisecond);
+    let ahead = u64::try_from(created)
+        .unwrap_or_default()
+        .saturating_sub(unix_ms());
+    for at in backup
+        .store
+        .iter_mut()
+        .flatten()
+        .filter_map(|key| key.expires.as_mut())
+    {
         *at = at.saturating_sub(ahead);
     }
 }
 
 fn saved_key(key: &StoreKey) -> SavedKey {
     let value = key.value.bytes().cloned().unwrap_or_default();
-    SavedKey { key: key.key.to_string(), value, writes: key.writes.clone() }
+    SavedKey {
+        key: key.key.to_string(),
+        value,
+        writes: key.writes.clone(),
+    }
 }
 
 fn matches(entry: &Entry, saved: &StoreKey) -> bool {
     let is_equivalent = entry.ends == saved.expires && entry.others.is_empty();
-    entry.value == saved.value && (is_equivalent || backup::version(&saved.writes) == Some(entry.version))
+    entry.value == saved.value
+        && (is_equivalent || backup::version(&saved.writes) == Some(entry.version))
 }
 
 /// Returns the amount that turns a counter into the saved one. Unlike a deletion, adding it cannot collide with a
 /// concurrent increment, even on an earlier release.
 fn difference(entry: &Entry, saved: &StoreKey) -> Option<i64> {
-    let (Value::Counter(present), Value::Counter(wanted)) = (&entry.value, &saved.value) else { return None };
+    let (Value::Counter(present), Value::Counter(wanted)) = (&entry.value, &saved.value) else {
+        return None;
+    };
     let is_plain = entry.ends.is_none() && saved.expires.is_none() && entry.others.is_empty();
     wanted.checked_sub(*present).filter(|_| is_plain)
 }
 
 /// Returns the edits that restore a key's saved value, regardless of its current type.
 fn edits(saved: &StoreKey, entry: Option<&Entry>, now: u64) -> Vec<Edit> {
-    let StoreKey { key, value, expires, .. } = saved;
+    let StoreKey {
+        key,
+        value,
+        expires,
+        ..
+    } = saved;
     let mut actions = vec![Action::Delete];
     match value {
         Value::Counter(sum) => match entry.and_then(|entry| difference(entry, saved)) {
@@ -161,12 +217,24 @@ fn edits(saved: &StoreKey, entry: Option<&Entry>, now: u64) -> Vec<Edit> {
         },
         Value::Set(elements) => actions.extend(elements.iter().cloned().map(Action::Insert)),
         Value::Map(fields) => {
-            actions.extend(fields.iter().map(|(name, value)| Action::PutField(name.clone(), value.clone())));
+            actions.extend(
+                fields
+                    .iter()
+                    .map(|(name, value)| Action::PutField(name.clone(), value.clone())),
+            );
         }
         register => actions = vec![Action::Put(register.bytes().cloned().unwrap_or_default())],
     }
     let lasts = expires.map(|at| Duration::from_millis(at.saturating_sub(now).max(1)));
-    actions.into_iter().map(|action| Edit { key: key.to_string(), action, expects: None, lasts }).collect()
+    actions
+        .into_iter()
+        .map(|action| Edit {
+            key: key.to_string(),
+            action,
+            expects: None,
+            lasts,
+        })
+        .collect()
 }
 
 struct Batch<'a> {
@@ -210,15 +278,31 @@ mod tests {
     use super::*;
 
     async fn start(name: &str) -> Node {
-        Node::builder().name(name).bind("127.0.0.1:0").kv(true).start().await.unwrap()
+        Node::builder()
+            .name(name)
+            .bind("127.0.0.1:0")
+            .kv(true)
+            .start()
+            .await
+            .unwrap()
     }
 
     async fn save(kv: &Kv) -> Result<Vec<StoreKey>, Error> {
-        saved(kv, kv.list("").map(|entry| (Arc::clone(&entry.key), entry)).collect()).await
+        saved(
+            kv,
+            kv.list("")
+                .map(|entry| (Arc::clone(&entry.key), entry))
+                .collect(),
+        )
+        .await
     }
 
     fn without_history(kv: &Kv, keys: Vec<StoreKey>) -> Section {
-        Section { kv: kv.clone(), keys, history: None }
+        Section {
+            kv: kv.clone(),
+            keys,
+            history: None,
+        }
     }
 
     #[tokio::test]
@@ -229,18 +313,45 @@ mod tests {
         kv.put("color", "blue").await.unwrap();
         kv.count("stock", 500).await.unwrap();
         kv.insert("hosts", "web-1").await.unwrap();
-        kv.put_for("license", "valid", Duration::from_secs(3600)).await.unwrap();
+        kv.put_for("license", "valid", Duration::from_secs(3600))
+            .await
+            .unwrap();
         let history = Some(backup::history(&kv, "").await.unwrap());
-        let mut section = Section { kv: new.kv(), keys: save(&kv).await.unwrap(), history };
-        let state =
-            |kv: &Kv| kv.list("").map(|entry| (entry.key, entry.value, entry.version)).collect::<Vec<_>>();
+        let mut section = Section {
+            kv: new.kv(),
+            keys: save(&kv).await.unwrap(),
+            history,
+        };
+        let state = |kv: &Kv| {
+            kv.list("")
+                .map(|entry| (entry.key, entry.value, entry.version))
+                .collect::<Vec<_>>()
+        };
 
-        assert_eq!(restore(&section, "", drop).await, Ok(Tally { restored: 4, deleted: 0, expired: 0 }));
+        assert_eq!(
+            restore(&section, "", drop).await,
+            Ok(Tally {
+                restored: 4,
+                deleted: 0,
+                expired: 0
+            })
+        );
         assert_eq!(state(&new.kv()), state(&kv));
 
         // The same backup, as a machine whose clock is still in 1970 would have saved it.
-        section.keys.iter_mut().filter_map(|key| key.expires.as_mut()).for_each(|at| *at = 3_600_000);
-        assert_eq!(restore(&section, "", drop).await, Ok(Tally { restored: 4, deleted: 0, expired: 0 }));
+        section
+            .keys
+            .iter_mut()
+            .filter_map(|key| key.expires.as_mut())
+            .for_each(|at| *at = 3_600_000);
+        assert_eq!(
+            restore(&section, "", drop).await,
+            Ok(Tally {
+                restored: 4,
+                deleted: 0,
+                expired: 0
+            })
+        );
         assert_eq!(state(&new.kv()), state(&kv));
     }
 
@@ -255,19 +366,47 @@ mod tests {
         kv.insert("set", "later").await.unwrap();
         let version = kv.get("same").unwrap().version;
 
-        let key = |key: &str, value| StoreKey { key: key.into(), value, expires: None, writes: Bytes::new() };
+        let key = |key: &str, value| StoreKey {
+            key: key.into(),
+            value,
+            expires: None,
+            writes: Bytes::new(),
+        };
         let lasting = vec![
             key("counter", Value::Counter(-2)),
-            key("map", Value::Map([("field".to_owned(), "value".into())].into())),
+            key(
+                "map",
+                Value::Map([("field".to_owned(), "value".into())].into()),
+            ),
             key("same", Value::Register("value".into())),
-            key("set", Value::Set((0..PARTS_MAX / 3).map(|number| number.to_string()).collect())),
+            key(
+                "set",
+                Value::Set(
+                    (0..PARTS_MAX / 3)
+                        .map(|number| number.to_string())
+                        .collect(),
+                ),
+            ),
         ];
-        let lease = |name, at| StoreKey { expires: Some(at), ..key(name, Value::Register("web-1".into())) };
-        let all = [lasting.clone(), vec![lease("ttl/over", 1), lease("ttl/running", unix_ms() + 3_600_000)]]
-            .concat();
+        let lease = |name, at| StoreKey {
+            expires: Some(at),
+            ..key(name, Value::Register("web-1".into()))
+        };
+        let all = [
+            lasting.clone(),
+            vec![
+                lease("ttl/over", 1),
+                lease("ttl/running", unix_ms() + 3_600_000),
+            ],
+        ]
+        .concat();
         assert_eq!(
             restore(&without_history(&kv, all), "", drop).await,
-            Ok(Tally { restored: 5, deleted: 1, expired: 1 })
+            Ok(Tally {
+                restored: 5,
+                deleted: 1,
+                expired: 1
+            })
         );
 
         let mut found = save(&kv).await.unwrap();
@@ -275,22 +414,39 @@ mod tests {
             key.writes.clear();
         }
         let running = found.pop().unwrap();
-        assert!(&*running.key == "ttl/running" && running.expires.is_some(), "{running:?}");
+        assert!(
+            &*running.key == "ttl/running" && running.expires.is_some(),
+            "{running:?}"
+        );
         assert_eq!((found, kv.get("same").unwrap().version), (lasting, version));
     }
 
     /// The file has an overwritten value, a counter with two parts, and the reset of a deleted counter.
     #[tokio::test]
     async fn the_first_file_of_format_4_restores_its_writes_and_its_history() {
-        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../thane-api/tests/vectors/backup/format-4.backup");
+        let file = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../thane-api/tests/vectors/backup/format-4.backup"
+        );
         let backup = Backup::read(&std::fs::read(file).unwrap()[..]).unwrap();
         let node = start("a").await;
-        let section = Section { kv: node.kv(), keys: backup.store.unwrap(), history: backup.histories.store };
+        let section = Section {
+            kv: node.kv(),
+            keys: backup.store.unwrap(),
+            history: backup.histories.store,
+        };
         restore(&section, "", drop).await.unwrap();
 
-        let found: Vec<_> = node.kv().list("").map(|entry| (entry.value, entry.version)).collect();
+        let found: Vec<_> = node
+            .kv()
+            .list("")
+            .map(|entry| (entry.value, entry.version))
+            .collect();
         let color = (Value::Register("blue".into()), 18_283_962_367_834_265_167);
-        assert_eq!(found, [color, (Value::Counter(8), 5_790_395_234_043_361_814)]);
+        assert_eq!(
+            found,
+            [color, (Value::Counter(8), 5_790_395_234_043_361_814)]
+        );
         assert_eq!(node.kv().status().await.unwrap().writers, 2);
     }
 
@@ -298,8 +454,16 @@ mod tests {
     fn a_backup_from_the_future_extends_no_lease() {
         let created: jiff::Timestamp = "2999-01-01T00:00:00Z".parse().unwrap();
         let expires = Some(created.as_millisecond() as u64 + 60_000);
-        let key = StoreKey { key: "lease".into(), value: Value::Counter(1), expires, writes: Bytes::new() };
-        let mut backup = Backup { store: Some(vec![key]), ..Backup::default() };
+        let key = StoreKey {
+            key: "lease".into(),
+            value: Value::Counter(1),
+            expires,
+            writes: Bytes::new(),
+        };
+        let mut backup = Backup {
+            store: Some(vec![key]),
+            ..Backup::default()
+        };
         backup.manifest.created = created.to_string();
         let before = unix_ms();
         limit_lifetimes(&mut backup);
@@ -312,7 +476,9 @@ mod tests {
         let node = start("a").await;
         let kv = node.kv();
         mark_incomplete(&kv).await.unwrap();
-        restore(&without_history(&kv, Vec::new()), "", drop).await.unwrap();
+        restore(&without_history(&kv, Vec::new()), "", drop)
+            .await
+            .unwrap();
         assert_eq!(save(&kv).await.unwrap_err().kind(), ErrorKind::Conflict);
         mark_complete(&kv).await.unwrap();
         assert_eq!(save(&kv).await, Ok(Vec::new()));

@@ -18,11 +18,18 @@ use crate::operations::Consistency;
 const BATCH_MESSAGES_MAX: usize = 1024;
 const BATCH_BYTES: usize = 256 << 10;
 
-pub(super) async fn saved(node: &Node, consistency: Consistency) -> Result<Vec<TopicHistory>, Error> {
+pub(super) async fn saved(
+    node: &Node,
+    consistency: Consistency,
+) -> Result<Vec<TopicHistory>, Error> {
     let mut saved = Vec::new();
     for Summary { name, settings, .. } in node.topics().await? {
         match history(node, &name, consistency).await {
-            Ok(messages) => saved.push(TopicHistory { name, settings, messages }),
+            Ok(messages) => saved.push(TopicHistory {
+                name,
+                settings,
+                messages,
+            }),
             // The topic was deleted after it was listed.
             Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => {}
             Err(error) => return Err(error),
@@ -36,18 +43,38 @@ async fn history(node: &Node, name: &str, consistency: Consistency) -> Result<Ve
     if consistency == Consistency::Linearizable && has_voters(node).await? {
         topic.catch_up().await?;
     }
-    let count = summary(node, name).await?.map_or(0, |summary| summary.messages);
+    let count = summary(node, name)
+        .await?
+        .map_or(0, |summary| summary.messages);
     let message = |delivery| match delivery {
-        Delivery::Message { sender, number, time, payload, .. } => {
-            Some(Message { publisher: sender.member, number, time, payload })
-        }
+        Delivery::Message {
+            sender,
+            number,
+            time,
+            payload,
+            ..
+        } => Some(Message {
+            publisher: sender.member,
+            number,
+            time,
+            payload,
+        }),
         Delivery::Gap { .. } => None,
     };
-    Ok(topic.history(count as usize).await?.into_iter().filter_map(message).collect())
+    Ok(topic
+        .history(count as usize)
+        .await?
+        .into_iter()
+        .filter_map(message)
+        .collect())
 }
 
 async fn summary(node: &Node, name: &str) -> Result<Option<Summary>, Error> {
-    Ok(node.topics().await?.into_iter().find(|summary| summary.name == name))
+    Ok(node
+        .topics()
+        .await?
+        .into_iter()
+        .find(|summary| summary.name == name))
 }
 
 fn settings(topic: &TopicHistory) -> Result<Settings, Error> {
@@ -58,9 +85,15 @@ fn settings(topic: &TopicHistory) -> Result<Settings, Error> {
 /// Fails if this cluster does not support one of the topics.
 pub(super) async fn check(node: &Node, topics: &[TopicHistory]) -> Result<(), Error> {
     for topic in topics {
-        if settings(topic)?.order == Order::Total && !topic.messages.is_empty() && !has_voters(node).await? {
+        if settings(topic)?.order == Order::Total
+            && !topic.messages.is_empty()
+            && !has_voters(node).await?
+        {
             let contents = format!("the totally ordered topic {:?}", topic.name);
-            return Err(unsupported(&contents, "this agent knows of no voters (-voters)"));
+            return Err(unsupported(
+                &contents,
+                "this agent knows of no voters (-voters)",
+            ));
         }
     }
     Ok(())
@@ -78,12 +111,14 @@ pub(super) async fn restore(
         show(format!("Restoring topic {number} of {}", topics.len()));
         let missing = match summary(node, &topic.name).await? {
             None => {
-                node.create_topic(&topic.name, topic.settings.clone()).await?;
+                node.create_topic(&topic.name, topic.settings.clone())
+                    .await?;
                 Some(&topic.messages[..])
             }
             Some(existing) if existing.settings == topic.settings => {
                 let present = history(node, &topic.name, Consistency::Linearizable).await?;
-                let expired_before = unix_ms().saturating_sub(settings(topic)?.keep.age.as_millis() as u64);
+                let expired_before =
+                    unix_ms().saturating_sub(settings(topic)?.keep.age.as_millis() as u64);
                 missing_messages(&topic.messages, &present, expired_before)
             }
             Some(_) => None,
@@ -108,13 +143,19 @@ fn missing_messages<'a>(
     expired_before: u64,
 ) -> Option<&'a [Message]> {
     // The topic may be empty because the saved messages were already delivered and have since expired.
-    if present.is_empty() && !saved.is_empty() && saved.iter().all(|message| message.time < expired_before) {
+    if present.is_empty()
+        && !saved.is_empty()
+        && saved.iter().all(|message| message.time < expired_before)
+    {
         return None;
     }
     let (start, rest) = saved.split_at_checked(present.len())?;
     // Without a total order, each member interleaves the publishers differently.
     let sorted = |messages: &[Message]| {
-        let mut payloads: Vec<_> = messages.iter().map(|message| message.payload.clone()).collect();
+        let mut payloads: Vec<_> = messages
+            .iter()
+            .map(|message| message.payload.clone())
+            .collect();
         payloads.sort_unstable();
         payloads
     };
@@ -142,8 +183,12 @@ mod tests {
     use super::*;
 
     fn messages(payloads: &str) -> Vec<Message> {
-        let message =
-            |byte| Message { publisher: "a".into(), number: 1, time: 100, payload: vec![byte].into() };
+        let message = |byte| Message {
+            publisher: "a".into(),
+            number: 1,
+            time: 100,
+            payload: vec![byte].into(),
+        };
         payloads.bytes().map(message).collect()
     }
 
@@ -152,7 +197,12 @@ mod tests {
         for (name, present, expired_before, missing) in [
             ("created again", "", 0, Some("abc")),
             ("an interrupted restore", "a", 0, Some("bc")),
-            ("an interrupted restore of an old backup", "a", 200, Some("bc")),
+            (
+                "an interrupted restore of an old backup",
+                "a",
+                200,
+                Some("bc"),
+            ),
             ("unchanged", "abc", 0, Some("")),
             ("another member's interleaving", "bac", 0, Some("")),
             ("has newer messages", "abcd", 0, None),

@@ -29,7 +29,9 @@ pub(crate) struct Inspected<T> {
     pub(crate) contents: Option<T>,
 }
 
-impl<T: Send, F: FnOnce(&ConsistentStore, &Principal) -> T + Send> Operation for InspectConsistentKeys<F> {
+impl<T: Send, F: FnOnce(&ConsistentStore, &Principal) -> T + Send> Operation
+    for InspectConsistentKeys<F>
+{
     type Output = Inspected<T>;
     /// The freshness is part of the result, so the gate must not reject a replica that is loading or stale.
     const VIEW: View = View::Topics;
@@ -38,11 +40,21 @@ impl<T: Send, F: FnOnce(&ConsistentStore, &Principal) -> T + Send> Operation for
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let node = cx.node();
         order::card(node).await?;
-        let kv = timeout(LOADING_WAIT, node.consistent_kv()).await.ok().and_then(Result::ok);
-        let freshness = node.consistent_freshness().filter(|_| kv.is_some()).unwrap_or(Freshness::Loading);
-        let contents =
-            kv.filter(|_| freshness.is_loaded()).map(|kv| kv.read(|store| self.0(store, cx.principal)));
-        Ok(Inspected { freshness, contents })
+        let kv = timeout(LOADING_WAIT, node.consistent_kv())
+            .await
+            .ok()
+            .and_then(Result::ok);
+        let freshness = node
+            .consistent_freshness()
+            .filter(|_| kv.is_some())
+            .unwrap_or(Freshness::Loading);
+        let contents = kv
+            .filter(|_| freshness.is_loaded())
+            .map(|kv| kv.read(|store| self.0(store, cx.principal)));
+        Ok(Inspected {
+            freshness,
+            contents,
+        })
     }
 }
 
@@ -58,8 +70,14 @@ impl Operation for ConsistentKeysStatus {
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let kv = cx.node().consistent_kv().await?;
         let (keys, bytes) = kv.read(|store| (store.len() as u64, store.bytes() as u64));
-        let mut numbers =
-            StoreNumbers { keys, bytes, complete: 1, kept: 1, ..StoreNumbers::default() }.into_wire();
+        let mut numbers = StoreNumbers {
+            keys,
+            bytes,
+            complete: 1,
+            kept: 1,
+            ..StoreNumbers::default()
+        }
+        .into_wire();
         if let Freshness::Stale { age } = kv.freshness() {
             numbers.insert("stale_seconds".to_owned(), age.as_secs().to_string());
         }

@@ -32,9 +32,17 @@ impl Operation for OpenWatch {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<PairWatch, Error> {
-        let scope = if self.is_whole { Scope::Key(self.prefix) } else { Scope::Prefix(self.prefix) };
-        Ok(PairWatch::new(cx.node().consistent_kv().await?, scope, cx.principal.clone())
-            .accepting_stale(self.is_stale))
+        let scope = if self.is_whole {
+            Scope::Key(self.prefix)
+        } else {
+            Scope::Prefix(self.prefix)
+        };
+        Ok(PairWatch::new(
+            cx.node().consistent_kv().await?,
+            scope,
+            cx.principal.clone(),
+        )
+        .accepting_stale(self.is_stale))
     }
 }
 
@@ -53,12 +61,33 @@ impl Operation for WatchConsistentKeys {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<KeyUpdates, Error> {
-        let Self { prefix, watch, wait_ns, is_stale } = self;
+        let Self {
+            prefix,
+            watch,
+            wait_ns,
+            is_stale,
+        } = self;
         let kv = cx.node().consistent_kv().await?;
         let open = |prefix: &str| {
-            let watch = PairWatch::new(kv.clone(), Scope::Prefix(prefix.to_owned()), cx.principal.clone());
-            Ok(Updates::Consistent(Box::new(watch.accepting_stale(is_stale))))
+            let watch = PairWatch::new(
+                kv.clone(),
+                Scope::Prefix(prefix.to_owned()),
+                cx.principal.clone(),
+            );
+            Ok(Updates::Consistent(Box::new(
+                watch.accepting_stale(is_stale),
+            )))
         };
-        cx.watches.next(cx.principal, WatchKeys { prefix, watch, wait_ns }, open).await
+        cx.watches
+            .next(
+                cx.principal,
+                WatchKeys {
+                    prefix,
+                    watch,
+                    wait_ns,
+                },
+                open,
+            )
+            .await
     }
 }

@@ -21,22 +21,43 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
             .iter()
             .map(|member| &*member.name)
             .filter(|name| departed.get(*name) == Some(&Enforcement::Open));
-        diagnosis.members_without_acl =
-            Some(coverage.members(Enforcement::Open).chain(absent).map(str::to_owned).collect());
+        diagnosis.members_without_acl = Some(
+            coverage
+                .members(Enforcement::Open)
+                .chain(absent)
+                .map(str::to_owned)
+                .collect(),
+        );
     }
-    let Some(access) = agent.node.access().filter(|_| agent.authorizer.is_enforcing()) else { return };
+    let Some(access) = agent
+        .node
+        .access()
+        .filter(|_| agent.authorizer.is_enforcing())
+    else {
+        return;
+    };
     let settings = agent.authorizer.settings();
     let snapshot = access.snapshot();
-    diagnosis.acl.acl_anonymous_policy.clone_from(&settings.anonymous_policy);
+    diagnosis
+        .acl
+        .acl_anonymous_policy
+        .clone_from(&settings.anonymous_policy);
     diagnosis.acl.acl_dns_policy = Some(settings.dns_policy().to_owned());
     diagnosis.acl_missing_policies = diagnosis.acl.clone().into_wire();
-    diagnosis.acl_missing_policies.retain(|_, name| snapshot.policy(name).is_none());
+    diagnosis
+        .acl_missing_policies
+        .retain(|_, name| snapshot.policy(name).is_none());
 }
 
 /// Shortens the gossip keys in a diagnosis to the characters that `doctor` shows. A numeric suffix keeps the shortened
 /// keys distinct.
 pub(super) fn redact_gossip_keys(diagnosis: &mut Diagnosis) {
-    let keys: BTreeSet<_> = diagnosis.keys.keys().chain(diagnosis.primary_keys.keys()).cloned().collect();
+    let keys: BTreeSet<_> = diagnosis
+        .keys
+        .keys()
+        .chain(diagnosis.primary_keys.keys())
+        .cloned()
+        .collect();
     for (key, number) in keys.iter().zip(1..) {
         for section in [&mut diagnosis.keys, &mut diagnosis.primary_keys] {
             if let Some(holders) = section.remove(key) {

@@ -25,14 +25,24 @@ impl Coverage {
     /// Reads what the members announce. `survey` fills in the members that run an earlier release.
     pub(super) async fn read(node: &Node, survey: &Survey) -> Self {
         let mut members = node.acl_enforcement().await;
-        for (name, enforcement) in members.iter_mut().filter(|(_, it)| **it == Enforcement::Unknown) {
-            *enforcement = survey.acl.get(&**name).copied().unwrap_or(Enforcement::Unknown);
+        for (name, enforcement) in members
+            .iter_mut()
+            .filter(|(_, it)| **it == Enforcement::Unknown)
+        {
+            *enforcement = survey
+                .acl
+                .get(&**name)
+                .copied()
+                .unwrap_or(Enforcement::Unknown);
         }
         Self(members)
     }
 
     pub(super) fn members(&self, wanted: Enforcement) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(move |(_, enforcement)| **enforcement == wanted).map(|(name, _)| &**name)
+        self.0
+            .iter()
+            .filter(move |(_, enforcement)| **enforcement == wanted)
+            .map(|(name, _)| &**name)
     }
 
     pub(super) fn has(&self, wanted: Enforcement) -> bool {
@@ -48,10 +58,16 @@ pub(crate) async fn warn_if_open(node: Node) {
         sleep(pause).await;
         pause = POLL_MAX.min(pause * 2);
         let mut coverage = Coverage::read(&node, &Survey::default()).await;
-        let needs_survey = !coverage.has(Enforcement::Enforced) && coverage.has(Enforcement::Unknown);
+        let needs_survey =
+            !coverage.has(Enforcement::Enforced) && coverage.has(Enforcement::Unknown);
         if needs_survey && Instant::now() >= next_survey {
             let survey = Survey::take(&node).await;
-            next_survey = Instant::now() + if survey.acl.is_empty() { POLL_MAX } else { REMINDER };
+            next_survey = Instant::now()
+                + if survey.acl.is_empty() {
+                    POLL_MAX
+                } else {
+                    REMINDER
+                };
             coverage = Coverage::read(&node, &survey).await;
         }
         if let Some(other) = coverage.members(Enforcement::Enforced).next() {

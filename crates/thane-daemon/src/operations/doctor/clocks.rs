@@ -40,18 +40,26 @@ pub(crate) async fn cluster_clock_ms(node: &Node) -> u64 {
 /// other members', unless none has responded.
 async fn read_clocks(node: &Node) -> Option<Duration> {
     let peer_ms = median(clocks_elsewhere(node, SAMPLED).await)?;
-    node.access()?.set_peer_time(SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(peer_ms))?);
+    node.access()?
+        .set_peer_time(SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(peer_ms))?);
     Some(Duration::from_millis(peer_ms.abs_diff(unix_ms())))
 }
 
 /// Returns how far a time is ahead of the cluster's, if that is more than clocks may differ. Of two clocks, the later one counts.
 pub(crate) async fn excessive_lead(node: &Node, time: SystemTime) -> Option<Duration> {
-    let lead_over = |now| time.duration_since(now).ok().filter(|lead| *lead > SKEW_MAX);
+    let lead_over = |now| {
+        time.duration_since(now)
+            .ok()
+            .filter(|lead| *lead > SKEW_MAX)
+    };
     let known = node.access()?.peer_time();
     if known.is_some_and(|peer_time| lead_over(peer_time).is_none()) {
         return None;
     }
-    let clocks = clocks_elsewhere(node, SAMPLED).await.into_iter().chain([unix_ms()]);
+    let clocks = clocks_elsewhere(node, SAMPLED)
+        .await
+        .into_iter()
+        .chain([unix_ms()]);
     let Reverse(now_ms) = median(clocks.map(Reverse).collect())?;
     lead_over(SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(now_ms))?)
 }
@@ -62,13 +70,22 @@ pub(crate) async fn follow_clocks(node: Node) {
     let mut changes = access.changes();
     let mut was_skewed = false;
     loop {
-        while access.snapshot().tokens().all(|token| token.expires.is_none()) {
+        while access
+            .snapshot()
+            .tokens()
+            .all(|token| token.expires.is_none())
+        {
             if changes.changed().await.is_err() {
                 return;
             }
         }
         let Some(skew) = read_clocks(&node).await else {
-            sleep(if some_peers(&node, 1).await.is_empty() { ALONE_INTERVAL } else { RETRY_INTERVAL }).await;
+            sleep(if some_peers(&node, 1).await.is_empty() {
+                ALONE_INTERVAL
+            } else {
+                RETRY_INTERVAL
+            })
+            .await;
             continue;
         };
         let is_skewed = skew > SKEW_MAX;
@@ -83,11 +100,15 @@ pub(crate) async fn follow_clocks(node: Node) {
 
 /// Describes the clocks that are far from the median. `offsets` are relative to the clock of the member named `own`.
 pub(super) fn far_off(own: &str, offsets: &BTreeMap<String, i64>) -> Texts {
-    let all = offsets.iter().map(|(name, ms)| (name.as_str(), i128::from(*ms))).chain([(own, 0)]);
+    let all = offsets
+        .iter()
+        .map(|(name, ms)| (name.as_str(), i128::from(*ms)))
+        .chain([(own, 0)]);
     // Of two clocks, the earlier one is more likely to be wrong, as after a start in 1970.
     let middle = -median(all.clone().map(|(_, ms)| -ms).collect()).unwrap_or_default();
     let described = all.filter_map(|(name, ms)| {
-        let distance = Duration::from_millis(u64::try_from(ms.abs_diff(middle)).unwrap_or(u64::MAX));
+        let distance =
+            Duration::from_millis(u64::try_from(ms.abs_diff(middle)).unwrap_or(u64::MAX));
         let direction = if ms > middle { "ahead" } else { "behind" };
         (distance > SKEW_MAX).then(|| (name.to_owned(), format!("{} {direction}", span(distance))))
     });
@@ -108,8 +129,15 @@ mod tests {
             (&[("b", -HOUR)], &["b"]),
             (&[("b", i64::MIN), ("c", i64::MAX)], &["b", "c"]),
         ] {
-            let offsets = offsets.iter().map(|(name, ms)| ((*name).to_owned(), *ms)).collect();
-            assert_eq!(far_off("own", &offsets).into_keys().collect::<Vec<_>>(), expected, "{offsets:?}");
+            let offsets = offsets
+                .iter()
+                .map(|(name, ms)| ((*name).to_owned(), *ms))
+                .collect();
+            assert_eq!(
+                far_off("own", &offsets).into_keys().collect::<Vec<_>>(),
+                expected,
+                "{offsets:?}"
+            );
         }
     }
 }

@@ -12,8 +12,8 @@ use thane::services::{Health, Instance};
 use thane::topics::{MemberKey, Summary, Trust};
 use thane::{AnswerWay, KeyReport, Node, State};
 use thane_api::doctor::diagnosis::{
-    self, Diagnosis, DroppedPacket, Exposed, FailingService, HandlerFailure, KeyUse, Numbers, Settings,
-    SilentPlace, Texts,
+    self, Diagnosis, DroppedPacket, Exposed, FailingService, HandlerFailure, KeyUse, Numbers,
+    Settings, SilentPlace, Texts,
 };
 use thane_api::exposure::Exposure;
 use thane_api::places::{Measured, Silence};
@@ -54,10 +54,16 @@ impl Backend {
             self.diagnostics.diagnose(node, ask),
             self.diagnostics.surveys.get(agent, ask),
             unreachable_cells(node, ask),
-            node.foreign_seeds(if ask == AskForKeys::Now { SEEDS_TIMEOUT } else { Duration::ZERO })
+            node.foreign_seeds(if ask == AskForKeys::Now {
+                SEEDS_TIMEOUT
+            } else {
+                Duration::ZERO
+            })
         );
-        diagnosis.foreign_seeds =
-            foreign_seeds.into_iter().map(|(addr, reason)| (addr.to_string(), reason)).collect();
+        diagnosis.foreign_seeds = foreign_seeds
+            .into_iter()
+            .map(|(addr, reason)| (addr.to_string(), reason))
+            .collect();
         diagnosis.cells_unreachable = unreachable.unwrap_or_default();
         access::add(agent, &survey, &mut diagnosis).await;
         identity::add(agent, &survey, &mut diagnosis).await;
@@ -65,15 +71,26 @@ impl Backend {
         operator::add(node, &survey, &mut diagnosis);
         diagnosis.clocks_off = super::clocks::far_off(node.name(), &survey.clocks);
         diagnosis.versions = survey.versions;
-        let exposed = |Exposure { kind, what, remedy }| Exposed { kind: kind.to_owned(), what, remedy };
+        let exposed = |Exposure { kind, what, remedy }| Exposed {
+            kind: kind.to_owned(),
+            what,
+            remedy,
+        };
         diagnosis.exposure = agent.exposures().await.into_iter().map(exposed).collect();
         add_services(agent, &mut diagnosis);
         add_cells(node, &mut diagnosis).await;
         let members = node.members().await;
-        let measured = Measured { coordinates: node.coordinates().await, answers: node.last_answers().await };
+        let measured = Measured {
+            coordinates: node.coordinates().await,
+            answers: node.last_answers().await,
+        };
         let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
         places.update(node.name(), &members, &measured);
-        add_silences(&places.silent(&members), &Clock::now(node.now()), &mut diagnosis);
+        add_silences(
+            &places.silent(&members),
+            &Clock::now(node.now()),
+            &mut diagnosis,
+        );
         diagnosis
     }
 }
@@ -102,7 +119,9 @@ impl Diagnostics {
 
     async fn diagnose(&self, node: &Node, ask: AskForKeys) -> Diagnosis {
         let total = readings(node).await;
-        let (window, mut recent) = self.history.recent(Instant::now(), &total, node.now().since_start());
+        let (window, mut recent) =
+            self.history
+                .recent(Instant::now(), &total, node.now().since_start());
         recent.insert("window_seconds", window.as_secs());
         let mut diagnosis = Diagnosis {
             agent: agent_section(node).await,
@@ -112,19 +131,40 @@ impl Diagnostics {
             recent: numbers(&recent),
             dropped: dropped_packet(node).await,
             sealed: key_use(node).await,
-            unproven: node.unproven_members().await.unwrap_or_default().into_iter().collect(),
-            files_failed: faults::files().into_iter().map(|(file, why)| (file.to_owned(), why)).collect(),
+            unproven: node
+                .unproven_members()
+                .await
+                .unwrap_or_default()
+                .into_iter()
+                .collect(),
+            files_failed: faults::files()
+                .into_iter()
+                .map(|(file, why)| (file.to_owned(), why))
+                .collect(),
             handler_failed: handler_failures(),
             // A node without a store has no status.
-            kv: node.kv().status().await.ok().map(|status| store::numbers(&status)),
+            kv: node
+                .kv()
+                .status()
+                .await
+                .ok()
+                .map(|status| store::numbers(&status)),
             ..Diagnosis::default()
         };
         let set_aside = node.kv().list_after(SET_ASIDE_PREFIX, None, SET_ASIDE_MAX);
-        diagnosis.kv_set_aside = set_aside.iter().map(|entry| entry.key.to_string()).collect();
+        diagnosis.kv_set_aside = set_aside
+            .iter()
+            .map(|entry| entry.key.to_string())
+            .collect();
         let counters = node.kv().view().large_counters().into_iter();
         diagnosis.kv_large_counters = counters.map(|(key, parts)| (key, parts as u64)).collect();
-        diagnosis.kv_history.insert("resets".to_owned(), node.kv().view().resets() as u64);
-        diagnosis.disk.insert("write_ms".to_owned(), node.disk_write_time().as_millis() as u64);
+        diagnosis
+            .kv_history
+            .insert("resets".to_owned(), node.kv().view().resets() as u64);
+        diagnosis.disk.insert(
+            "write_ms".to_owned(),
+            node.disk_write_time().as_millis() as u64,
+        );
         diagnosis.order.missing = node.missing_authority().await;
         add_members(node, &mut diagnosis).await;
         self.add_keys(node, &mut diagnosis, ask).await;
@@ -139,12 +179,18 @@ impl Diagnostics {
         match ask {
             AskForKeys::Now => {
                 let report = Some(list_keys(node).await);
-                *self.known_keys() = KnownKeys { asked: Some(Instant::now()), report };
+                *self.known_keys() = KnownKeys {
+                    asked: Some(Instant::now()),
+                    report,
+                };
             }
             AskForKeys::Later(max_age) => self.ask_for_keys_later(node, max_age),
         }
         let counts = |counts: &BTreeMap<String, usize>| {
-            counts.iter().map(|(key, count)| (key.clone(), *count as u64)).collect()
+            counts
+                .iter()
+                .map(|(key, count)| (key.clone(), *count as u64))
+                .collect()
         };
         match &self.known_keys().report {
             None => {}
@@ -185,16 +231,24 @@ async fn add_cells(node: &Node, diagnosis: &mut Diagnosis) {
     }
     let cells = node.cells().list();
     diagnosis.cell.has_fleet = Some(cells.len() > 1 || node.joined(Duration::ZERO).await.is_ok());
-    diagnosis.cells_live = cells.iter().map(|cell| (cell.name.clone(), cell.summary.live)).collect();
+    diagnosis.cells_live = cells
+        .iter()
+        .map(|cell| (cell.name.clone(), cell.summary.live))
+        .collect();
     let silent = cells.iter().filter(|cell| cell.is_silent());
-    diagnosis.cells_silent = silent.map(|cell| (cell.name.clone(), cell.age.as_secs())).collect();
+    diagnosis.cells_silent = silent
+        .map(|cell| (cell.name.clone(), cell.age.as_secs()))
+        .collect();
 }
 
 /// Pings the other cells, unless the diagnosis must not wait. Silent cells are reported separately.
 async fn unreachable_cells(node: &Node, ask: AskForKeys) -> Option<Texts> {
     let cells = node.cells();
     let own = cells.own().filter(|_| ask == AskForKeys::Now)?;
-    let others = cells.list().into_iter().filter(|cell| cell.name != own.name && !cell.is_silent());
+    let others = cells
+        .list()
+        .into_iter()
+        .filter(|cell| cell.name != own.name && !cell.is_silent());
     let mut pongs = cells.ping(others.map(|cell| cell.name), PING_MAX);
     let mut reasons = BTreeMap::new();
     while let Some((cell, pong)) = pongs.next().await {
@@ -210,19 +264,37 @@ async fn unreachable_cells(node: &Node, ask: AskForKeys) -> Option<Texts> {
 
 /// Adds the sections about services, if they are enabled.
 fn add_services(agent: &Agent, diagnosis: &mut Diagnosis) {
-    let Ok(registry) = agent.registry() else { return };
-    let failing = registry.checks().into_iter().filter(|it| it.service.is_none());
-    let failing = failing.filter(|own| own.check.health != Health::Passing).map(|own| {
-        let first_line = own.check.output.lines().next().unwrap_or_default();
-        (own.check.id, format!("is {}: {first_line}", own.check.health))
-    });
+    let Ok(registry) = agent.registry() else {
+        return;
+    };
+    let failing = registry
+        .checks()
+        .into_iter()
+        .filter(|it| it.service.is_none());
+    let failing = failing
+        .filter(|own| own.check.health != Health::Passing)
+        .map(|own| {
+            let first_line = own.check.output.lines().next().unwrap_or_default();
+            (
+                own.check.id,
+                format!("is {}: {first_line}", own.check.health),
+            )
+        });
     diagnosis.checks_failing = failing.collect();
     diagnosis.services.lost_at_restart = Some(agent.loses_services.load(Ordering::Relaxed));
     let services = agent.node.services();
     // A partial copy could make a healthy service look as if all its instances were failing.
-    let Ok(index) = services.catalog().read_loaded() else { return };
-    diagnosis.former_members = index.missing_members().iter().map(ToString::to_string).collect();
-    let failing = index.services().filter_map(|(_, instances)| unhealthy(&instances.collect::<Vec<_>>()));
+    let Ok(index) = services.catalog().read_loaded() else {
+        return;
+    };
+    diagnosis.former_members = index
+        .missing_members()
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    let failing = index
+        .services()
+        .filter_map(|(_, instances)| unhealthy(&instances.collect::<Vec<_>>()));
     diagnosis.service_failing = failing.take(UNHEALTHY_MAX).collect();
 }
 
@@ -230,16 +302,28 @@ fn add_services(agent: &Agent, diagnosis: &mut Diagnosis) {
 fn unhealthy(instances: &[&Instance]) -> Option<FailingService> {
     let health = |instance: &Instance| Health::worst(&instance.service.checks);
     let is_there = |instance: &&&Instance| Health::worst(&instance.node.checks) != Health::Critical;
-    let failing: Vec<_> =
-        instances.iter().filter(is_there).filter(|instance| health(instance) != Health::Passing).collect();
+    let failing: Vec<_> = instances
+        .iter()
+        .filter(is_there)
+        .filter(|instance| health(instance) != Health::Passing)
+        .collect();
     let worst = failing.iter().max_by_key(|instance| health(instance))?;
-    let check = worst.service.checks.iter().find(|check| check.health == health(worst))?;
+    let check = worst
+        .service
+        .checks
+        .iter()
+        .find(|check| check.health == health(worst))?;
     Some(FailingService {
         service: worst.service.name.clone(),
         failing: failing.len() as u64,
         instances: instances.len() as u64,
         member: worst.node.name.to_string(),
-        check: if check.name.is_empty() { &check.id } else { &check.name }.clone(),
+        check: if check.name.is_empty() {
+            &check.id
+        } else {
+            &check.name
+        }
+        .clone(),
         output: check.output.lines().next().unwrap_or_default().to_owned(),
         since_ms: Some(worst.changed),
     })
@@ -252,22 +336,34 @@ async fn add_topics(node: &Node, diagnosis: &mut Diagnosis) {
     }
     // Listing fails if topics are disabled.
     let topics: Vec<Summary> = node.topics().await.unwrap_or_default();
-    let aside =
-        topics.iter().filter_map(|topic| Some((topic.name.clone(), topic.settings.get("was")?.clone())));
+    let aside = topics
+        .iter()
+        .filter_map(|topic| Some((topic.name.clone(), topic.settings.get("was")?.clone())));
     diagnosis.topics_set_aside = aside.collect();
-    diagnosis.key_doubted_by = node.key_distrusted_by().await.unwrap_or_default().into_iter().collect();
-    let differ = topics.into_iter().filter(|topic: &Summary| topic.differs > 0);
+    diagnosis.key_doubted_by = node
+        .key_distrusted_by()
+        .await
+        .unwrap_or_default()
+        .into_iter()
+        .collect();
+    let differ = topics
+        .into_iter()
+        .filter(|topic: &Summary| topic.differs > 0);
     diagnosis.topics_differ = differ.map(|topic| (topic.name, topic.differs)).collect();
     let keys: Vec<MemberKey> = node.member_keys().await.unwrap_or_default();
     // With identities, the keys of a name's revoked holder stay untrusted after the name has a new holder.
     let is_replaced = |old: &MemberKey| {
         node.identities().is_some()
-            && keys
-                .iter()
-                .any(|new| new.member == old.member && new.trust == Trust::Trusted && new.made > old.made)
+            && keys.iter().any(|new| {
+                new.member == old.member && new.trust == Trust::Trusted && new.made > old.made
+            })
     };
-    let doubted = keys.iter().filter(|key| key.trust == Trust::Doubted && !is_replaced(key));
-    diagnosis.keys_doubted = doubted.map(|key| (key.member.clone(), key.made.to_string())).collect();
+    let doubted = keys
+        .iter()
+        .filter(|key| key.trust == Trust::Doubted && !is_replaced(key));
+    diagnosis.keys_doubted = doubted
+        .map(|key| (key.member.clone(), key.made.to_string()))
+        .collect();
 }
 
 /// Reads the counters of the core, the sockets (`io_...`) and the agent (`agent_...`).
@@ -287,42 +383,82 @@ async fn readings(node: &Node) -> Readings {
         ("io_snapshot_records_lost", io.snapshot_records_lost),
         ("io_events_missed", io.events_missed),
         ("io_inputs_unrecorded", io.inputs_unrecorded),
-        ("agent_handler_events_dropped", drop_counters::HANDLER_EVENTS.total()),
-        ("agent_rpc_records_dropped", drop_counters::RPC_RECORDS.total()),
-        ("agent_audit_lines_dropped", drop_counters::AUDIT_LINES.total()),
+        (
+            "agent_handler_events_dropped",
+            drop_counters::HANDLER_EVENTS.total(),
+        ),
+        (
+            "agent_rpc_records_dropped",
+            drop_counters::RPC_RECORDS.total(),
+        ),
+        (
+            "agent_audit_lines_dropped",
+            drop_counters::AUDIT_LINES.total(),
+        ),
     ]);
     readings
 }
 
 fn numbers(readings: &Readings) -> Numbers {
-    readings.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect()
+    readings
+        .iter()
+        .map(|(name, count)| ((*name).to_owned(), *count))
+        .collect()
 }
 
 async fn add_members(node: &Node, diagnosis: &mut Diagnosis) {
-    diagnosis.unreachable = node.unreachable_members().await.iter().map(ToString::to_string).collect();
-    diagnosis.observers = node.observers().await.iter().map(ToString::to_string).collect();
+    diagnosis.unreachable = node
+        .unreachable_members()
+        .await
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    diagnosis.observers = node
+        .observers()
+        .await
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     let answers = node.last_answers().await;
     for member in node.members().await {
         if member.state == State::Suspect {
-            diagnosis.suspect.insert(member.name.to_string(), member.addr.to_string());
+            diagnosis
+                .suspect
+                .insert(member.name.to_string(), member.addr.to_string());
         }
         let is_live = matches!(member.state, State::Alive | State::Suspect);
-        if is_live && answers.get(&member.name).is_some_and(|answer| answer.way == AnswerWay::TcpOnly) {
-            diagnosis.tcp_only.insert(member.name.to_string(), member.addr.to_string());
+        if is_live
+            && answers
+                .get(&member.name)
+                .is_some_and(|answer| answer.way == AnswerWay::TcpOnly)
+        {
+            diagnosis
+                .tcp_only
+                .insert(member.name.to_string(), member.addr.to_string());
         }
     }
     for member in node.indirectly_reached().await {
         if !diagnosis.tcp_only.contains_key(&*member.name) {
-            diagnosis.relayed_only.insert(member.name.to_string(), member.addr.to_string());
+            diagnosis
+                .relayed_only
+                .insert(member.name.to_string(), member.addr.to_string());
         }
     }
 }
 
 /// Adds the locations whose members failed together.
 pub(crate) fn add_silences(silent: &[Silence], clock: &Clock, diagnosis: &mut Diagnosis) {
-    for Silence { place, failed, members, since } in silent {
+    for Silence {
+        place,
+        failed,
+        members,
+        since,
+    } in silent
+    {
         let since_ns = clock.unix_ns(*since);
-        diagnosis.silent_members.extend(failed.iter().map(|name| (name.to_string(), place.clone())));
+        diagnosis
+            .silent_members
+            .extend(failed.iter().map(|name| (name.to_string(), place.clone())));
         diagnosis.silent_place.push(SilentPlace {
             place: place.clone(),
             failed: failed.len() as u64,
@@ -334,14 +470,16 @@ pub(crate) fn add_silences(silent: &[Silence], clock: &Clock, diagnosis: &mut Di
 }
 
 fn handler_failures() -> Vec<HandlerFailure> {
-    let failures = faults::scripts().into_iter().map(|(script, trouble)| HandlerFailure {
-        script: script.to_string(),
-        failures: trouble.failures,
-        seconds_ago: trouble.at.elapsed().as_secs(),
-        ended: trouble.ended,
-        output: trouble.output,
-        is_over: trouble.is_over,
-    });
+    let failures = faults::scripts()
+        .into_iter()
+        .map(|(script, trouble)| HandlerFailure {
+            script: script.to_string(),
+            failures: trouble.failures,
+            seconds_ago: trouble.at.elapsed().as_secs(),
+            ended: trouble.ended,
+            output: trouble.output,
+            is_over: trouble.is_over,
+        });
     failures.collect()
 }
 
@@ -353,7 +491,10 @@ async fn agent_section(node: &Node) -> diagnosis::Agent {
         addr: node.advertise_addr().to_string(),
         uptime_seconds: node.now().since_start().as_secs(),
         wall_clock_ms: Clock::now(node.now()).unix_now_ns as u64 / 1_000_000,
-        unreached_addr: node.is_unreached().await.then(|| node.advertise_addr().to_string()),
+        unreached_addr: node
+            .is_unreached()
+            .await
+            .then(|| node.advertise_addr().to_string()),
         lost_addr: node.lost_address().map(|ip| ip.to_string()),
     }
 }
@@ -382,11 +523,13 @@ async fn settings_section(node: &Node) -> Option<Settings> {
 }
 
 async fn dropped_packet(node: &Node) -> Option<DroppedPacket> {
-    node.last_dropped_packet().await.map(|dropped| DroppedPacket {
-        from: dropped.from.to_string(),
-        seconds_ago: node.now().since(dropped.at).as_secs(),
-        error: dropped.error.to_string(),
-    })
+    node.last_dropped_packet()
+        .await
+        .map(|dropped| DroppedPacket {
+            from: dropped.from.to_string(),
+            seconds_ago: node.now().since(dropped.at).as_secs(),
+            error: dropped.error.to_string(),
+        })
 }
 
 async fn key_use(node: &Node) -> Option<KeyUse> {
@@ -405,7 +548,10 @@ async fn list_keys(node: &Node) -> anyhow::Result<KeyReport> {
     match tokio::time::timeout(KEYS_TIMEOUT, node.list_keys()).await {
         Ok(report) => Ok(report?),
         Err(_elapsed) => {
-            bail!("not all members reported their keys within {} seconds", KEYS_TIMEOUT.as_secs())
+            bail!(
+                "not all members reported their keys within {} seconds",
+                KEYS_TIMEOUT.as_secs()
+            )
         }
     }
 }
@@ -420,7 +566,12 @@ mod tests {
     #[tokio::test]
     async fn the_agent_reports_every_counter_that_the_doctor_reads() {
         let key = thane::access::OperatorKey::generate().unwrap().public_key();
-        let node = Node::builder().bind("127.0.0.1:0").operator_keys([key]).start().await.unwrap();
+        let node = Node::builder()
+            .bind("127.0.0.1:0")
+            .operator_keys([key])
+            .start()
+            .await
+            .unwrap();
         let mut reported = readings(&node).await;
         reported.extend(IdentityCounters::default().named());
         let mut missing = Counters::default().into_wire();

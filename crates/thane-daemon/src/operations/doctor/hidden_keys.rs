@@ -31,8 +31,9 @@ pub(super) async fn count(agent: &Agent) -> Option<HiddenKeys> {
     let served = served(agent)?;
     let consistent = agent.node.consistent_kv_if_there()?;
     let store = Some(agent.node.kv()).filter(|store| store.freshness().is_loaded())?;
-    let is_plain =
-        |it: &Entry| matches!(it.value, Value::Register(_)) && it.ends.is_none() && !is_internal(&it.key);
+    let is_plain = |it: &Entry| {
+        matches!(it.value, Value::Register(_)) && it.ends.is_none() && !is_internal(&it.key)
+    };
     let counting = spawn_blocking(move || match served {
         KeySpace::Consistent => store
             .list("")
@@ -41,12 +42,19 @@ pub(super) async fn count(agent: &Agent) -> Option<HiddenKeys> {
             .count(),
         KeySpace::Store => {
             let pairs = consistent.list("").into_iter();
-            pairs.filter(|it| it.holder.is_none() && store.get(&it.key).is_none()).take(COUNT_MAX).count()
+            pairs
+                .filter(|it| it.holder.is_none() && store.get(&it.key).is_none())
+                .take(COUNT_MAX)
+                .count()
         }
     });
     let count = counting.await.ok()? as u64;
     let has_switched = agent.has_switched_space.load(Ordering::Relaxed);
-    Some(HiddenKeys { served: served.name().to_owned(), count, has_switched })
+    Some(HiddenKeys {
+        served: served.name().to_owned(),
+        count,
+        has_switched,
+    })
 }
 
 /// Detects a change of key space since the last run, and logs a warning whenever keys become hidden.
@@ -54,21 +62,28 @@ pub(crate) async fn warn_of_hidden_keys(agent: Arc<Agent>, data_dir: Option<Path
     let node = &agent.node;
     let space = agent.served_space().unwrap_or(KeySpace::Store);
     let file = data_dir.map(|directory| directory.join(FILE));
-    let previous = file.as_ref().and_then(|file| KeySpace::named(std::fs::read_to_string(file).ok()?.trim()));
-    agent.has_switched_space.store(previous == Some(space.other()), Ordering::Relaxed);
+    let previous = file
+        .as_ref()
+        .and_then(|file| KeySpace::named(std::fs::read_to_string(file).ok()?.trim()));
+    agent
+        .has_switched_space
+        .store(previous == Some(space.other()), Ordering::Relaxed);
     if previous.is_none() {
         remember(file.as_deref(), space).await;
     }
     let mut interval = INTERVAL_MIN;
     let mut has_warned = false;
     while served(&agent).is_some() {
-        let needs_replica = space == KeySpace::Consistent || agent.has_switched_space.load(Ordering::Relaxed);
+        let needs_replica =
+            space == KeySpace::Consistent || agent.has_switched_space.load(Ordering::Relaxed);
         if needs_replica && matches!(node.authority().await, Ok(Some(_))) {
             // An agent that may not have a replica stays without one, and its clients get the reason.
             _ = node.consistent_kv().await;
         }
         if let Some(hidden) = count(&agent).await {
-            if let Some((problem, remedy)) = describe(&hidden).filter(|_| hidden.count > 0 && !has_warned) {
+            if let Some((problem, remedy)) =
+                describe(&hidden).filter(|_| hidden.count > 0 && !has_warned)
+            {
                 warn!(target: "agent", "{problem}. {remedy}");
             }
             has_warned = hidden.count > 0;
@@ -82,9 +97,12 @@ pub(crate) async fn warn_of_hidden_keys(agent: Arc<Agent>, data_dir: Option<Path
 }
 
 async fn remember(file: Option<&Path>, space: KeySpace) {
-    let Some(file) = file.map(Path::to_owned) else { return };
-    let writing =
-        spawn_blocking(move || thane::files::replace(&file, format!("{}\n", space.name()).as_bytes()));
+    let Some(file) = file.map(Path::to_owned) else {
+        return;
+    };
+    let writing = spawn_blocking(move || {
+        thane::files::replace(&file, format!("{}\n", space.name()).as_bytes())
+    });
     if let Ok(Err(error)) = writing.await {
         warn!(target: "agent", "cannot write the file {FILE} in the data directory: {error}");
     }

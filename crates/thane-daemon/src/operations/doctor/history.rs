@@ -30,12 +30,20 @@ impl History {
 
     /// Returns the length of the window and how much each counter grew within it. If `uptime` is shorter than a full
     /// window, returns the totals since startup.
-    pub(super) fn recent(&self, at: Instant, now: &Readings, uptime: Duration) -> (Duration, Readings) {
+    pub(super) fn recent(
+        &self,
+        at: Instant,
+        now: &Readings,
+        uptime: Duration,
+    ) -> (Duration, Readings) {
         let readings = self.readings.lock().unwrap_or_else(PoisonError::into_inner);
         let oldest = readings.front().filter(|_| readings.len() == READINGS_MAX);
-        let Some((since, before)) = oldest else { return (uptime, now.clone()) };
-        let added =
-            now.iter().map(|(name, count)| (*name, count - before.get(name).unwrap_or(&0).min(count)));
+        let Some((since, before)) = oldest else {
+            return (uptime, now.clone());
+        };
+        let added = now
+            .iter()
+            .map(|(name, count)| (*name, count - before.get(name).unwrap_or(&0).min(count)));
         (at.duration_since(*since), added.collect())
     }
 }
@@ -50,7 +58,10 @@ mod tests {
         let start = Instant::now();
         let reading = |count| Readings::from([("drops", count)]);
         for minute in 0..9 {
-            history.add(start + SAMPLE_INTERVAL * minute, reading(u64::from(minute) * 10));
+            history.add(
+                start + SAMPLE_INTERVAL * minute,
+                reading(u64::from(minute) * 10),
+            );
         }
         let now = start + SAMPLE_INTERVAL * 9;
         // The window is not full yet, so we get the totals since startup.

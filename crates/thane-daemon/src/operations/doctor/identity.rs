@@ -14,13 +14,23 @@ use crate::operations::Agent;
 /// Adds the sections that start with `identity`, if this agent has one.
 pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosis) {
     let node = &agent.node;
-    let Some(identities) = node.identities() else { return };
-    let Ok(report) = identities.report().await else { return };
+    let Some(identities) = node.identities() else {
+        return;
+    };
+    let Ok(report) = identities.report().await else {
+        return;
+    };
     diagnosis.identity = Identity {
         mode: Some(report.mode),
         invalid: report.own_refusal.map(|reason| reason.to_string()),
-        refused_by: report.last_refusal.as_ref().map(|refusal| refusal.by.to_string()),
-        refused_for: report.last_refusal.as_ref().map(|refusal| refusal.reason.to_string()),
+        refused_by: report
+            .last_refusal
+            .as_ref()
+            .map(|refusal| refusal.by.to_string()),
+        refused_for: report
+            .last_refusal
+            .as_ref()
+            .map(|refusal| refusal.reason.to_string()),
     };
     // A member that has left may be rebooting, and could not return without an identity.
     let others = report.members.iter().filter(|member| {
@@ -43,56 +53,98 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
     let roles = roles(&report);
     // A host that has been given a new token may have joined through another agent.
     let has_joined = |name: &str| {
-        let is_alive = report.members.iter().any(|it| *it.name == *name && it.status == Status::Alive);
+        let is_alive = report
+            .members
+            .iter()
+            .any(|it| *it.name == *name && it.status == Status::Alive);
         is_alive && roles.contains_key(name)
     };
-    for host in RefusedHost::all_in(&report).iter().chain(&survey.refused_hosts) {
+    for host in RefusedHost::all_in(&report)
+        .iter()
+        .chain(&survey.refused_hosts)
+    {
         if !has_joined(&host.name) {
             let section = if host.is_revoked {
                 &mut diagnosis.identity_hosts_revoked
             } else {
                 &mut diagnosis.identity_hosts_refused
             };
-            section.insert(format!("{:?} at {}", host.name, host.ip), host.reason.clone());
+            section.insert(
+                format!("{:?} at {}", host.name, host.ip),
+                host.reason.clone(),
+            );
         }
     }
     let is_below = |name: &str, needed| roles.get(name).is_some_and(|role| *role < needed);
-    let voters = node.authority().await.ok().flatten().map(|card| card.voters).unwrap_or_default();
-    diagnosis.identity_needs_voter = voters.iter().filter(|it| is_below(it, Role::Voter)).cloned().collect();
-    let revoked = voters.iter().filter(|it| is_revoked(&report, it) && !roles.contains_key(it.as_str()));
+    let voters = node
+        .authority()
+        .await
+        .ok()
+        .flatten()
+        .map(|card| card.voters)
+        .unwrap_or_default();
+    diagnosis.identity_needs_voter = voters
+        .iter()
+        .filter(|it| is_below(it, Role::Voter))
+        .cloned()
+        .collect();
+    let revoked = voters
+        .iter()
+        .filter(|it| is_revoked(&report, it) && !roles.contains_key(it.as_str()));
     diagnosis.identity_revoked_voters = revoked.cloned().collect();
     let lacks_locks = |name: &String| is_below(name, Role::Locks);
-    diagnosis.identity_needs_locks = users_of_locks(agent, survey).into_iter().filter(lacks_locks).collect();
+    diagnosis.identity_needs_locks = users_of_locks(agent, survey)
+        .into_iter()
+        .filter(lacks_locks)
+        .collect();
     let settings = http_kv_settings(agent, survey);
     if settings.values().any(|setting| setting == "order") {
-        let with_store = settings.into_iter().filter(|(_, setting)| setting == "store").map(|(name, _)| name);
+        let with_store = settings
+            .into_iter()
+            .filter(|(_, setting)| setting == "store")
+            .map(|(name, _)| name);
         diagnosis.identity_store_only = with_store.filter(lacks_locks).collect();
     }
     if !voters.is_empty() {
         let members = node.members().await;
-        let gateways = members.iter().filter(|member| member.tags().contains_key(GATEWAY_TAG));
-        diagnosis.identity_gateways = gateways.map(|it| it.name.to_string()).filter(lacks_locks).collect();
+        let gateways = members
+            .iter()
+            .filter(|member| member.tags().contains_key(GATEWAY_TAG));
+        diagnosis.identity_gateways = gateways
+            .map(|it| it.name.to_string())
+            .filter(lacks_locks)
+            .collect();
     }
 }
 
 /// Counts the absent members of each join token that has far more of them than live members.
 fn growing_groups(agent: &Agent, report: &IdentityReport) -> Numbers {
     const ABSENT_MIN: u64 = 32;
-    let alive = report.members.iter().filter(|member| member.status == Status::Alive);
+    let alive = report
+        .members
+        .iter()
+        .filter(|member| member.status == Status::Alive);
     let alive: BTreeSet<_> = alive.map(|member| &*member.name).collect();
     let mut counts = BTreeMap::<_, [u64; 2]>::new();
     for member in agent.roster.lasting() {
         counts.entry(member.token).or_default()[usize::from(alive.contains(&*member.name))] += 1;
     }
-    let growing = counts.into_iter().filter(|(_, [absent, live])| *absent >= ABSENT_MIN.max(2 * live));
-    growing.map(|(token, [absent, _])| (format_key(&token), absent)).collect()
+    let growing = counts
+        .into_iter()
+        .filter(|(_, [absent, live])| *absent >= ABSENT_MIN.max(2 * live));
+    growing
+        .map(|(token, [absent, _])| (format_key(&token), absent))
+        .collect()
 }
 
 fn roles(report: &IdentityReport) -> BTreeMap<&str, Role> {
-    let valid = report.members.iter().filter_map(|member| match member.standing {
-        Standing::Valid { role, .. } => Some((&*member.name, role)),
-        _ => None,
-    });
+    let valid = report
+        .members
+        .iter()
+        .filter_map(|member| match member.standing {
+            Standing::Valid { role, .. } => Some((&*member.name, role)),
+            _ => None,
+        });
     valid.collect()
 }
 
@@ -103,8 +155,10 @@ fn is_revoked(report: &IdentityReport, name: &str) -> bool {
 /// The members that serve the consistent keys over HTTP, or have a session.
 fn users_of_locks(agent: &Agent, survey: &Survey) -> Vec<String> {
     let settings = http_kv_settings(agent, survey).into_iter();
-    let mut users: Vec<_> =
-        settings.filter(|(_, setting)| setting == "order").map(|(name, _)| name).collect();
+    let mut users: Vec<_> = settings
+        .filter(|(_, setting)| setting == "order")
+        .map(|(name, _)| name)
+        .collect();
     if let Some(kv) = agent.node.consistent_kv_if_there() {
         kv.read(|store| users.extend(store.sessions().map(|(_, session)| session.member.clone())));
     }
@@ -113,5 +167,8 @@ fn users_of_locks(agent: &Agent, survey: &Survey) -> Vec<String> {
 
 /// Whether the agent has an identity, but still accepts members without one.
 pub(super) fn is_optional(agent: &Agent) -> bool {
-    agent.node.identities().is_some_and(|identities| identities.mode() == Mode::Optional)
+    agent
+        .node
+        .identities()
+        .is_some_and(|identities| identities.mode() == Mode::Optional)
 }

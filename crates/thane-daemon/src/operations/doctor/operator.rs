@@ -14,19 +14,28 @@ const NAMES_MAX: usize = 20;
 
 /// Returns the counters of rejected records, if the node replicates any.
 pub(super) fn counters(node: &Node) -> impl Iterator<Item = (&'static str, u64)> + use<> {
-    node.access().map(|access| access.status()).into_iter().flat_map(|status| {
-        [
-            ("operator_rejected_untrusted", status.rejected_untrusted),
-            ("operator_rejected_forged", status.rejected_forged),
-            ("operator_rejected_full", status.rejected_full),
-        ]
-    })
+    node.access()
+        .map(|access| access.status())
+        .into_iter()
+        .flat_map(|status| {
+            [
+                ("operator_rejected_untrusted", status.rejected_untrusted),
+                ("operator_rejected_forged", status.rejected_forged),
+                ("operator_rejected_full", status.rejected_full),
+            ]
+        })
 }
 
 /// Returns the operator keys that the node trusts, separated by spaces.
 pub(super) fn trusted_keys(node: &Node) -> String {
-    let keys = node.access().map(|access| access.snapshot().keys().to_vec()).unwrap_or_default();
-    keys.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+    let keys = node
+        .access()
+        .map(|access| access.snapshot().keys().to_vec())
+        .unwrap_or_default();
+    keys.iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 pub(super) fn add(node: &Node, survey: &Survey, diagnosis: &mut Diagnosis) {
@@ -35,19 +44,35 @@ pub(super) fn add(node: &Node, survey: &Survey, diagnosis: &mut Diagnosis) {
     let snapshot = access.snapshot();
     let now = access.now();
     let replica = &mut diagnosis.replica_operator;
-    (replica.records, replica.records_max) = usage(status.grants.records, status.grants_max().records);
+    (replica.records, replica.records_max) =
+        usage(status.grants.records, status.grants_max().records);
     (replica.bytes, replica.bytes_max) = usage(status.grants.bytes, status.grants_max().bytes);
     replica.bans = Some(status.bans.records);
     replica.untrusted = Some(status.untrusted);
-    replica.disk = Some(if status.is_disk_failing { "failing" } else { "ok" }.to_owned());
+    replica.disk = Some(
+        if status.is_disk_failing {
+            "failing"
+        } else {
+            "ok"
+        }
+        .to_owned(),
+    );
     diagnosis.operator_keys.clone_from(&survey.operator_keys);
-    diagnosis.operator_keys.insert(node.name().to_owned(), trusted_keys(node));
+    diagnosis
+        .operator_keys
+        .insert(node.name().to_owned(), trusted_keys(node));
     diagnosis.records_untrusted = snapshot.untrusted().take(NAMES_MAX).collect();
     let due = expiry::due_tokens(&snapshot, now).take(NAMES_MAX);
-    diagnosis.tokens_expiring =
-        due.map(|(token, end)| (token.name.clone(), expiry::describe(end, now))).collect();
+    diagnosis.tokens_expiring = due
+        .map(|(token, end)| (token.name.clone(), expiry::describe(end, now)))
+        .collect();
 
-    let named = snapshot.tokens().filter(|token| !token.is_expired(now)).flat_map(|token| &token.policies);
-    let missing: BTreeSet<_> = named.filter(|policy| snapshot.policy(policy).is_none()).collect();
+    let named = snapshot
+        .tokens()
+        .filter(|token| !token.is_expired(now))
+        .flat_map(|token| &token.policies);
+    let missing: BTreeSet<_> = named
+        .filter(|policy| snapshot.policy(policy).is_none())
+        .collect();
     diagnosis.policies_missing = missing.into_iter().take(NAMES_MAX).cloned().collect();
 }

@@ -26,8 +26,14 @@ impl Operation for ExamineMember {
         if self.member == cx.node().name() {
             return Ok(Box::pin(findings(cx.backend, self.width)).await);
         }
-        match cx.node().call(&self.member, SERVICE, wire::encode(&self.width), TIMEOUT).await {
-            Ok(response) => wire::decode(&response).map_err(|error| Error::internal(error.to_string())),
+        match cx
+            .node()
+            .call(&self.member, SERVICE, wire::encode(&self.width), TIMEOUT)
+            .await
+        {
+            Ok(response) => {
+                wire::decode(&response).map_err(|error| Error::internal(error.to_string()))
+            }
             Err(CallError::NoService(_)) => Err(Error::disabled(format!(
                 "{} runs an earlier release, or requires a token although its gossip is unencrypted; run 'thane doctor' on \
                  its host",
@@ -46,7 +52,10 @@ impl Operation for ExamineMember {
 pub(crate) async fn respond_to_examinations(backend: Arc<Backend>) {
     let node = &backend.agent.node;
     // Any host could otherwise become a member, and bypass the token.
-    if backend.authorizer().has_tokens() && node.identities().is_none() && !node.stats().await.encrypted {
+    if backend.authorizer().has_tokens()
+        && node.identities().is_none()
+        && !node.stats().await.encrypted
+    {
         return;
     }
     let mut calls = node.answer_calls(SERVICE);
@@ -60,13 +69,20 @@ pub(crate) async fn respond_to_examinations(backend: Arc<Backend>) {
 async fn findings(backend: &Backend, width: u64) -> MemberFindings {
     let mut diagnosis = backend.diagnose(AskForKeys::Now).await;
     // A script's output may contain its host's secrets.
-    diagnosis.handler_failed.iter_mut().for_each(|failure| failure.output.clear());
+    diagnosis
+        .handler_failed
+        .iter_mut()
+        .for_each(|failure| failure.output.clear());
     let examination = backend.evaluate(diagnosis).await;
     let report = examination.report();
     let is_healthy = report.count(Severity::Error) + report.count(Severity::Warning) == 0;
     MemberFindings {
         text: report.as_text(width.clamp(20, 1000) as usize),
         json: thane_term::format::json(&report.document()).unwrap_or_default(),
-        problems: if is_healthy { String::new() } else { report.summary() },
+        problems: if is_healthy {
+            String::new()
+        } else {
+            report.summary()
+        },
     }
 }

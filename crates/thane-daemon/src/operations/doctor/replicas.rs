@@ -30,17 +30,29 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
             Store::Shared => diagnosis.replica_shared = replica,
         }
     }
-    diagnosis.replica_store.restore = agent.node.kv().get(RESTORE_MARKER).map(|_| "incomplete".to_owned());
+    diagnosis.replica_store.restore = agent
+        .node
+        .kv()
+        .get(RESTORE_MARKER)
+        .map(|_| "incomplete".to_owned());
     // External services are the only part of the catalog with a cluster-wide limit.
     if let Ok(system) = agent.node.system().status().await {
         let replica = &mut diagnosis.replica_catalog;
         (replica.keys, replica.keys_max) = usage(system.keys, SYSTEM_KEYS_MAX);
         (replica.bytes, replica.bytes_max) = usage(system.bytes, SYSTEM_BYTES_MAX);
     }
-    let queries =
-        agent.registry().ok().and_then(|_| agent.node.services().prepared_queries().snapshot().ok());
-    for query in queries.into_iter().flat_map(|(queries, _)| queries).filter(|query| query.is_shadowed) {
-        diagnosis.replica_shadowed_queries.insert(query.id.clone(), query.definition.name.clone());
+    let queries = agent
+        .registry()
+        .ok()
+        .and_then(|_| agent.node.services().prepared_queries().snapshot().ok());
+    for query in queries
+        .into_iter()
+        .flat_map(|(queries, _)| queries)
+        .filter(|query| query.is_shadowed)
+    {
+        diagnosis
+            .replica_shadowed_queries
+            .insert(query.id.clone(), query.definition.name.clone());
     }
     if let Some(used) = replicas.consistent_usage.or(survey.consistent) {
         let replica = &mut diagnosis.replica_consistent;
@@ -48,7 +60,9 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
         (replica.bytes, replica.bytes_max) = usage(used.bytes, used.bytes_max);
         (replica.sessions, replica.sessions_max) = usage(used.sessions, SESSIONS_MAX);
     }
-    diagnosis.hidden_keys = super::hidden_keys::count(agent).await.filter(|hidden| hidden.count > 0);
+    diagnosis.hidden_keys = super::hidden_keys::count(agent)
+        .await
+        .filter(|hidden| hidden.count > 0);
     diagnosis.http_kv = survey::http_kv_settings(agent, survey);
     diagnosis.survey.skipped = survey.skipped as u64;
     diagnosis.survey.unset = survey.unset as u64;
@@ -56,7 +70,11 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
 
 fn with_freshness(freshness: Freshness) -> Replica {
     let age_ms = Some(freshness.age().as_millis() as u64);
-    Replica { freshness: Some(freshness.name().to_owned()), age_ms, ..Replica::default() }
+    Replica {
+        freshness: Some(freshness.name().to_owned()),
+        age_ms,
+        ..Replica::default()
+    }
 }
 
 /// Converts an amount in use and its limit.

@@ -100,12 +100,25 @@ impl Surveys {
         let node = &agent.node;
         // Without voters, every working agent serves the store.
         let has_voters = matches!(node.authority().await, Ok(Some(_)));
-        let may_have_acls = node.acl_enforcement().await.into_values().any(|it| it != Enforcement::Open);
+        let may_have_acls = node
+            .acl_enforcement()
+            .await
+            .into_values()
+            .any(|it| it != Enforcement::Open);
         let is_guarded = may_have_acls || node.identities().is_some();
         if !has_voters && agent.served_space() != Some(KeySpace::Consistent) && !is_guarded {
-            let Survey { versions, clocks, .. } =
-                if ask == AskForKeys::Now { Survey::take(node).await } else { Survey::default() };
-            return Survey { versions, clocks, ..Survey::default() };
+            let Survey {
+                versions, clocks, ..
+            } = if ask == AskForKeys::Now {
+                Survey::take(node).await
+            } else {
+                Survey::default()
+            };
+            return Survey {
+                versions,
+                clocks,
+                ..Survey::default()
+            };
         }
         if ask == AskForKeys::Now {
             return Survey::take(node).await;
@@ -130,19 +143,34 @@ impl Surveys {
 
 impl Survey {
     pub(super) async fn take(node: &Node) -> Self {
-        let voters = node.authority().await.ok().flatten().map(|card| card.voters).unwrap_or_default();
+        let voters = node
+            .authority()
+            .await
+            .ok()
+            .flatten()
+            .map(|card| card.voters)
+            .unwrap_or_default();
         let others = live_peers(node).await;
         let others: Vec<&str> = others.iter().map(String::as_str).collect();
-        let mut survey = Self { skipped: others.len(), ..Self::default() };
+        let mut survey = Self {
+            skipped: others.len(),
+            ..Self::default()
+        };
         let asked = sample(others, &voters);
-        let responses =
-            join_all(asked.iter().map(|name| node.call(name, SERVICE, Vec::new(), TIMEOUT))).await;
+        let responses = join_all(
+            asked
+                .iter()
+                .map(|name| node.call(name, SERVICE, Vec::new(), TIMEOUT)),
+        )
+        .await;
         for (name, response) in asked.into_iter().zip(responses) {
             match response.map(|body| serde_json::from_slice(&body)) {
                 Ok(Ok(response)) => survey.add(name, response),
                 // This member does not respond to surveys, so it has no ACLs: ACLs require a data directory, and every
                 // agent with one responds.
-                Err(CallError::NoService(_)) => _ = survey.acl.insert(name.to_owned(), Enforcement::Open),
+                Err(CallError::NoService(_)) => {
+                    _ = survey.acl.insert(name.to_owned(), Enforcement::Open)
+                }
                 _ => {}
             }
         }
@@ -150,25 +178,52 @@ impl Survey {
     }
 
     fn add(&mut self, name: &str, response: Response) {
-        let Response { http_kv, consistent, enforces_acl, is_identity_optional, .. } = response;
-        self.identity_optional.extend(is_identity_optional.then(|| name.to_owned()));
-        self.acl
-            .insert(name.to_owned(), if enforces_acl { Enforcement::Enforced } else { Enforcement::Open });
+        let Response {
+            http_kv,
+            consistent,
+            enforces_acl,
+            is_identity_optional,
+            ..
+        } = response;
+        self.identity_optional
+            .extend(is_identity_optional.then(|| name.to_owned()));
+        self.acl.insert(
+            name.to_owned(),
+            if enforces_acl {
+                Enforcement::Enforced
+            } else {
+                Enforcement::Open
+            },
+        );
         self.refused_hosts.extend(response.refused_hosts);
-        self.clocks
-            .extend(response.clock_ms.map(|ms| (name.to_owned(), ms.wrapping_sub(unix_ms()).cast_signed())));
-        self.operator_keys.insert(name.to_owned(), response.operator_keys);
-        self.versions.insert(name.to_owned(), response.version.unwrap_or_else(|| "0.1.0".to_owned()));
+        self.clocks.extend(
+            response
+                .clock_ms
+                .map(|ms| (name.to_owned(), ms.wrapping_sub(unix_ms()).cast_signed())),
+        );
+        self.operator_keys
+            .insert(name.to_owned(), response.operator_keys);
+        self.versions.insert(
+            name.to_owned(),
+            response.version.unwrap_or_else(|| "0.1.0".to_owned()),
+        );
         self.skipped -= 1;
         self.unset += usize::from(http_kv.is_none());
-        self.http_kv.extend(http_kv.map(|setting| (name.to_owned(), setting)));
-        self.consistent = self.consistent.into_iter().chain(consistent).max_by_key(|usage| usage.revision);
+        self.http_kv
+            .extend(http_kv.map(|setting| (name.to_owned(), setting)));
+        self.consistent = self
+            .consistent
+            .into_iter()
+            .chain(consistent)
+            .max_by_key(|usage| usage.revision);
     }
 }
 
 async fn live_peers(node: &Node) -> Vec<String> {
     let members = node.members().await;
-    let others = members.iter().filter(|member| member.state == State::Alive && *member.name != *node.name());
+    let others = members
+        .iter()
+        .filter(|member| member.state == State::Alive && *member.name != *node.name());
     others.map(|member| member.name.to_string()).collect()
 }
 
@@ -186,21 +241,39 @@ pub(crate) async fn absent_elsewhere(node: &Node, token: PublicKey) -> Absent {
 
 /// Returns the wall clocks of up to `count` other agents, in milliseconds since 1970.
 pub(super) async fn clocks_elsewhere(node: &Node, count: usize) -> Vec<u64> {
-    ask_some(node, &[], count).await.into_iter().filter_map(|response| response.clock_ms).collect()
+    ask_some(node, &[], count)
+        .await
+        .into_iter()
+        .filter_map(|response| response.clock_ms)
+        .collect()
 }
 
 /// Returns up to `count` live members: the voters, which tend to have run the longest, and others at random.
 pub(crate) async fn some_peers(node: &Node, count: usize) -> Vec<String> {
     let others = live_peers(node).await;
-    let voters = node.authority().await.ok().flatten().map(|card| card.voters).unwrap_or_default();
+    let voters = node
+        .authority()
+        .await
+        .ok()
+        .flatten()
+        .map(|card| card.voters)
+        .unwrap_or_default();
     let chosen = sample(others.iter().map(String::as_str).collect(), &voters);
     chosen.into_iter().take(count).map(str::to_owned).collect()
 }
 
 async fn ask_some(node: &Node, request: &[u8], count: usize) -> Vec<Response> {
     let asked = some_peers(node, count).await;
-    let bodies = join_all(asked.iter().map(|name| node.call(name, SERVICE, request.to_vec(), TIMEOUT))).await;
-    bodies.into_iter().filter_map(|body| serde_json::from_slice(&body.ok()?).ok()).collect()
+    let bodies = join_all(
+        asked
+            .iter()
+            .map(|name| node.call(name, SERVICE, request.to_vec(), TIMEOUT)),
+    )
+    .await;
+    bodies
+        .into_iter()
+        .filter_map(|body| serde_json::from_slice(&body.ok()?).ok())
+        .collect()
 }
 
 async fn absent_here(
@@ -213,20 +286,38 @@ async fn absent_here(
         return Absent::default();
     }
     let with_status = |status| {
-        report.members.iter().filter_map(move |member| match member.standing {
-            Standing::Valid { key, token, .. } if member.status == status && token == wanted => {
-                Some((member.name.to_string(), key))
-            }
-            _ => None,
-        })
+        report
+            .members
+            .iter()
+            .filter_map(move |member| match member.standing {
+                Standing::Valid { key, token, .. }
+                    if member.status == status && token == wanted =>
+                {
+                    Some((member.name.to_string(), key))
+                }
+                _ => None,
+            })
     };
-    let publishers = identities.publishers().await.unwrap_or_default().into_iter();
-    let publishers = publishers.filter(|it| it.token == wanted).map(|it| (it.name, it.key));
-    let remembered = agent.roster.unlisted().into_iter().filter(|it| it.token == wanted);
+    let publishers = identities
+        .publishers()
+        .await
+        .unwrap_or_default()
+        .into_iter();
+    let publishers = publishers
+        .filter(|it| it.token == wanted)
+        .map(|it| (it.name, it.key));
+    let remembered = agent
+        .roster
+        .unlisted()
+        .into_iter()
+        .filter(|it| it.token == wanted);
     let remembered = remembered.map(|it| (it.name, it.key));
     Absent {
         failed_members: with_status(Status::Failed).collect(),
-        left_members: with_status(Status::Left).chain(remembered).take(FORMER_MAX).collect(),
+        left_members: with_status(Status::Left)
+            .chain(remembered)
+            .take(FORMER_MAX)
+            .collect(),
         publishers: publishers.take(FORMER_MAX).collect(),
     }
 }
@@ -234,7 +325,12 @@ async fn absent_here(
 /// Picks the voters plus a random sample of other members, so that a disagreement with the voters is always detected.
 fn sample<'a>(mut members: Vec<&'a str>, voters: &[String]) -> Vec<&'a str> {
     let random = RandomState::new();
-    members.sort_by_cached_key(|name| (!voters.iter().any(|voter| voter == name), random.hash_one(name)));
+    members.sort_by_cached_key(|name| {
+        (
+            !voters.iter().any(|voter| voter == name),
+            random.hash_one(name),
+        )
+    });
     members.truncate(SURVEYED_MAX);
     members
 }
@@ -297,21 +393,39 @@ mod tests {
         let voters = [7, 500, 999].map(|number| names[number].clone());
         let asked = sample(names.iter().map(String::as_str).collect(), &voters);
         assert_eq!(asked.len(), SURVEYED_MAX);
-        assert!(voters.iter().all(|voter| asked.contains(&voter.as_str())), "{asked:?}");
+        assert!(
+            voters.iter().all(|voter| asked.contains(&voter.as_str())),
+            "{asked:?}"
+        );
     }
 
     #[test]
     fn responses_of_later_releases_are_understood_and_the_newest_replica_counts() {
-        let mut survey = Survey { skipped: 4, ..Survey::default() };
+        let mut survey = Survey {
+            skipped: 4,
+            ..Survey::default()
+        };
         for (name, response) in [
-            ("a", r#"{"http_kv":"order","consistent":{"revision":9,"bytes":90,"new":1},"new":[]}"#),
-            ("b", r#"{"http_kv":"store","consistent":{"revision":8,"bytes":800}}"#),
+            (
+                "a",
+                r#"{"http_kv":"order","consistent":{"revision":9,"bytes":90,"new":1},"new":[]}"#,
+            ),
+            (
+                "b",
+                r#"{"http_kv":"store","consistent":{"revision":8,"bytes":800}}"#,
+            ),
             ("c", "{}"),
         ] {
             survey.add(name, serde_json::from_str(response).unwrap());
         }
-        assert_eq!(survey.http_kv, [("a".into(), "order".into()), ("b".into(), "store".into())].into());
-        assert_eq!((survey.consistent.map(|usage| usage.bytes), survey.skipped), (Some(90), 1));
+        assert_eq!(
+            survey.http_kv,
+            [("a".into(), "order".into()), ("b".into(), "store".into())].into()
+        );
+        assert_eq!(
+            (survey.consistent.map(|usage| usage.bytes), survey.skipped),
+            (Some(90), 1)
+        );
         assert_eq!(survey.unset, 1);
     }
 }

@@ -13,7 +13,12 @@ pub(super) const WHILE_MARKED: &str = "While it is unreachable, discovery prefer
     sessions and locks are not affected. The mark ends when it responds again or is declared failed.";
 
 /// Returns short sentences, most useful first. A member that is simply alive needs no advice.
-pub(super) fn advice(member: &Member, evidence: &[Evidence], health: u32, own: &str) -> Vec<String> {
+pub(super) fn advice(
+    member: &Member,
+    evidence: &[Evidence],
+    health: u32,
+    own: &str,
+) -> Vec<String> {
     let mut advice = match (member.status, member.state) {
         (_, State::Suspect) | (Status::Failed, _) => unreachable(member, evidence, own),
         (Status::Leaving, _) => vec![format!(
@@ -41,9 +46,11 @@ pub(super) fn behind_nat(
     evidence: &[Evidence],
     joined_from: Option<IpAddr>,
 ) -> Option<Vec<String>> {
-    let was_accused = evidence.iter().any(|piece| matches!(piece.state, State::Suspect | State::Dead));
-    let source =
-        joined_from.filter(|_| was_accused && matches!(member.status, Status::Alive | Status::Failed))?;
+    let was_accused = evidence
+        .iter()
+        .any(|piece| matches!(piece.state, State::Suspect | State::Dead));
+    let source = joined_from
+        .filter(|_| was_accused && matches!(member.status, Status::Alive | Status::Failed))?;
     let name = &member.name;
     let addr = member.addr;
     let port = member.addr.port();
@@ -63,7 +70,8 @@ fn unreachable(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String>
         None => member.addr.to_string(),
     };
     // A member is marked failed while the detector considers it alive only if it misses too many pings.
-    let is_there = member.status == Status::Failed && matches!(member.state, State::Alive | State::Suspect);
+    let is_there =
+        member.status == Status::Failed && matches!(member.state, State::Alive | State::Suspect);
     let found = evidence.iter().rev().find_map(|piece| match &piece.cause {
         Cause::Unsteady { by } => Some(by),
         _ => None,
@@ -76,7 +84,10 @@ fn unreachable(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String>
         )];
     }
     // Consider only events since the member was last alive.
-    let recent = evidence.iter().rev().take_while(|piece| piece.state != State::Alive);
+    let recent = evidence
+        .iter()
+        .rev()
+        .take_while(|piece| piece.state != State::Alive);
     if recent.clone().any(|piece| piece.cause.is_proof()) {
         return vec![refused(&addr)];
     }
@@ -108,8 +119,8 @@ fn unreachable(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String>
 /// Returns advice for a member that has not responded since its observers found it silent.
 fn silent(member: &Member, evidence: &[Evidence]) -> Option<String> {
     let current = evidence.iter().rev();
-    let mut current =
-        current.take_while(|it| it.incarnation == member.incarnation && it.cause != Cause::MarkExpired);
+    let mut current = current
+        .take_while(|it| it.incarnation == member.incarnation && it.cause != Cause::MarkExpired);
     current.any(|piece| matches!(piece.cause, Cause::Silent { .. })).then(|| {
         format!(
             "Its observers got no response from {} over UDP or TCP: the host is down, frozen or cut off. A process that is \
@@ -135,10 +146,16 @@ fn by_probe(failure: &ProbeFailure, name: &str, addr: &str) -> Vec<String> {
              waiting for disk)."
         ),
         TcpProbe::NotTried => {
-            format!("Check that the agent on {name} is running, and that {addr} is open for UDP and TCP.")
+            format!(
+                "Check that the agent on {name} is running, and that {addr} is open for UDP and TCP."
+            )
         }
     }];
-    if failure.relays.iter().any(|relay| relay.asked_to_nack && !relay.nacked) {
+    if failure
+        .relays
+        .iter()
+        .any(|relay| relay.asked_to_nack && !relay.nacked)
+    {
         advice.push(
             "Some relays did not respond either. The network may be losing packets, or those members may also be \
              unhealthy. Run 'thane doctor' to check the cluster."
@@ -154,14 +171,19 @@ fn left(member: &Member, evidence: &[Evidence]) -> Vec<String> {
             && matches!(pair[0].state, State::Dead | State::Forgotten)
     });
     let name = &member.name;
-    vec![if evidence.last().is_some_and(|last| matches!(last.cause, Cause::Revoked)) {
+    vec![if evidence
+        .last()
+        .is_some_and(|last| matches!(last.cause, Cause::Revoked))
+    {
         format!("{name} can return only with a new identity, which requires an open join token.")
     } else if forced {
         format!(
             "{name} was removed with force-leave. It will rejoin automatically if its agent is restarted."
         )
     } else {
-        format!("{name} left gracefully, so no action is needed. Restart its agent to bring it back.")
+        format!(
+            "{name} left gracefully, so no action is needed. Restart its agent to bring it back."
+        )
     }]
 }
 
@@ -179,13 +201,22 @@ fn alive(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String> {
         Cause::Started => Some(pair[1].at.since(pair[0].at)),
         _ => None,
     };
-    let was_restarted =
-        *own == **name && evidence.windows(2).find_map(since_start).is_some_and(|elapsed| elapsed <= START);
+    let was_restarted = *own == **name
+        && evidence
+            .windows(2)
+            .find_map(since_start)
+            .is_some_and(|elapsed| elapsed <= START);
     match (refuted.count(), came_back) {
-        (0, 0) if evidence.iter().any(|piece| matches!(piece.cause, Cause::Silent { .. })) => vec![format!(
-            "{name} was unreachable for a short time. If this keeps happening, check its link, and whether its virtual \
+        (0, 0)
+            if evidence
+                .iter()
+                .any(|piece| matches!(piece.cause, Cause::Silent { .. })) =>
+        {
+            vec![format!(
+                "{name} was unreachable for a short time. If this keeps happening, check its link, and whether its virtual \
              machine is being paused or migrated."
-        )],
+            )]
+        }
         (0, 0) => Vec::new(),
         (1, 0) if was_restarted => {
             vec![

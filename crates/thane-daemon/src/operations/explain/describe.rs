@@ -6,7 +6,11 @@ use thane::{Evidence, State};
 use super::MemberNames;
 
 /// Describes the cause, without a trailing period.
-pub(super) fn sentence(evidence: &Evidence, before: Option<State>, member_names: &MemberNames) -> String {
+pub(super) fn sentence(
+    evidence: &Evidence,
+    before: Option<State>,
+    member_names: &MemberNames,
+) -> String {
     let who = |addr| member_names.describe(addr);
     let mut wording = Telling::default();
     wording.own = &member_names.own;

@@ -52,7 +52,10 @@ impl Roster {
     pub(crate) fn unlisted(&self) -> Vec<Admitted> {
         let state = lock(&self.0);
         let members = state.members.values().map(|entry| &entry.member);
-        members.filter(|member| !state.listed.contains_key(&member.name)).cloned().collect()
+        members
+            .filter(|member| !state.listed.contains_key(&member.name))
+            .cloned()
+            .collect()
     }
 
     /// Returns the members that are not short-lived.
@@ -66,10 +69,17 @@ impl Roster {
         let lasting_tokens = tokens(known.records(), |grant| !grant.is_short_lived());
         let mut state = lock(&self.0);
         for member in members {
-            let is_new = !state.members.contains_key(&member.key) && !state.listed.contains_key(&member.name);
+            let is_new = !state.members.contains_key(&member.key)
+                && !state.listed.contains_key(&member.name);
             let is_valid = lasting_tokens.contains(&member.token) && !bans.exclude(&member);
             if is_new && is_valid && state.members.len() < MEMBERS_MAX / 2 {
-                state.members.insert(member.key, Entry { member, seen_hour: hour() });
+                state.members.insert(
+                    member.key,
+                    Entry {
+                        member,
+                        seen_hour: hour(),
+                    },
+                );
                 state.is_unsaved = true;
             }
         }
@@ -81,7 +91,10 @@ impl Roster {
             warn!(target: "agent", "cannot read the admitted members in {}: {error}; copying them from other agents", directory.display());
             Vec::new()
         });
-        lock(&self.0).members = entries.into_iter().map(|entry| (entry.member.key, entry)).collect();
+        lock(&self.0).members = entries
+            .into_iter()
+            .map(|entry| (entry.member.key, entry))
+            .collect();
         let roster = self.clone();
         async move {
             tokio::select! {
@@ -100,14 +113,19 @@ impl Roster {
         loop {
             let report = identities.report().await.ok()?;
             let known = access.snapshot();
-            if applied.as_ref().is_none_or(|applied| !Arc::ptr_eq(applied, &known)) {
+            if applied
+                .as_ref()
+                .is_none_or(|applied| !Arc::ptr_eq(applied, &known))
+            {
                 lock(&self.0).apply(known.records());
                 applied = Some(known);
             }
             let unsaved = lock(&self.0).update(listed(&report), hour());
             if let Some(entries) = unsaved {
                 let target = directory.clone();
-                let written = spawn_blocking(move || file::write(&target, &entries)).await.ok()?;
+                let written = spawn_blocking(move || file::write(&target, &entries))
+                    .await
+                    .ok()?;
                 if let Err(error) = &written {
                     lock(&self.0).is_unsaved = true;
                     if !has_failed {
@@ -122,7 +140,10 @@ impl Roster {
 }
 
 impl State {
-    fn lasting(&self, keys: impl std::ops::RangeBounds<PublicKey>) -> impl Iterator<Item = &Admitted> {
+    fn lasting(
+        &self,
+        keys: impl std::ops::RangeBounds<PublicKey>,
+    ) -> impl Iterator<Item = &Admitted> {
         let members = self.members.range(keys).map(|(_, entry)| &entry.member);
         members.filter(|member| !self.short_lived_tokens.contains(&member.token))
     }
@@ -138,21 +159,37 @@ impl State {
 
     /// Applies the member list. Returns all entries if they need to be saved.
     fn update(&mut self, listed: Vec<(Admitted, Status)>, hour: u64) -> Option<Vec<Entry>> {
-        self.listed = listed.iter().map(|(member, _)| (member.name.clone(), member.key)).collect();
+        self.listed = listed
+            .iter()
+            .map(|(member, _)| (member.name.clone(), member.key))
+            .collect();
         let before = self.members.len();
-        self.members.retain(|key, Entry { member, seen_hour }| match self.listed.get(&member.name) {
-            Some(current) => current == key,
-            None => {
-                !self.short_lived_tokens.contains(&member.token)
-                    || hour.saturating_sub(*seen_hour) <= HOURS_MAX
+        self.members.retain(|key, Entry { member, seen_hour }| {
+            match self.listed.get(&member.name) {
+                Some(current) => current == key,
+                None => {
+                    !self.short_lived_tokens.contains(&member.token)
+                        || hour.saturating_sub(*seen_hour) <= HOURS_MAX
+                }
             }
         });
         self.is_unsaved |= self.members.len() < before;
         for (member, status) in listed {
-            let is_outdated =
-                |entry: &Entry| entry.member != member || status == Status::Alive && entry.seen_hour != hour;
-            if self.members.get(&member.key).map_or(self.members.len() < MEMBERS_MAX, is_outdated) {
-                self.members.insert(member.key, Entry { member, seen_hour: hour });
+            let is_outdated = |entry: &Entry| {
+                entry.member != member || status == Status::Alive && entry.seen_hour != hour
+            };
+            if self
+                .members
+                .get(&member.key)
+                .map_or(self.members.len() < MEMBERS_MAX, is_outdated)
+            {
+                self.members.insert(
+                    member.key,
+                    Entry {
+                        member,
+                        seen_hour: hour,
+                    },
+                );
                 self.is_unsaved = true;
             }
         }
@@ -161,18 +198,26 @@ impl State {
 }
 
 fn listed(report: &IdentityReport) -> Vec<(Admitted, Status)> {
-    let valid = report.members.iter().filter_map(|member| match member.standing {
-        Standing::Valid { key, token, .. } => {
-            Some((Admitted::new(member.name.to_string(), key, token), member.status))
-        }
-        _ => None,
-    });
+    let valid = report
+        .members
+        .iter()
+        .filter_map(|member| match member.standing {
+            Standing::Valid { key, token, .. } => Some((
+                Admitted::new(member.name.to_string(), key, token),
+                member.status,
+            )),
+            _ => None,
+        });
     valid.collect()
 }
 
 fn tokens(records: &[Record], is_wanted: fn(&Grant) -> bool) -> BTreeSet<PublicKey> {
-    let wanted = records.iter().filter(|record| Grant::of(record).as_ref().is_some_and(is_wanted));
-    wanted.filter_map(|record| record.id()[..].try_into().ok()).collect()
+    let wanted = records
+        .iter()
+        .filter(|record| Grant::of(record).as_ref().is_some_and(is_wanted));
+    wanted
+        .filter_map(|record| record.id()[..].try_into().ok())
+        .collect()
 }
 
 fn hour() -> u64 {
@@ -194,29 +239,53 @@ mod tests {
         let now = SystemTime::now();
         let [laptops, jobs] = [false, true].map(|is_short_lived| {
             operator
-                .join_token(&Grant::new("*", Role::Member).unwrap().short_lived(is_short_lived), now)
+                .join_token(
+                    &Grant::new("*", Role::Member)
+                        .unwrap()
+                        .short_lived(is_short_lived),
+                    now,
+                )
                 .unwrap()
         });
-        let known =
-            Snapshot::new(vec![operator.public_key()], vec![laptops.record().clone(), jobs.record().clone()]);
+        let known = Snapshot::new(
+            vec![operator.public_key()],
+            vec![laptops.record().clone(), jobs.record().clone()],
+        );
         let member = |name: &str, key, token| Admitted::new(name.to_owned(), [key; 32], token);
-        let members =
-            [("away", 1, &laptops), ("stolen", 2, &laptops), ("wiped", 3, &laptops), ("job", 4, &jobs)];
+        let members = [
+            ("away", 1, &laptops),
+            ("stolen", 2, &laptops),
+            ("wiped", 3, &laptops),
+            ("job", 4, &jobs),
+        ];
         let members = members.map(|(name, key, token)| member(name, key, token.id()));
-        let keys =
-            |saved: Option<Vec<Entry>>| saved.unwrap().iter().map(|it| it.member.key[0]).collect::<Vec<_>>();
+        let keys = |saved: Option<Vec<Entry>>| {
+            saved
+                .unwrap()
+                .iter()
+                .map(|it| it.member.key[0])
+                .collect::<Vec<_>>()
+        };
 
         let roster = Roster::default();
         let mut state = lock(&roster.0);
         state.apply(known.records());
-        assert_eq!(keys(state.update(members.clone().map(|it| (it, Status::Alive)).into(), 0)), [1, 2, 3, 4]);
+        assert_eq!(
+            keys(state.update(members.clone().map(|it| (it, Status::Alive)).into(), 0)),
+            [1, 2, 3, 4]
+        );
         assert_eq!(state.update(Vec::new(), HOURS_MAX), None);
         assert_eq!(keys(state.update(Vec::new(), 10 * 365 * 24)), [1, 2, 3]);
 
-        let ban = operator.revoke_member(&known, &[2; 32], "stolen", now).unwrap();
+        let ban = operator
+            .revoke_member(&known, &[2; 32], "stolen", now)
+            .unwrap();
         let known = Snapshot::new(Vec::new(), [known.records(), &[ban]].concat());
         state.apply(known.records());
-        assert_eq!(keys(state.update(vec![(member("wiped", 5, laptops.id()), Status::Alive)], 0)), [1, 5]);
+        assert_eq!(
+            keys(state.update(vec![(member("wiped", 5, laptops.id()), Status::Alive)], 0)),
+            [1, 5]
+        );
         drop(state);
         roster.import(members.to_vec(), &known);
         assert_eq!(roster.unlisted(), members[..1]);

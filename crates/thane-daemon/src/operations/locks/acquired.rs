@@ -43,7 +43,9 @@ impl AcquiredLocks {
 
     fn of(&self, session: SessionId) -> Vec<String> {
         let all = lock(&self.0);
-        let own = all.range((session, String::new())..).take_while(|(id, _)| *id == session);
+        let own = all
+            .range((session, String::new())..)
+            .take_while(|(id, _)| *id == session);
         own.map(|(_, name)| name.clone()).collect()
     }
 }
@@ -72,7 +74,11 @@ impl Operation for RenewHolder {
         RenewSession(session).run(cx).await?;
         let kv = node.consistent_kv().await?;
         let holder = |name: &str| Some(kv.get(&lock_key(name))?.holder?.session);
-        let locks = if locks.is_empty() { backend.acquired.of(session) } else { locks };
+        let locks = if locks.is_empty() {
+            backend.acquired.of(session)
+        } else {
+            locks
+        };
         if locks.iter().all(|name| holder(name) == Some(session)) {
             return Ok(());
         }

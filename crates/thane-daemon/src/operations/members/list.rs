@@ -50,12 +50,19 @@ impl MemberList {
         let (members, unreachable) = tokio::join!(node.members(), node.unreachable_members());
         // Most state changes leave the list as it was, and encoding a large cluster is slow.
         let body = match before {
-            Some(before) if looks_same(&before.members, &members) && before.unreachable == unreachable => {
+            Some(before)
+                if looks_same(&before.members, &members) && before.unreachable == unreachable =>
+            {
                 before.body.clone()
             }
             _ => OnceLock::new(),
         };
-        let listed = Arc::new(Listed { revision, members, unreachable, body });
+        let listed = Arc::new(Listed {
+            revision,
+            members,
+            unreachable,
+            body,
+        });
         lock(&self.cache).list = Some(Arc::clone(&listed));
         listed
     }
@@ -75,7 +82,10 @@ impl Listed {
         if principal.meets(&Need::prefix(Kind::Node, "", Level::Read)) {
             return self;
         }
-        let visible = self.members.iter().filter(|member| principal.sees(Kind::Node, &member.name));
+        let visible = self
+            .members
+            .iter()
+            .filter(|member| principal.sees(Kind::Node, &member.name));
         let members = visible.cloned().collect();
         Arc::new(Self {
             revision: self.revision,
@@ -89,7 +99,10 @@ impl Listed {
     pub(super) fn select(&self, matches: impl Fn(&Member) -> bool) -> rpc::MemberList {
         let mut list = rpc::MemberList::default();
         for member in self.members.iter().filter(|member| matches(member)) {
-            list.push(rpc_member(member), self.unreachable.binary_search(&member.name).is_ok());
+            list.push(
+                rpc_member(member),
+                self.unreachable.binary_search(&member.name).is_ok(),
+            );
         }
         list
     }
@@ -120,18 +133,28 @@ mod tests {
 
     #[tokio::test]
     async fn changes_are_listed_immediately_and_an_unchanged_list_is_encoded_once() {
-        let node = Node::builder().name("a").bind("127.0.0.1:0").start().await.unwrap();
+        let node = Node::builder()
+            .name("a")
+            .bind("127.0.0.1:0")
+            .start()
+            .await
+            .unwrap();
         let list = MemberList::default();
         let first: Bytes = list.now(&node).await.body();
         // An event changes the node's state but not the list.
         node.user_event("e", "", thane::Coalesce::No).await.unwrap();
         assert_eq!(list.now(&node).await.body().as_ptr(), first.as_ptr());
-        node.set_tags([("role".to_owned(), "web".to_owned())].into()).await.unwrap();
+        node.set_tags([("role".to_owned(), "web".to_owned())].into())
+            .await
+            .unwrap();
         let listed: Arc<Listed> = list.now(&node).await;
         assert_eq!(listed.members[0].tags()["role"], "web");
         assert_ne!(listed.body(), first);
         list.tidy();
-        assert!(lock(&list.cache).list.is_some(), "the list was requested since the last cleanup");
+        assert!(
+            lock(&list.cache).list.is_some(),
+            "the list was requested since the last cleanup"
+        );
         list.tidy();
         assert!(lock(&list.cache).list.is_none());
     }

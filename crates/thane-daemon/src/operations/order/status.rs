@@ -41,19 +41,36 @@ struct Reports {
 impl Reports {
     async fn collect(node: &Node, card: &Card, group: u32) -> Self {
         let request = async |name: &String| {
-            let response = node.call(name, service(group), Question::Status.encode(), STATUS_TIMEOUT).await;
+            let response = node
+                .call(
+                    name,
+                    service(group),
+                    Question::Status.encode(),
+                    STATUS_TIMEOUT,
+                )
+                .await;
             let status = match response.map(|response| Answer::decode(&response)) {
                 Ok(Ok(Answer::Status(status))) => Some(*status),
                 _ => None,
             };
             (name.clone(), status)
         };
-        Self::new(join_all(card.voters.iter().map(request)).await.into_iter().collect())
+        Self::new(
+            join_all(card.voters.iter().map(request))
+                .await
+                .into_iter()
+                .collect(),
+        )
     }
 
     fn new(statuses: BTreeMap<String, Option<VoterStatus>>) -> Self {
-        let mut reports = Self { statuses, is_leader_inferred: false };
-        let inferred = reports.all().find_map(|(_, status)| reports.infer_leader(status));
+        let mut reports = Self {
+            statuses,
+            is_leader_inferred: false,
+        };
+        let inferred = reports
+            .all()
+            .find_map(|(_, status)| reports.infer_leader(status));
         if let Some((name, status)) = inferred.filter(|_| reports.leader().is_none()) {
             reports.statuses.insert(name, Some(status));
             reports.is_leader_inferred = true;
@@ -64,19 +81,32 @@ impl Reports {
     /// Reconstructs the status of this follower's leader, if that leader has not responded but has a majority of working
     /// followers. The cluster then works, and only this agent's connection does not.
     fn infer_leader(&self, follower: &VoterStatus) -> Option<(String, VoterStatus)> {
-        let leader = follower.leader.as_ref().filter(|leader| self.of(leader).is_none())?;
+        let leader = follower
+            .leader
+            .as_ref()
+            .filter(|leader| self.of(leader).is_none())?;
         let follows = |status: &VoterStatus| {
-            (&status.leader, status.term) == (&follower.leader, follower.term) && status.problem.is_none()
+            (&status.leader, status.term) == (&follower.leader, follower.term)
+                && status.problem.is_none()
         };
         let voter = |voter: &Voter| {
             // A follower needs seconds to notice that another follower has stopped, so only responses count.
             let is_reached = voter.name == *leader || self.of(&voter.name).is_some_and(follows);
-            Voter { is_reached, behind: None, ..voter.clone() }
+            Voter {
+                is_reached,
+                behind: None,
+                ..voter.clone()
+            }
         };
         let leader = leader.clone();
         let term = follower.term;
         let voters = follower.voters.iter().map(voter).collect();
-        let status = VoterStatus { leader: Some(leader.clone()), term, voters, ..VoterStatus::default() };
+        let status = VoterStatus {
+            leader: Some(leader.clone()),
+            term,
+            voters,
+            ..VoterStatus::default()
+        };
         (reaches(follower, &leader) && has_majority(&status)).then_some((leader, status))
     }
 
@@ -85,60 +115,96 @@ impl Reports {
     }
 
     fn all(&self) -> impl Iterator<Item = (&str, &VoterStatus)> {
-        self.statuses.iter().filter_map(|(name, status)| Some((name.as_str(), status.as_ref()?)))
+        self.statuses
+            .iter()
+            .filter_map(|(name, status)| Some((name.as_str(), status.as_ref()?)))
     }
 
     /// The leader that can reach a majority. A partitioned leader may not know yet that it has been replaced.
     fn leader(&self) -> Option<(&str, &VoterStatus)> {
         let leads = |(name, status): &(&str, &VoterStatus)| {
-            status.leader.as_deref() == Some(name) && status.problem.is_none() && has_majority(status)
+            status.leader.as_deref() == Some(name)
+                && status.problem.is_none()
+                && has_majority(status)
         };
-        self.all().filter(leads).max_by_key(|(_, status)| status.term)
+        self.all()
+            .filter(leads)
+            .max_by_key(|(_, status)| status.term)
     }
 
     /// Whether there is no leader although a majority could vote. That is an outage only if it lasts.
     fn is_electing(&self) -> bool {
-        let working = self.all().filter(|(name, status)| problem(name, status).is_none());
+        let working = self
+            .all()
+            .filter(|(name, status)| problem(name, status).is_none());
         self.leader().is_none() && working.count() > self.statuses.len() / 2
     }
 
     /// Whether a voter seems to be up from one side and down from another. That is a broken connection, unless the
     /// voter has only just stopped or started.
     fn disagree(&self) -> bool {
-        let Some((_, leader)) = self.leader() else { return false };
+        let Some((_, leader)) = self.leader() else {
+            return false;
+        };
         let is_disputed = |voter: &Voter| match self.of(&voter.name) {
             None => voter.is_reached,
             Some(status) => !voter.is_reached && problem(&voter.name, status).is_none(),
         };
         self.is_leader_inferred
-            || leader.voters.iter().filter(|it| it.has_vote).any(is_disputed)
+            || leader
+                .voters
+                .iter()
+                .filter(|it| it.has_vote)
+                .any(is_disputed)
             || !self.cut_links().is_empty()
     }
 
     /// The pairs of working followers that cannot reach each other, in one direction or in both.
     fn cut_links(&self) -> BTreeSet<[&str; 2]> {
-        let Some((leader, list)) = self.leader() else { return BTreeSet::new() };
+        let Some((leader, list)) = self.leader() else {
+            return BTreeSet::new();
+        };
         let works = |name: &str| {
             name != leader
                 && reaches(list, name)
-                && self.of(name).is_none_or(|status| problem(name, status).is_none())
+                && self
+                    .of(name)
+                    .is_none_or(|status| problem(name, status).is_none())
         };
         // The followers of earlier releases do not contact any other voter, not even the leader.
-        let probing = self.all().filter(|(name, status)| works(name) && reaches(status, leader));
+        let probing = self
+            .all()
+            .filter(|(name, status)| works(name) && reaches(status, leader));
         let links = probing.flat_map(|(name, status)| {
-            let missed = status.voters.iter().filter(|it| it.has_vote && !reaches(status, &it.name));
+            let missed = status
+                .voters
+                .iter()
+                .filter(|it| it.has_vote && !reaches(status, &it.name));
             missed.map(move |other| [name.min(&other.name), name.max(&other.name)])
         });
-        links.filter(|pair| pair.iter().all(|name| works(name))).collect()
+        links
+            .filter(|pair| pair.iter().all(|name| works(name)))
+            .collect()
     }
 
     /// Assigns each cut link to one of its ends, choosing few voters. The remaining voters all reach each other.
     fn cut_voters(&self) -> BTreeMap<&str, Vec<&str>> {
         let mut links = self.cut_links();
         let mut voters = BTreeMap::new();
-        let count = |links: &BTreeSet<[&str; 2]>, name| links.iter().filter(|it| it.contains(&name)).count();
-        while let Some(name) = links.iter().flatten().copied().max_by_key(|name| count(&links, *name)) {
-            let others = links.iter().filter(|pair| pair.contains(&name)).flatten().copied();
+        let count = |links: &BTreeSet<[&str; 2]>, name| {
+            links.iter().filter(|it| it.contains(&name)).count()
+        };
+        while let Some(name) = links
+            .iter()
+            .flatten()
+            .copied()
+            .max_by_key(|name| count(&links, *name))
+        {
+            let others = links
+                .iter()
+                .filter(|pair| pair.contains(&name))
+                .flatten()
+                .copied();
             voters.insert(name, others.filter(|other| *other != name).collect());
             links.retain(|pair| !pair.contains(&name));
         }
@@ -148,34 +214,53 @@ impl Reports {
     fn describe(&self, group: u32) -> Vec<OrderVoter> {
         let leader = self.leader();
         // Without a leader, the voter with the longest log has the latest list of voters.
-        let latest = self.all().filter(|(_, it)| !it.voters.is_empty()).max_by_key(|(_, it)| it.decided);
-        let unknown = |name: &String| Voter { name: name.clone(), has_vote: true, ..Voter::default() };
+        let latest = self
+            .all()
+            .filter(|(_, it)| !it.voters.is_empty())
+            .max_by_key(|(_, it)| it.decided);
+        let unknown = |name: &String| Voter {
+            name: name.clone(),
+            has_vote: true,
+            ..Voter::default()
+        };
         let disks = match leader.or(latest) {
             Some((_, status)) => status.voters.clone(),
             None => self.statuses.keys().map(unknown).collect(),
         };
         let leader = leader.map(|(name, _)| name);
         let cut = self.cut_voters();
-        let row = |Voter { name, has_vote, is_reached, behind }: &Voter| {
+        let row = |Voter {
+                       name,
+                       has_vote,
+                       is_reached,
+                       behind,
+                   }: &Voter| {
             let status = self.of(name);
             let (state, problem) = match (status.and_then(|status| problem(name, status)), leader) {
-                _ if leader == Some(name) => {
-                    (VoterState::Leads, (!has_vote).then(|| "it is being removed".to_owned()))
-                }
+                _ if leader == Some(name) => (
+                    VoterState::Leads,
+                    (!has_vote).then(|| "it is being removed".to_owned()),
+                ),
                 // Without a leader, the list may come from a follower, which needs seconds to notice a failure.
-                _ if status.is_none() && (!is_reached || leader.is_none()) => (VoterState::Unreachable, None),
+                _ if status.is_none() && (!is_reached || leader.is_none()) => {
+                    (VoterState::Unreachable, None)
+                }
                 (Some(NEW_DISK), _) if !has_vote => (VoterState::Learns, None),
                 (Some(problem), _) => (VoterState::Rests, Some(problem.to_owned())),
                 _ if !has_vote => (VoterState::Learns, None),
                 (None, Some(leader)) if !is_reached => (
                     VoterState::Unreachable,
-                    Some(format!("it is running, but has no working connection to the leader {leader}")),
+                    Some(format!(
+                        "it is running, but has no working connection to the leader {leader}"
+                    )),
                 ),
                 _ => {
                     let others = cut.get(name.as_str());
                     (
                         VoterState::Follows,
-                        others.map(|names| format!("it has no working connection to {}", names.join(", "))),
+                        others.map(|names| {
+                            format!("it has no working connection to {}", names.join(", "))
+                        }),
                     )
                 }
             };
@@ -213,7 +298,10 @@ fn reaches(status: &VoterStatus, name: &str) -> bool {
 /// Why a voter could not vote now, according to its own status. Of the disks with its name, it reaches only its own.
 fn problem<'a>(name: &str, status: &'a VoterStatus) -> Option<&'a str> {
     let own = distinct_voters(&status.voters).find(|it| it.name == name);
-    status.problem.as_deref().or(own.is_none_or(|disk| !disk.is_reached).then_some(NEW_DISK))
+    status
+        .problem
+        .as_deref()
+        .or(own.is_none_or(|disk| !disk.is_reached).then_some(NEW_DISK))
 }
 
 #[cfg(test)]
@@ -231,12 +319,19 @@ mod tests {
             behind: Some(0),
         };
         let voters = disks.split_whitespace().map(voter).collect();
-        VoterStatus { leader: Some(leader.to_owned()), term, voters, ..VoterStatus::default() }
+        VoterStatus {
+            leader: Some(leader.to_owned()),
+            term,
+            voters,
+            ..VoterStatus::default()
+        }
     }
 
     /// The reports of `a`, `b` and so on, while `a` leads. A voter with `-` does not respond.
     fn reports(lists: &[&str]) -> Reports {
-        let statuses = lists.iter().map(|disks| (*disks != "-").then(|| status("a", 1, disks)));
+        let statuses = lists
+            .iter()
+            .map(|disks| (*disks != "-").then(|| status("a", 1, disks)));
         Reports::new(('a'..).map(String::from).zip(statuses).collect())
     }
 
@@ -248,15 +343,32 @@ mod tests {
 
     #[test]
     fn a_leader_without_a_majority_does_not_lead() {
-        assert_eq!(summary(&reports(&["a b c"; 3])), ("leads follows follows".into(), 1));
-        assert_eq!(summary(&reports(&["a b! c!", "-", "-"])), ("follows unreachable unreachable".into(), 0));
-        assert_eq!(summary(&reports(&["a b! c!", "", ""])), ("follows rests rests".into(), 0));
+        assert_eq!(
+            summary(&reports(&["a b c"; 3])),
+            ("leads follows follows".into(), 1)
+        );
+        assert_eq!(
+            summary(&reports(&["a b! c!", "-", "-"])),
+            ("follows unreachable unreachable".into(), 0)
+        );
+        assert_eq!(
+            summary(&reports(&["a b! c!", "", ""])),
+            ("follows rests rests".into(), 0)
+        );
         let just_stopped = reports(&["a b c! d! e!", "a b c d e", "-", "-", "-"]);
-        assert_eq!(summary(&just_stopped).0, "follows follows unreachable unreachable unreachable");
+        assert_eq!(
+            summary(&just_stopped).0,
+            "follows follows unreachable unreachable unreachable"
+        );
         // The old leader was partitioned, and does not know about the new leader yet.
         let mut partitioned = reports(&["a b! c!"]);
-        partitioned.statuses.extend(["b", "c"].map(|name| (name.to_owned(), Some(status("b", 2, "a! b c")))));
-        assert_eq!(summary(&partitioned), ("unreachable leads follows".into(), 0));
+        partitioned
+            .statuses
+            .extend(["b", "c"].map(|name| (name.to_owned(), Some(status("b", 2, "a! b c")))));
+        assert_eq!(
+            summary(&partitioned),
+            ("unreachable leads follows".into(), 0)
+        );
     }
 
     #[test]
@@ -266,11 +378,23 @@ mod tests {
             ("the old disk is unreachable", "a b c!", ""),
             ("the new disk is catching up", "a b c! c?", "a! b! c!"),
             ("the new disk is a learner", "a b c! c?", "a! b! c! c?"),
-            ("an earlier release is in joint consensus", "a b c c!", "a! b! c c!"),
-            ("only the leader has the final configuration", "a b c", "a! b! c c!"),
+            (
+                "an earlier release is in joint consensus",
+                "a b c c!",
+                "a! b! c c!",
+            ),
+            (
+                "only the leader has the final configuration",
+                "a b c",
+                "a! b! c c!",
+            ),
         ] {
             let reports = reports(&[leader, "a b c!", own]);
-            assert_eq!(summary(&reports), ("leads follows rests".into(), 0), "{step}");
+            assert_eq!(
+                summary(&reports),
+                ("leads follows rests".into(), 0),
+                "{step}"
+            );
             assert_eq!(reports.describe(0)[2].behind, -1, "{step}");
             assert!(!reports.disagree(), "{step}");
         }
@@ -290,18 +414,31 @@ mod tests {
     fn a_leader_that_only_the_followers_reach_still_leads() {
         for lists in [["-", "a b c", "a b c"], ["-", "a! b c", "a b c"]] {
             let reports = reports(&lists);
-            assert_eq!(summary(&reports), ("leads follows follows".into(), 1), "{lists:?}");
+            assert_eq!(
+                summary(&reports),
+                ("leads follows follows".into(), 1),
+                "{lists:?}"
+            );
             assert!(is_unreached_leader(&reports.describe(0)[0]));
-            assert!(reports.disagree(), "the leader may have stopped a moment ago");
+            assert!(
+                reports.disagree(),
+                "the leader may have stopped a moment ago"
+            );
         }
-        assert_eq!(summary(&reports(&["-", "a b c", "-"])), ("leads follows unreachable".into(), 0));
+        assert_eq!(
+            summary(&reports(&["-", "a b c", "-"])),
+            ("leads follows unreachable".into(), 0)
+        );
         let just_stopped = reports(&["-", "a b c d e", "-", "-", "-"]);
         assert!(!Outlook::of(&just_stopped.describe(0)).works);
     }
 
     #[test]
     fn a_leader_that_is_being_removed_does_not_count() {
-        assert_eq!(summary(&reports(&["a? b c", "a b c", "a b c"])), ("leads follows follows".into(), 0));
+        assert_eq!(
+            summary(&reports(&["a? b c", "a b c", "a b c"])),
+            ("leads follows follows".into(), 0)
+        );
     }
 
     #[test]
@@ -314,21 +451,36 @@ mod tests {
     #[test]
     fn a_cut_between_voters_names_the_pair_and_lowers_the_tolerance() {
         let problems = |reports: &Reports| {
-            let voters = reports.describe(0).into_iter().filter(|it| !it.problem.is_empty());
-            voters.map(|it| format!("{}: {}", it.member, it.problem)).collect::<Vec<_>>()
+            let voters = reports
+                .describe(0)
+                .into_iter()
+                .filter(|it| !it.problem.is_empty());
+            voters
+                .map(|it| format!("{}: {}", it.member, it.problem))
+                .collect::<Vec<_>>()
         };
-        for lists in [["a b c", "a b c!", "a b c"], ["a b c", "a b c!", "a b! c"], ["a b c", "a b c!", "-"]] {
+        for lists in [
+            ["a b c", "a b c!", "a b c"],
+            ["a b c", "a b c!", "a b! c"],
+            ["a b c", "a b c!", "-"],
+        ] {
             let reports = reports(&lists);
             assert_eq!(summary(&reports), ("leads follows follows".into(), 0));
             assert_eq!(problems(&reports), ["c: it has no working connection to b"]);
         }
         let all = "a b c d e";
         let five = reports(&[all, "a b c! d! e!", all, all, all]);
-        assert_eq!(problems(&five), ["b: it has no working connection to c, d, e"]);
+        assert_eq!(
+            problems(&five),
+            ["b: it has no working connection to c, d, e"]
+        );
         assert_eq!(summary(&five).1, 1);
 
         let from_leader = reports(&["a b c!", "a b c", "a! b c"]);
-        assert_eq!(summary(&from_leader), ("leads follows unreachable".into(), 0));
+        assert_eq!(
+            summary(&from_leader),
+            ("leads follows unreachable".into(), 0)
+        );
         assert!(problems(&from_leader)[0].ends_with("to the leader a"));
 
         let earlier_release = reports(&["a b c", "a! b c!", "a! b! c"]);

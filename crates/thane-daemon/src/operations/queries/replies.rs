@@ -16,7 +16,11 @@ pub(crate) struct VisibleReplies {
 
 impl VisibleReplies {
     pub(super) fn new(replies: QueryReplies, principal: Principal) -> Self {
-        Self { replies, principal, aliases: BTreeMap::new() }
+        Self {
+            replies,
+            principal,
+            aliases: BTreeMap::new(),
+        }
     }
 
     /// Returns the next reply. A hidden member's acknowledgment is dropped, since it holds nothing but the name. The
@@ -27,9 +31,14 @@ impl VisibleReplies {
                 Reply::Ack { from } if !self.principal.sees(Kind::Node, &from) => {}
                 Reply::Response { from, payload } if !self.principal.sees(Kind::Node, &from) => {
                     let number = self.aliases.len() + 1;
-                    let alias =
-                        self.aliases.entry(from).or_insert_with(|| format!("(hidden {number})").into());
-                    return Some(Reply::Response { from: Arc::clone(alias), payload });
+                    let alias = self
+                        .aliases
+                        .entry(from)
+                        .or_insert_with(|| format!("(hidden {number})").into());
+                    return Some(Reply::Response {
+                        from: Arc::clone(alias),
+                        payload,
+                    });
                 }
                 reply => return Some(reply),
             }

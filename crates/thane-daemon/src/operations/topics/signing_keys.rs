@@ -28,7 +28,11 @@ impl Operation for TrustMemberKey {
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let node = cx.node();
         let Self { member, key } = self;
-        let key = if key.is_empty() { None } else { Some(read(&key)?) };
+        let key = if key.is_empty() {
+            None
+        } else {
+            Some(read(&key)?)
+        };
         node.trust_member_key(&member, key).await?;
         of_member(node, &member).await
     }
@@ -61,7 +65,12 @@ impl Operation for RenewMemberKey {
 
 async fn list(node: &Node) -> Result<Vec<rpc::MemberKey>, Error> {
     let keys = node.member_keys().await?;
-    let key = |MemberKey { member, key, made, trust }| rpc::MemberKey {
+    let key = |MemberKey {
+                   member,
+                   key,
+                   made,
+                   trust,
+               }| rpc::MemberKey {
         member,
         key: STANDARD.encode(key),
         made,
@@ -77,7 +86,12 @@ async fn of_member(node: &Node, member: &str) -> Result<Vec<rpc::MemberKey>, Err
 }
 
 fn read(key: &str) -> Result<PublicKey, Error> {
-    base64_key::decode(key).ok().and_then(|bytes| bytes.try_into().ok()).ok_or_else(|| {
-        Error::invalid(format!("{key:?} is not a valid signing key: use one listed by 'thane topics keys'"))
-    })
+    base64_key::decode(key)
+        .ok()
+        .and_then(|bytes| bytes.try_into().ok())
+        .ok_or_else(|| {
+            Error::invalid(format!(
+                "{key:?} is not a valid signing key: use one listed by 'thane topics keys'"
+            ))
+        })
 }

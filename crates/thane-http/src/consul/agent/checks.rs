@@ -17,10 +17,17 @@ use crate::{Api, ApiError};
 
 pub(super) fn routes() -> Router<Api> {
     let set = |health: Health| {
-        put(async move |ApiRequest { api, principal, name: id, params }| {
-            let note = params.get("note").unwrap_or_default().to_owned();
-            report(&api, &principal, &id, health, note).await
-        })
+        put(
+            async move |ApiRequest {
+                            api,
+                            principal,
+                            name: id,
+                            params,
+                        }| {
+                let note = params.get("note").unwrap_or_default().to_owned();
+                report(&api, &principal, &id, health, note).await
+            },
+        )
     };
     Router::new()
         .route("/v1/agent/checks", get(checks))
@@ -33,7 +40,14 @@ pub(super) fn routes() -> Router<Api> {
         .route("/v1/agent/check/update/{*id}", put(update))
 }
 
-async fn checks(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
+async fn checks(
+    ApiRequest {
+        api,
+        principal,
+        params,
+        ..
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     let filter = reads::filter(&params, &fields::CHECK)?;
     let mut checks = api.registry().checks();
     let node = api.node().name();
@@ -54,17 +68,32 @@ async fn register(
 ) -> Result<(), ApiError> {
     let definition = request::check_spec(&body)?;
     if principal.is_checked() {
-        principal.require_all(&api.registry().needs_to_register(&[], std::slice::from_ref(&definition)))?;
+        principal.require_all(
+            &api.registry()
+                .needs_to_register(&[], std::slice::from_ref(&definition)),
+        )?;
     }
-    let registered = api.registry().register_check(definition, Source::Program).await;
+    let registered = api
+        .registry()
+        .register_check(definition, Source::Program)
+        .await;
     registered.map_err(|error| match error {
         // The path is valid, so this is not a 404.
-        RegistryError::UnknownService(id) => ApiError::internal(format!("ServiceID {id:?} does not exist")),
+        RegistryError::UnknownService(id) => {
+            ApiError::internal(format!("ServiceID {id:?} does not exist"))
+        }
         error => error.into(),
     })
 }
 
-async fn deregister(ApiRequest { api, principal, name: id, .. }: ApiRequest) -> Result<(), ApiError> {
+async fn deregister(
+    ApiRequest {
+        api,
+        principal,
+        name: id,
+        ..
+    }: ApiRequest,
+) -> Result<(), ApiError> {
     if id.is_empty() {
         return Err(ApiError::internal("CheckID missing"));
     }
@@ -73,7 +102,12 @@ async fn deregister(ApiRequest { api, principal, name: id, .. }: ApiRequest) -> 
 }
 
 async fn update(
-    ApiRequest { api, principal, name: id, .. }: ApiRequest,
+    ApiRequest {
+        api,
+        principal,
+        name: id,
+        ..
+    }: ApiRequest,
     Content(body): Content,
 ) -> Result<(), ApiError> {
     let request::Report { health, output } = request::report(&body)?;

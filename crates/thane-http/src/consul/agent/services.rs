@@ -36,27 +36,62 @@ pub(super) fn routes() -> Router<Api> {
         .route("/v1/agent/health/service/name/{*name}", get(health_by_name))
 }
 
-async fn services(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
+async fn services(
+    ApiRequest {
+        api,
+        principal,
+        params,
+        ..
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     let filter = reads::filter(&params, &fields::SERVICE)?;
     let mut services = api.registry().services();
     services.retain(|service| principal.sees(Kind::Service, &service.name));
-    by_id(&services.iter().map(|it| (&*it.id, ServiceEntry::own(it))).collect(), filter.as_ref())
+    by_id(
+        &services
+            .iter()
+            .map(|it| (&*it.id, ServiceEntry::own(it)))
+            .collect(),
+        filter.as_ref(),
+    )
 }
 
 async fn register(
-    ApiRequest { api, principal, params, .. }: ApiRequest,
+    ApiRequest {
+        api,
+        principal,
+        params,
+        ..
+    }: ApiRequest,
     Content(body): Content,
 ) -> Result<(), ApiError> {
     let definition = request::service_spec(&body)?;
     if principal.is_checked() {
-        principal.require_all(&api.registry().needs_to_register(std::slice::from_ref(&definition), &[]))?;
+        principal.require_all(
+            &api.registry()
+                .needs_to_register(std::slice::from_ref(&definition), &[]),
+        )?;
     }
     let replaces = params.flag("replace-existing-checks")?.unwrap_or(false);
-    let existing = if replaces { ExistingChecks::Replace } else { ExistingChecks::Keep };
-    Ok(api.registry().register_service(definition, existing, Source::Program).await?)
+    let existing = if replaces {
+        ExistingChecks::Replace
+    } else {
+        ExistingChecks::Keep
+    };
+    Ok(api
+        .registry()
+        .register_service(definition, existing, Source::Program)
+        .await?)
 }
 
-async fn deregister(ApiRequest { api, principal, name: id, .. }: ApiRequest) -> Result<(), ApiError> {
+async fn deregister(
+    ApiRequest {
+        api,
+        principal,
+        name: id,
+        ..
+    }: ApiRequest,
+) -> Result<(), ApiError> {
     if id.is_empty() {
         return Err(ApiError::internal("ServiceID missing"));
     }
@@ -74,11 +109,19 @@ fn maintenance(params: &Params) -> Result<Option<String>, ApiError> {
 }
 
 async fn maintain_service(
-    ApiRequest { api, principal, name: id, params }: ApiRequest,
+    ApiRequest {
+        api,
+        principal,
+        name: id,
+        params,
+    }: ApiRequest,
 ) -> Result<(), ApiError> {
     ensure_given(&id, "service ID")?;
     principal.require(api.registry().need_to_change_service(&id))?;
-    Ok(api.registry().maintain_service(&id, maintenance(&params)?).await?)
+    Ok(api
+        .registry()
+        .maintain_service(&id, maintenance(&params)?)
+        .await?)
 }
 
 async fn maintain_node(State(api): State<Api>, params: Params) -> Result<(), ApiError> {
@@ -99,7 +142,14 @@ fn need_to_read<'a>(service: Option<&'a Service>, id: &'a str) -> Need<'a> {
     Need::read(Kind::Service, service.map_or(id, |service| &service.name))
 }
 
-async fn service(ApiRequest { api, principal, name: id, params }: ApiRequest) -> Result<Response, ApiError> {
+async fn service(
+    ApiRequest {
+        api,
+        principal,
+        name: id,
+        params,
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     let known = params.nonempty("hash");
     let until = Instant::now() + blocking::wait(&params)?;
     // Watch the registry, because the catalog reports a change before the registry has applied it.
@@ -108,17 +158,23 @@ async fn service(ApiRequest { api, principal, name: id, params }: ApiRequest) ->
     loop {
         let found = api.registry().service(&id);
         principal.require(need_to_read(found.as_deref(), &id))?;
-        let service = found.ok_or_else(|| ApiError::not_found(format!("unknown service ID: {id}")))?;
+        let service =
+            found.ok_or_else(|| ApiError::not_found(format!("unknown service ID: {id}")))?;
         let entry = ServiceEntry::own(&service);
         let text = serde_json::to_string(&entry).map_err(ApiError::internal)?;
         let hash = format!("{:016x}", Fingerprint::new().text(&text).finish());
         if known != Some(&*hash) || !has_time {
-            let mut response = blocking::json(&Hashed { service: entry, content_hash: &hash })?;
+            let mut response = blocking::json(&Hashed {
+                service: entry,
+                content_hash: &hash,
+            })?;
             let hash = HeaderValue::from_str(&hash).map_err(ApiError::internal)?;
             response.headers_mut().insert("x-consul-contenthash", hash);
             return Ok(response);
         }
-        has_time = tokio::time::timeout_at(until, blocking::Changes::changed(&mut changes)).await.is_ok();
+        has_time = tokio::time::timeout_at(until, blocking::Changes::changed(&mut changes))
+            .await
+            .is_ok();
     }
 }
 
@@ -130,14 +186,19 @@ impl<'a> ChecksByService<'a> {
     fn new(checks: &'a [OwnCheck]) -> Self {
         let mut grouped = BTreeMap::<_, Vec<_>>::new();
         for own in checks {
-            grouped.entry(own.service.as_ref().map(|service| &*service.id)).or_default().push(own);
+            grouped
+                .entry(own.service.as_ref().map(|service| &*service.id))
+                .or_default()
+                .push(own);
         }
         Self(grouped)
     }
 
     /// The checks of a service and of its node, ordered by ID.
     fn affecting(&self, service_id: &'a str) -> Vec<&'a OwnCheck> {
-        let groups = [None, Some(service_id)].into_iter().filter_map(|id| self.0.get(&id));
+        let groups = [None, Some(service_id)]
+            .into_iter()
+            .filter_map(|id| self.0.get(&id));
         let mut checks: Vec<_> = groups.flatten().copied().collect();
         checks.sort_by_key(|own| &own.check.id);
         checks
@@ -157,10 +218,18 @@ impl<'a> HealthOfService<'a> {
     fn new(service: &'a Service, checks: &ChecksByService<'a>, node: &'a str) -> (Health, Self) {
         let checks = checks.affecting(&service.id);
         let health = Health::worst(checks.iter().map(|it| &it.check));
-        let entry = |own: &&'a OwnCheck| CheckEntry::new(&own.check, node, own.service.as_deref(), 0, 0);
+        let entry =
+            |own: &&'a OwnCheck| CheckEntry::new(&own.check, node, own.service.as_deref(), 0, 0);
         let checks = checks.iter().map(entry).collect();
         let service = ServiceEntry::own(service);
-        (health, Self { aggregated_status: health.as_str(), service: Some(service), checks: Some(checks) })
+        (
+            health,
+            Self {
+                aggregated_status: health.as_str(),
+                service: Some(service),
+                checks: Some(checks),
+            },
+        )
     }
 }
 
@@ -187,23 +256,47 @@ fn health_response(
 }
 
 async fn health_by_id(
-    ApiRequest { api, principal, name: id, params }: ApiRequest,
+    ApiRequest {
+        api,
+        principal,
+        name: id,
+        params,
+    }: ApiRequest,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let service = api.registry().service(&id);
     let checks = api.registry().checks();
     principal.require(need_to_read(service.as_deref(), &id))?;
     let checks = ChecksByService::new(&checks);
-    let (health, json) =
-        match service.as_ref().map(|service| HealthOfService::new(service, &checks, api.node().name())) {
-            Some((health, json)) => (Some(health), json),
-            None => (None, HealthOfService { aggregated_status: "critical", service: None, checks: None }),
-        };
-    health_response(health, wants_text(&params, &headers), format!("ServiceId {id} not found"), &json)
+    let (health, json) = match service
+        .as_ref()
+        .map(|service| HealthOfService::new(service, &checks, api.node().name()))
+    {
+        Some((health, json)) => (Some(health), json),
+        None => (
+            None,
+            HealthOfService {
+                aggregated_status: "critical",
+                service: None,
+                checks: None,
+            },
+        ),
+    };
+    health_response(
+        health,
+        wants_text(&params, &headers),
+        format!("ServiceId {id} not found"),
+        &json,
+    )
 }
 
 async fn health_by_name(
-    ApiRequest { api, principal, name, params }: ApiRequest,
+    ApiRequest {
+        api,
+        principal,
+        name,
+        params,
+    }: ApiRequest,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     principal.require(Need::read(Kind::Service, &name))?;
@@ -211,10 +304,16 @@ async fn health_by_name(
     let checks = api.registry().checks();
     let checks = ChecksByService::new(&checks);
     let services = services.iter().filter(|service| service.name == name);
-    let (health, json): (Vec<_>, Vec<_>) =
-        services.map(|service| HealthOfService::new(service, &checks, api.node().name())).unzip();
+    let (health, json): (Vec<_>, Vec<_>) = services
+        .map(|service| HealthOfService::new(service, &checks, api.node().name()))
+        .unzip();
     let not_found = format!("ServiceName {name} Not Found");
-    health_response(health.into_iter().max(), wants_text(&params, &headers), not_found, &json)
+    health_response(
+        health.into_iter().max(),
+        wants_text(&params, &headers),
+        not_found,
+        &json,
+    )
 }
 
 #[cfg(test)]
@@ -227,16 +326,37 @@ mod tests {
         let put = async |target, body| assert_eq!(agent.put(target, body).await.status, 200);
         let watch = async || {
             let service = agent.get("/v1/agent/service/web").await.json();
-            format!("/v1/agent/service/web?hash={}&wait=1m", service["ContentHash"].as_str().unwrap())
+            format!(
+                "/v1/agent/service/web?hash={}&wait=1m",
+                service["ContentHash"].as_str().unwrap()
+            )
         };
-        put("/v1/agent/service/register", r#"{"Name": "web", "Port": 80}"#).await;
+        put(
+            "/v1/agent/service/register",
+            r#"{"Name": "web", "Port": 80}"#,
+        )
+        .await;
         let change = async {
-            put("/v1/agent/service/register", r#"{"Name": "db", "Port": 81}"#).await;
-            put("/v1/agent/service/register", r#"{"Name": "web", "Port": 82}"#).await;
+            put(
+                "/v1/agent/service/register",
+                r#"{"Name": "db", "Port": 81}"#,
+            )
+            .await;
+            put(
+                "/v1/agent/service/register",
+                r#"{"Name": "web", "Port": 82}"#,
+            )
+            .await;
         };
-        assert_eq!(agent.get_after(&watch().await, change).await.json()["Port"], 82);
         assert_eq!(
-            agent.get_after(&watch().await, put("/v1/agent/service/deregister/web", "")).await.status,
+            agent.get_after(&watch().await, change).await.json()["Port"],
+            82
+        );
+        assert_eq!(
+            agent
+                .get_after(&watch().await, put("/v1/agent/service/deregister/web", ""))
+                .await
+                .status,
             404
         );
     }

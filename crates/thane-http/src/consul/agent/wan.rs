@@ -19,8 +19,15 @@ const PING_TIMEOUT: Duration = Duration::from_secs(4);
 pub(super) async fn members(api: &Api, principal: &Principal) -> Result<Vec<Value>, ApiError> {
     let node = api.node();
     let cells = api.node().cells();
-    let Some(own) = cells.own() else { return Ok(Vec::new()) };
-    let others = cells.all().await.map_err(ApiError::internal)?.into_iter().filter(|cell| *cell != own.name);
+    let Some(own) = cells.own() else {
+        return Ok(Vec::new());
+    };
+    let others = cells
+        .all()
+        .await
+        .map_err(ApiError::internal)?
+        .into_iter()
+        .filter(|cell| *cell != own.name);
     let mut pings = cells.ping(others, PING_TIMEOUT);
     let mut reachable = BTreeSet::new();
     while let Some((cell, pong)) = pings.next().await {
@@ -29,19 +36,29 @@ pub(super) async fn members(api: &Api, principal: &Principal) -> Result<Vec<Valu
     let local = node.local_member().await;
     let mut entries = Vec::new();
     for cell in cells.list() {
-        for contact in
-            cell.summary.contacts.iter().filter(|contact| principal.sees(Kind::Node, &contact.name))
+        for contact in cell
+            .summary
+            .contacts
+            .iter()
+            .filter(|contact| principal.sees(Kind::Node, &contact.name))
         {
             let status = if cell.name == own.name {
-                node.member(&contact.name).await.map_or(Status::Left, |member| member.status)
+                node.member(&contact.name)
+                    .await
+                    .map_or(Status::Left, |member| member.status)
             } else if reachable.contains(&cell.name) {
                 Status::Alive
             } else {
                 Status::Failed
             };
             let name = format!("{}.{}", contact.name, cell.name).into();
-            let member =
-                Member { name, addr: contact.addr, status, meta: bytes::Bytes::new(), ..local.clone() };
+            let member = Member {
+                name,
+                addr: contact.addr,
+                status,
+                meta: bytes::Bytes::new(),
+                ..local.clone()
+            };
             let mut entry = member_entry(api, &member, &[]);
             entry["Tags"]["dc"] = cell.name.as_str().into();
             entry["Tags"]["role"] = "consul".into();

@@ -18,12 +18,22 @@ use crate::{Api, ApiError, Params};
 
 pub(super) fn routes() -> Router<Api> {
     let keys = || get(read).put(write).delete(delete);
-    Router::new().route("/v1/kv/", keys()).route("/v1/kv/{*key}", keys())
+    Router::new()
+        .route("/v1/kv/", keys())
+        .route("/v1/kv/{*key}", keys())
 }
 
 impl<'a> PairDocument<'a> {
     pub(super) fn of(pair: &'a Pair) -> Self {
-        let Pair { key, value, flags, created, modified, lock_index, holder } = pair;
+        let Pair {
+            key,
+            value,
+            flags,
+            created,
+            modified,
+            lock_index,
+            holder,
+        } = pair;
         Self {
             lock_index: *lock_index,
             key,
@@ -36,9 +46,20 @@ impl<'a> PairDocument<'a> {
     }
 }
 
-async fn read(ApiRequest { api, principal, name: key, params }: ApiRequest) -> Result<Response, ApiError> {
+async fn read(
+    ApiRequest {
+        api,
+        principal,
+        name: key,
+        params,
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     let wanted = Wanted::authorized(&params, &key, &principal)?;
-    let scope = if wanted.is_one_key() { Scope::Key(key.clone()) } else { Scope::Prefix(key.clone()) };
+    let scope = if wanted.is_one_key() {
+        Scope::Key(key.clone())
+    } else {
+        Scope::Prefix(key.clone())
+    };
     let request = wanted.identify(&key, &principal);
     respond(&api, &params, scope, Some(&request), |store| {
         Ok(find(store, &principal, &key, wanted)?.filtered_by(&principal))
@@ -57,26 +78,46 @@ fn find(
             Some(pair) => Payload::json(&[PairDocument::of(pair)]),
             None => Ok(Payload::nothing()),
         },
-        Wanted::Raw => Ok(store
-            .get(key)
-            .map_or_else(Payload::nothing, |pair| Payload::new(StatusCode::OK, TEXT, pair.value.clone()))),
+        Wanted::Raw => Ok(store.get(key).map_or_else(Payload::nothing, |pair| {
+            Payload::new(StatusCode::OK, TEXT, pair.value.clone())
+        })),
         Wanted::Tree => tree(store, principal, key),
         Wanted::Names { separator } => {
             let keys = store.list(key, None).map(|pair| &*pair.key);
-            let names = kv::names(keys.filter(|key| principal.sees(Kind::Key, key)), key, separator);
+            let names = kv::names(
+                keys.filter(|key| principal.sees(Kind::Key, key)),
+                key,
+                separator,
+            );
             let is_missing = names.is_empty() && !kv::is_listed_when_empty(key, principal);
-            if is_missing { Ok(Payload::nothing()) } else { Payload::json(&names) }
+            if is_missing {
+                Ok(Payload::nothing())
+            } else {
+                Payload::json(&names)
+            }
         }
     }
 }
 
 fn tree(store: &ConsistentStore, principal: &Principal, prefix: &str) -> Result<Payload, ApiError> {
-    let pairs = || store.list(prefix, None).filter(|pair| principal.sees(Kind::Key, &pair.key));
-    if pairs().map(|it| it.key.len() + it.value.len()).sum::<usize>() > ANSWER_BYTES_MAX {
+    let pairs = || {
+        store
+            .list(prefix, None)
+            .filter(|pair| principal.sees(Kind::Key, &pair.key))
+    };
+    if pairs()
+        .map(|it| it.key.len() + it.value.len())
+        .sum::<usize>()
+        > ANSWER_BYTES_MAX
+    {
         return Err(kv::too_many());
     }
     let pairs: Vec<_> = pairs().map(PairDocument::of).collect();
-    if pairs.is_empty() { Ok(Payload::nothing()) } else { Payload::json(&pairs) }
+    if pairs.is_empty() {
+        Ok(Payload::nothing())
+    } else {
+        Payload::json(&pairs)
+    }
 }
 
 /// A condition of a write.
@@ -94,8 +135,10 @@ impl Condition {
             .into_iter()
             .filter_map(|name| Some((name, params.get(name)?)))
             .collect();
-        let session =
-            |id: &str| id.parse().map_err(|_malformed| ApiError::internal(format!("invalid session {id:?}")));
+        let session = |id: &str| {
+            id.parse()
+                .map_err(|_malformed| ApiError::internal(format!("invalid session {id:?}")))
+        };
         match given.as_slice() {
             [] => Ok(Self::None),
             [("cas", index)] => index.parse().map(Self::Cas).map_err(|_malformed| {
@@ -105,14 +148,22 @@ impl Condition {
             [(_, id)] => session(id).map(Self::Release),
             several => {
                 let names: Vec<_> = several.iter().map(|(name, _)| *name).collect();
-                Err(ApiError::bad_request(format!("Conflicting flags: {}", names.join(", "))))
+                Err(ApiError::bad_request(format!(
+                    "Conflicting flags: {}",
+                    names.join(", ")
+                )))
             }
         }
     }
 }
 
 async fn write(
-    ApiRequest { api, principal, name: key, params }: ApiRequest,
+    ApiRequest {
+        api,
+        principal,
+        name: key,
+        params,
+    }: ApiRequest,
     Content(value): Content,
 ) -> Result<Response, ApiError> {
     ensure_given(&key, "key name")?;
@@ -130,7 +181,10 @@ async fn write(
     let flags = kv::flags_of(&params)?;
     if let Condition::Acquire(session) = condition {
         let kv = keys_of(&api).await?;
-        principal.require_session(&kv, session, api.node().name()).await.map_err(undecided)??;
+        principal
+            .require_session(&kv, session, api.node().name())
+            .await
+            .map_err(undecided)??;
     }
     // Copy the value, since the body may be a slice of a larger buffer.
     let key = key.into();
@@ -138,16 +192,43 @@ async fn write(
     decide(
         &api,
         match condition {
-            Condition::None => Step::Put { key, value, flags, expects: None },
-            Condition::Cas(expected) => Step::Put { key, value, flags, expects: Some(expected) },
-            Condition::Acquire(session) => Step::Acquire { key, value, flags, session },
-            Condition::Release(session) => Step::Release { key, value, flags, session },
+            Condition::None => Step::Put {
+                key,
+                value,
+                flags,
+                expects: None,
+            },
+            Condition::Cas(expected) => Step::Put {
+                key,
+                value,
+                flags,
+                expects: Some(expected),
+            },
+            Condition::Acquire(session) => Step::Acquire {
+                key,
+                value,
+                flags,
+                session,
+            },
+            Condition::Release(session) => Step::Release {
+                key,
+                value,
+                flags,
+                session,
+            },
         },
     )
     .await
 }
 
-async fn delete(ApiRequest { api, principal, name: key, params }: ApiRequest) -> Result<Response, ApiError> {
+async fn delete(
+    ApiRequest {
+        api,
+        principal,
+        name: key,
+        params,
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     let is_tree = params.has("recurse");
     kv::authorize_deletion(&key, is_tree, &principal)?;
     let expects = match Condition::read(&params)? {
@@ -156,19 +237,37 @@ async fn delete(ApiRequest { api, principal, name: key, params }: ApiRequest) ->
             return Err(ApiError::bad_request("Conflicting flags: recurse, cas"));
         }
         Condition::Cas(expected) => Some(expected),
-        _ => return Err(ApiError::bad_request("DELETE does not support acquire or release")),
+        _ => {
+            return Err(ApiError::bad_request(
+                "DELETE does not support acquire or release",
+            ));
+        }
     };
     let key = key.into();
-    decide(&api, if is_tree { Step::DeleteTree(key) } else { Step::Delete { key, expects } }).await
+    decide(
+        &api,
+        if is_tree {
+            Step::DeleteTree(key)
+        } else {
+            Step::Delete { key, expects }
+        },
+    )
+    .await
 }
 
 /// Responds with `true` if the voters applied the step, and `false` if its condition was not met.
 async fn decide(api: &Api, step: Step) -> Result<Response, ApiError> {
-    let decided = keys_of(api).await?.transact_with(vec![step], IdenticalCas::IsSkipped).await;
+    let decided = keys_of(api)
+        .await?
+        .transact_with(vec![step], IdenticalCas::IsSkipped)
+        .await;
     match decided {
         Ok(_) => blocking::json(&true),
         Err(error)
-            if matches!(error.refusal(), Some(Why::Changed | Why::Held | Why::Delayed | Why::NotHeld)) =>
+            if matches!(
+                error.refusal(),
+                Some(Why::Changed | Why::Held | Why::Delayed | Why::NotHeld)
+            ) =>
         {
             blocking::json(&false)
         }

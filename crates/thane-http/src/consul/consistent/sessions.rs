@@ -64,7 +64,11 @@ impl<'a> SessionDocument<'a> {
             name: &session.name,
             node: &session.member,
             lock_delay: session.lock_delay_ms.saturating_mul(1_000_000),
-            behavior: if session.on_end == OnEnd::Delete { "delete" } else { "release" },
+            behavior: if session.on_end == OnEnd::Delete {
+                "delete"
+            } else {
+                "release"
+            },
             ttl: go_duration(session.lease_ms / LEASE),
             node_checks: &session.checks,
             service_checks: None,
@@ -95,21 +99,28 @@ impl Fields {
             .map_err(|error| ApiError::bad_request(format!("Request decode failed: {error}")))?;
         let plain = |name: String| name.replace('_', "").to_lowercase();
         let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
-        Ok(Self(fields.map(|(name, value)| (plain(name), value)).collect()))
+        Ok(Self(
+            fields.map(|(name, value)| (plain(name), value)).collect(),
+        ))
     }
 
     fn text(&self, name: &str) -> Result<&str, ApiError> {
         match self.0.get(&name.to_lowercase()) {
             None => Ok(""),
             Some(Value::String(text)) => Ok(text),
-            Some(_) => Err(ApiError::bad_request(format!("Request decode failed: {name} must be a string"))),
+            Some(_) => Err(ApiError::bad_request(format!(
+                "Request decode failed: {name} must be a string"
+            ))),
         }
     }
 
     /// Returns the IDs in a list of strings, or of objects with an ID. `None` if the list is missing.
     fn ids(&self, name: &str) -> Result<Option<Vec<String>>, ApiError> {
-        let malformed =
-            || ApiError::bad_request(format!("Request decode failed: {name} must be a list of checks"));
+        let malformed = || {
+            ApiError::bad_request(format!(
+                "Request decode failed: {name} must be a list of checks"
+            ))
+        };
         let id = |value: &Value| {
             let id = value.as_str().or_else(|| value.get("ID")?.as_str());
             id.map(str::to_owned).ok_or_else(malformed)
@@ -123,8 +134,9 @@ impl Fields {
 
     /// Parses a string such as `15s`, or a number. A small number is in seconds, and a large number in nanoseconds.
     fn lock_delay(&self) -> Result<Duration, ApiError> {
-        let malformed =
-            || ApiError::bad_request("Request decode failed: LockDelay must be a duration such as 15s");
+        let malformed = || {
+            ApiError::bad_request("Request decode failed: LockDelay must be a duration such as 15s")
+        };
         match self.0.get("lockdelay") {
             None => Ok(LOCK_DELAY),
             Some(Value::String(text)) => parse_duration(text).ok_or_else(malformed),
@@ -138,7 +150,10 @@ impl Fields {
 
 /// Rejects a request between datacenters that creates a session without a `Node`. The default is the caller's node, whose health the other
 /// datacenter cannot observe. Consul rejects this too.
-pub(in crate::consul) fn ensure_session_names_node(path: &str, body: &[u8]) -> Result<(), ApiError> {
+pub(in crate::consul) fn ensure_session_names_node(
+    path: &str,
+    body: &[u8],
+) -> Result<(), ApiError> {
     if path == CREATE && Fields::read(body)?.text("Node")?.is_empty() {
         return Err(ApiError::internal(
             "Missing node registration: a session in another datacenter cannot depend on this agent's health; \
@@ -155,7 +170,9 @@ async fn create(
     let session = requested(&api, &principal, &Fields::read(&body)?).await?;
     let mark = *api.registry().failures().borrow();
     let verify = || match failed_check(&api, &session, mark) {
-        Some(check) => Err(ApiError::internal(format!("Check '{check}' is missing, or in critical state"))),
+        Some(check) => Err(ApiError::internal(format!(
+            "Check '{check}' is missing, or in critical state"
+        ))),
         None => Ok(()),
     };
     verify()?;
@@ -175,20 +192,29 @@ async fn requested(api: &Api, principal: &Principal, fields: &Fields) -> Result<
     let on_end = match behavior {
         "" | "release" => OnEnd::Release,
         "delete" => OnEnd::Delete,
-        _ => return Err(ApiError::internal(format!("Invalid Behavior setting '{behavior}'"))),
+        _ => {
+            return Err(ApiError::internal(format!(
+                "Invalid Behavior setting '{behavior}'"
+            )));
+        }
     };
     let ttl = match fields.text("TTL")? {
         "" => Duration::ZERO,
         text => {
             let ttl = parse_duration(text);
             let [shortest, longest] = TTLS;
-            ttl.filter(|ttl| ttl.is_zero() || (shortest..=longest).contains(ttl)).ok_or_else(|| {
-                ApiError::internal(format!("Invalid Session TTL '{text}', must be between [10s=24h0m0s]"))
-            })?
+            ttl.filter(|ttl| ttl.is_zero() || (shortest..=longest).contains(ttl))
+                .ok_or_else(|| {
+                    ApiError::internal(format!(
+                        "Invalid Session TTL '{text}', must be between [10s=24h0m0s]"
+                    ))
+                })?
         }
     };
     let own = api.node().name();
-    let member = Some(fields.text("Node")?).filter(|name| !name.is_empty()).unwrap_or(own);
+    let member = Some(fields.text("Node")?)
+        .filter(|name| !name.is_empty())
+        .unwrap_or(own);
     principal.require(Need::write(Kind::Session, member))?;
     if member != own && api.node().member(member).await.is_none() {
         return Err(ApiError::internal("Missing node registration"));
@@ -210,11 +236,24 @@ async fn requested(api: &Api, principal: &Principal, fields: &Fields) -> Result<
     })
 }
 
-async fn destroy(ApiRequest { api, principal, name: id, .. }: ApiRequest) -> Result<Response, ApiError> {
-    let Ok(id) = id.parse() else { return blocking::json(&true) };
+async fn destroy(
+    ApiRequest {
+        api,
+        principal,
+        name: id,
+        ..
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
+    let Ok(id) = id.parse() else {
+        return blocking::json(&true);
+    };
     let kv = keys_of(&api).await?;
     if principal.is_checked() {
-        principal.require_all(&Need::end_session(&kv, id, api.node().name()).await.map_err(undecided)?)?;
+        principal.require_all(
+            &Need::end_session(&kv, id, api.node().name())
+                .await
+                .map_err(undecided)?,
+        )?;
     }
     match kv.end_session(id).await {
         Err(error) if !matches!(error.refusal(), Some(Why::NoSession(_))) => Err(undecided(error)),
@@ -222,18 +261,32 @@ async fn destroy(ApiRequest { api, principal, name: id, .. }: ApiRequest) -> Res
     }
 }
 
-async fn renew(ApiRequest { api, principal, name, .. }: ApiRequest) -> Result<Response, ApiError> {
+async fn renew(
+    ApiRequest {
+        api,
+        principal,
+        name,
+        ..
+    }: ApiRequest,
+) -> Result<Response, ApiError> {
     let not_found = || ApiError::not_found(format!("Session id '{name}' not found"));
     let id: SessionId = name.parse().map_err(|_malformed| not_found())?;
     let kv = keys_of(&api).await?;
     if principal.is_checked() {
-        principal.require(Need::renew_session(&kv, id, api.node().name()).await.map_err(undecided)?)?;
+        principal.require(
+            Need::renew_session(&kv, id, api.node().name())
+                .await
+                .map_err(undecided)?,
+        )?;
     }
     match kv.renew_session(id).await {
         Ok(()) => {
             let session = kv.read(|store| store.session(id).cloned());
             blocking::json(
-                &session.iter().map(|session| SessionDocument::of((id, session))).collect::<Vec<_>>(),
+                &session
+                    .iter()
+                    .map(|session| SessionDocument::of((id, session)))
+                    .collect::<Vec<_>>(),
             )
         }
         Err(error) if matches!(error.refusal(), Some(Why::NoSession(_))) => Err(not_found()),
@@ -255,13 +308,18 @@ async fn of_node(request: ApiRequest) -> Result<Response, ApiError> {
 }
 
 async fn sessions(
-    ApiRequest { api, principal, params, .. }: &ApiRequest,
+    ApiRequest {
+        api,
+        principal,
+        params,
+        ..
+    }: &ApiRequest,
     is_meant: impl Fn(SessionId, &Session) -> bool + Send + Sync,
 ) -> Result<Response, ApiError> {
     respond(api, params, Scope::Sessions, None, |store| {
-        let found = store
-            .sessions()
-            .filter(|(id, session)| is_meant(*id, session) && principal.sees(Kind::Session, &session.member));
+        let found = store.sessions().filter(|(id, session)| {
+            is_meant(*id, session) && principal.sees(Kind::Session, &session.member)
+        });
         Payload::json(&found.map(SessionDocument::of).collect::<Vec<_>>())
     })
     .await
@@ -295,11 +353,22 @@ mod tests {
             (r#"{"LockDelay": null}"#, LOCK_DELAY),
             ("", LOCK_DELAY),
         ] {
-            assert_eq!(Fields::read(body.as_bytes()).unwrap().lock_delay(), Ok(delay), "{body}");
+            assert_eq!(
+                Fields::read(body.as_bytes()).unwrap().lock_delay(),
+                Ok(delay),
+                "{body}"
+            );
         }
-        let fields = Fields::read(br#"{"checks": [], "serviceChecks": [{"ID": "web"}, "db"]}"#).unwrap();
+        let fields =
+            Fields::read(br#"{"checks": [], "serviceChecks": [{"ID": "web"}, "db"]}"#).unwrap();
         assert_eq!(fields.ids("Checks"), Ok(Some(Vec::new())));
-        assert_eq!(fields.ids("ServiceChecks"), Ok(Some(vec!["web".to_owned(), "db".to_owned()])));
-        assert!(Fields::read(b"[]").is_err() && Fields::read(b"{\"TTL\": 5}").unwrap().text("TTL").is_err());
+        assert_eq!(
+            fields.ids("ServiceChecks"),
+            Ok(Some(vec!["web".to_owned(), "db".to_owned()]))
+        );
+        assert!(
+            Fields::read(b"[]").is_err()
+                && Fields::read(b"{\"TTL\": 5}").unwrap().text("TTL").is_err()
+        );
     }
 }

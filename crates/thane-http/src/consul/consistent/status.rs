@@ -19,13 +19,22 @@ pub(in crate::consul) async fn leader(node: &Node) -> Result<Response, ApiError>
         kv.catch_up().await.ok()?;
         address(node, &kv.leader()?).await
     };
-    blocking::json(&tokio::time::timeout(LEADER_TIMEOUT, find).await.ok().flatten().unwrap_or_default())
+    blocking::json(
+        &tokio::time::timeout(LEADER_TIMEOUT, find)
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or_default(),
+    )
 }
 
 /// Responds with the addresses of all voters, including those that are down. A voter whose address is unknown appears by name.
 pub(in crate::consul) async fn peers(node: &Node) -> Result<Response, ApiError> {
     let Some(card) = node.authority().await.map_err(ApiError::internal)? else {
-        let reason = node.missing_authority().await.unwrap_or_else(|| "no voters are known yet".to_owned());
+        let reason = node
+            .missing_authority()
+            .await
+            .unwrap_or_else(|| "no voters are known yet".to_owned());
         return Err(ApiError::internal(format!("No cluster leader: {reason}")));
     };
     let mut peers = Vec::new();

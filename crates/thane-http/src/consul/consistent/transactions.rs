@@ -39,7 +39,12 @@ pub(super) fn routes() -> Router<Api> {
 type Outcome = Result<Vec<Pair>, Vec<Failure>>;
 
 async fn transact(
-    ApiRequest { api, principal, params, .. }: ApiRequest,
+    ApiRequest {
+        api,
+        principal,
+        params,
+        ..
+    }: ApiRequest,
     Content(body): Content,
 ) -> Result<Response, ApiError> {
     let requests = parse(&body)?;
@@ -49,7 +54,10 @@ async fn transact(
     for (op_index, request) in requests.iter().enumerate() {
         match request.parse() {
             Ok(operation) => operations.push(operation),
-            Err(invalid) => failures.push(Failure { op_index, what: invalid.to_string() }),
+            Err(invalid) => failures.push(Failure {
+                op_index,
+                what: invalid.to_string(),
+            }),
         }
     }
     if failures.is_empty() && principal.is_checked() {
@@ -61,10 +69,18 @@ async fn transact(
     let kv = keys_of(&api).await?;
     for (op_index, operation) in operations.iter().enumerate() {
         if let Operation::Step(Step::Acquire { session, .. }) = operation
-            && let Err(error) =
-                principal.require_session(&kv, *session, api.node().name()).await.map_err(undecided)?
+            && let Err(error) = principal
+                .require_session(&kv, *session, api.node().name())
+                .await
+                .map_err(undecided)?
         {
-            return respond(&Err(vec![Failure { op_index, what: error.to_string() }]), None);
+            return respond(
+                &Err(vec![Failure {
+                    op_index,
+                    what: error.to_string(),
+                }]),
+                None,
+            );
         }
     }
     if !is_read {
@@ -74,23 +90,36 @@ async fn transact(
     if last_contact.is_none() {
         kv.catch_up().await.map_err(undecided)?;
     }
-    let outcome =
-        kv.read(|store| ensure_fits(reads(&operations, store), 0).map(|()| read(store, &operations)))?;
+    let outcome = kv.read(|store| {
+        ensure_fits(reads(&operations, store), 0).map(|()| read(store, &operations))
+    })?;
     let meta = last_contact.map_or_else(ReadMeta::default, |age| ReadMeta::stale(&kv, age));
     let mut response = respond(&visible(&principal, outcome), Some(meta))?;
-    add_freshness(response.headers_mut(), &kv, last_contact, params.has("consistent"));
+    add_freshness(
+        response.headers_mut(),
+        &kv,
+        last_contact,
+        params.has("consistent"),
+    );
     Ok(response)
 }
 
 /// Checks every operation, and returns those that the principal may not perform.
 fn denied(principal: &Principal, operations: &[Operation]) -> Vec<Failure> {
     let needs: Vec<_> = operations.iter().map(Operation::need).collect();
-    let Err(first) = principal.require_all(&needs) else { return Vec::new() };
+    let Err(first) = principal.require_all(&needs) else {
+        return Vec::new();
+    };
     let mut first = Some(first.to_string());
-    let unmet = needs.iter().enumerate().filter(|(_, need)| !principal.meets(need));
+    let unmet = needs
+        .iter()
+        .enumerate()
+        .filter(|(_, need)| !principal.meets(need));
     let failure = |(op_index, _)| Failure {
         op_index,
-        what: first.take().unwrap_or_else(|| "Permission denied".to_owned()),
+        what: first
+            .take()
+            .unwrap_or_else(|| "Permission denied".to_owned()),
     };
     unmet.map(failure).collect()
 }
@@ -105,29 +134,48 @@ fn visible(principal: &Principal, mut outcome: Outcome) -> Outcome {
 
 fn parse(body: &[u8]) -> Result<Vec<KeyRequest>, ApiError> {
     if body.len() > BODY_BYTES_MAX {
-        let text = format!("Request body({} bytes) too large, max size: {BODY_BYTES_MAX} bytes", body.len());
+        let text = format!(
+            "Request body({} bytes) too large, max size: {BODY_BYTES_MAX} bytes",
+            body.len()
+        );
         return Err(ApiError::too_large(text));
     }
     let requests = operation::decode(body)?;
     if requests.len() > limits::LARGE_STEPS_MAX {
-        return Err(too_many_operations(requests.len(), limits::LARGE_STEPS_MAX, ""));
+        return Err(too_many_operations(
+            requests.len(),
+            limits::LARGE_STEPS_MAX,
+            "",
+        ));
     }
     Ok(requests)
 }
 
 fn too_many_operations(count: usize, limit: usize, advice: &str) -> ApiError {
-    ApiError::too_large(format!("Transaction contains too many operations ({count} > {limit}){advice}"))
+    ApiError::too_large(format!(
+        "Transaction contains too many operations ({count} > {limit}){advice}"
+    ))
 }
 
-fn reads<'a>(operations: &'a [Operation], store: &'a ConsistentStore) -> impl Iterator<Item = &'a Pair> {
-    operations.iter().flat_map(move |operation| operation.reads(store))
+fn reads<'a>(
+    operations: &'a [Operation],
+    store: &'a ConsistentStore,
+) -> impl Iterator<Item = &'a Pair> {
+    operations
+        .iter()
+        .flat_map(move |operation| operation.reads(store))
 }
 
 /// Fails as soon as `bytes` plus the size of the pairs exceeds the maximum response size.
-fn ensure_fits<'a>(pairs: impl IntoIterator<Item = &'a Pair>, mut bytes: usize) -> Result<(), ApiError> {
+fn ensure_fits<'a>(
+    pairs: impl IntoIterator<Item = &'a Pair>,
+    mut bytes: usize,
+) -> Result<(), ApiError> {
     let mut pairs = pairs.into_iter();
     while bytes <= ANSWER_BYTES_MAX {
-        let Some(pair) = pairs.next() else { return Ok(()) };
+        let Some(pair) = pairs.next() else {
+            return Ok(());
+        };
         bytes += pair.key.len() + pair.value.len() + limits::PAIR_COST;
     }
     let text = format!(
@@ -155,14 +203,21 @@ fn read(store: &ConsistentStore, operations: &[Operation]) -> Outcome {
             _ => {}
         }
     }
-    if failures.is_empty() { Ok(results) } else { Err(failures) }
+    if failures.is_empty() {
+        Ok(results)
+    } else {
+        Err(failures)
+    }
 }
 
 /// Submits a transaction to the voters.
 async fn write(kv: &ConsistentKv, operations: &[Operation]) -> Result<Outcome, ApiError> {
     // Every replica collects the results, so check their size before submitting the transaction. Catch up first only
     // for a prefix read, because no other result can be much larger than a stale replica suggests.
-    if operations.iter().any(|operation| matches!(operation, Operation::Step(Step::GetTree(_)))) {
+    if operations
+        .iter()
+        .any(|operation| matches!(operation, Operation::Step(Step::GetTree(_))))
+    {
         kv.catch_up().await.map_err(undecided)?;
     }
     let mut plan = kv.read(|store| {
@@ -170,11 +225,13 @@ async fn write(kv: &ConsistentKv, operations: &[Operation]) -> Result<Outcome, A
         ensure_fits(reads(operations, store), plan.bytes_read_back()).map(|()| plan)
     })?;
     for _ in 0..ATTEMPTS_MAX {
-        match kv.transact_with(plan.steps(), IdenticalCas::IsSkipped).await {
+        match kv
+            .transact_with(plan.steps(), IdenticalCas::IsSkipped)
+            .await
+        {
             Ok(pairs) => {
                 let results = plan.results(pairs);
-                let grown =
-                    "The transaction was applied, but concurrent writes made its results too large to return";
+                let grown = "The transaction was applied, but concurrent writes made its results too large to return";
                 let read = results.iter().filter(|pair| !pair.value.is_empty());
                 return ensure_fits(read, 0)
                     .map_err(|_too_large| ApiError::internal(grown))
@@ -203,7 +260,12 @@ async fn write(kv: &ConsistentKv, operations: &[Operation]) -> Result<Outcome, A
 
 /// Whether a large transaction was refused as a whole, which replicas report by marking its first step as invalid.
 fn was_not_admitted(operations: &[Operation], refusals: &[Refusal]) -> bool {
-    operations.len() > limits::STEPS_MAX && refusals == [Refusal { step: 0, why: Why::Invalid }]
+    operations.len() > limits::STEPS_MAX
+        && refusals
+            == [Refusal {
+                step: 0,
+                why: Why::Invalid,
+            }]
 }
 
 #[derive(Debug, Serialize)]
@@ -227,7 +289,9 @@ impl Serialize for Results<'_> {
             kv: PairDocument<'a>,
         }
 
-        serializer.collect_seq(self.0.iter().map(|pair| Entry { kv: PairDocument::of(pair) }))
+        serializer.collect_seq(self.0.iter().map(|pair| Entry {
+            kv: PairDocument::of(pair),
+        }))
     }
 }
 
@@ -244,13 +308,22 @@ struct ReadMeta {
 
 impl Default for ReadMeta {
     fn default() -> Self {
-        Self { index: 0, last_contact: 0, known_leader: true, consistency_level: "" }
+        Self {
+            index: 0,
+            last_contact: 0,
+            known_leader: true,
+            consistency_level: "",
+        }
     }
 }
 
 impl ReadMeta {
     fn stale(kv: &ConsistentKv, age: Duration) -> Self {
-        Self { last_contact: age.as_nanos() as u64, known_leader: kv.leader().is_some(), ..Self::default() }
+        Self {
+            last_contact: age.as_nanos() as u64,
+            known_leader: kv.leader().is_some(),
+            ..Self::default()
+        }
     }
 }
 
@@ -258,7 +331,11 @@ fn respond(outcome: &Outcome, meta: Option<ReadMeta>) -> Result<Response, ApiErr
     let is_read = meta.is_some();
     let results = outcome.as_deref().ok().map(Results);
     let errors = outcome.as_ref().err().map(Vec::as_slice);
-    let mut response = blocking::json(&Document { results, errors, meta })?;
+    let mut response = blocking::json(&Document {
+        results,
+        errors,
+        meta,
+    })?;
     if errors.is_some() {
         *response.status_mut() = StatusCode::CONFLICT;
     }

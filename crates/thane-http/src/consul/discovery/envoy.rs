@@ -87,25 +87,43 @@ pub(super) async fn endpoints(
     Content(body): Content,
 ) -> Result<Response, ApiError> {
     let request: Request = serde_json::from_slice(&body).map_err(|error| {
-        ApiError::bad_request(format!("The body is not a valid JSON DiscoveryRequest: {error}"))
+        ApiError::bad_request(format!(
+            "The body is not a valid JSON DiscoveryRequest: {error}"
+        ))
     })?;
     if !matches!(request.type_url.as_str(), "" | ASSIGNMENT) {
-        return Err(ApiError::bad_request(format!("The only supported resource type is {ASSIGNMENT}")));
+        return Err(ApiError::bad_request(format!(
+            "The only supported resource type is {ASSIGNMENT}"
+        )));
     }
     if request.resource_names.len() > CLUSTERS_MAX {
-        return Err(ApiError::bad_request(format!("A request can name at most {CLUSTERS_MAX} clusters")));
+        return Err(ApiError::bad_request(format!(
+            "A request can name at most {CLUSTERS_MAX} clusters"
+        )));
     }
     let services = api.node().services();
     services.loaded().await.map_err(ApiError::internal)?;
-    let index = services.catalog().read_loaded().map_err(ApiError::internal)?;
+    let index = services
+        .catalog()
+        .read_loaded()
+        .map_err(ApiError::internal)?;
     let mut seen = BTreeSet::new();
-    let names = request.resource_names.into_iter().filter(|name| seen.insert(name.clone()));
-    let resources = names.map(|name| assignment(&index, &principal, name)).collect::<Result<Vec<_>, _>>()?;
+    let names = request
+        .resource_names
+        .into_iter()
+        .filter(|name| seen.insert(name.clone()));
+    let resources = names
+        .map(|name| assignment(&index, &principal, name))
+        .collect::<Result<Vec<_>, _>>()?;
     drop(index);
     // Envoy applies a response only if its version has changed.
     let contents = serde_json::to_vec(&resources).map_err(ApiError::internal)?;
     let version_info = format!("{:016x}", Fingerprint::new().bytes(&contents).finish());
-    let response = blocking::json(&Answer { version_info, resources, type_url: ASSIGNMENT })?;
+    let response = blocking::json(&Answer {
+        version_info,
+        resources,
+        type_url: ASSIGNMENT,
+    })?;
     Ok(reads::with_age(response, services.catalog()))
 }
 
@@ -114,10 +132,17 @@ pub(super) async fn endpoints(
 ///
 /// Critical instances are omitted rather than marked as unhealthy. If they were the majority, Envoy would enter its
 /// panic mode and send traffic to them.
-fn assignment(index: &Index, principal: &Principal, cluster_name: String) -> Result<Assignment, ApiError> {
-    let visible = index.service(&cluster_name).filter(|instance| principal.sees_instance(instance));
-    let usable = index
-        .select(visible, |instance| instance.health() != Health::Critical && address(instance).is_some());
+fn assignment(
+    index: &Index,
+    principal: &Principal,
+    cluster_name: String,
+) -> Result<Assignment, ApiError> {
+    let visible = index
+        .service(&cluster_name)
+        .filter(|instance| principal.sees_instance(instance));
+    let usable = index.select(visible, |instance| {
+        instance.health() != Health::Critical && address(instance).is_some()
+    });
     let mut usable = usable.map_err(ApiError::internal)?;
     // Envoy keeps only one entry per address, so put the healthiest instance first.
     usable.sort_by_key(|instance| instance.health());
@@ -125,27 +150,47 @@ fn assignment(index: &Index, principal: &Principal, cluster_name: String) -> Res
     let mut localities: BTreeMap<Locality, Vec<LbEndpoint>> = BTreeMap::new();
     for instance in &usable {
         if let Some(address) = address(instance).filter(|address| addresses.insert(*address)) {
-            localities.entry(locality(instance)).or_default().push(endpoint(instance, address));
+            localities
+                .entry(locality(instance))
+                .or_default()
+                .push(endpoint(instance, address));
         }
     }
     let endpoints = localities.into_iter();
-    let endpoints = endpoints.map(|(locality, lb_endpoints)| LocalityEndpoints { locality, lb_endpoints });
-    Ok(Assignment { kind: ASSIGNMENT, cluster_name, endpoints: endpoints.collect() })
+    let endpoints = endpoints.map(|(locality, lb_endpoints)| LocalityEndpoints {
+        locality,
+        lb_endpoints,
+    });
+    Ok(Assignment {
+        kind: ASSIGNMENT,
+        cluster_name,
+        endpoints: endpoints.collect(),
+    })
 }
 
 /// Returns `None` if the instance has a hostname instead of an IP address, or has no port. In either case, Envoy would
 /// reject the whole response.
 fn address(instance: &Instance) -> Option<SocketAddress> {
-    let port_value = u16::try_from(instance.service.port).ok().filter(|port| *port > 0)?;
-    Some(SocketAddress { address: instance.address().parse().ok()?, port_value })
+    let port_value = u16::try_from(instance.service.port)
+        .ok()
+        .filter(|port| *port > 0)?;
+    Some(SocketAddress {
+        address: instance.address().parse().ok()?,
+        port_value,
+    })
 }
 
 /// Returns the service's locality, falling back to the locality of its member.
 fn locality(instance: &Instance) -> Locality {
     let tag = |name| instance.node.meta.get(name).map_or("", String::as_str);
-    let (region, zone) =
-        instance.service.locality().map_or((tag(REGION), tag(ZONE)), |own| (own.region, own.zone));
-    Locality { region: region.to_owned(), zone: zone.to_owned() }
+    let (region, zone) = instance
+        .service
+        .locality()
+        .map_or((tag(REGION), tag(ZONE)), |own| (own.region, own.zone));
+    Locality {
+        region: region.to_owned(),
+        zone: zone.to_owned(),
+    }
 }
 
 fn endpoint(instance: &Instance, socket_address: SocketAddress) -> LbEndpoint {
@@ -156,7 +201,9 @@ fn endpoint(instance: &Instance, socket_address: SocketAddress) -> LbEndpoint {
         ("DEGRADED", weights.warning)
     };
     LbEndpoint {
-        endpoint: Endpoint { address: Address { socket_address } },
+        endpoint: Endpoint {
+            address: Address { socket_address },
+        },
         health_status,
         // Envoy rejects a weight of 0.
         load_balancing_weight: u32::try_from(weight.max(1)).unwrap_or(u32::MAX),

@@ -22,16 +22,27 @@ struct Target {
 
 /// The parameters `service` (repeatable), `tag`, `node-meta`, `passing` and `filter` select the instances.
 pub(super) async fn targets(
-    ApiRequest { api, principal, params, .. }: ApiRequest,
+    ApiRequest {
+        api,
+        principal,
+        params,
+        ..
+    }: ApiRequest,
 ) -> Result<Response, ApiError> {
     let criteria = Criteria::read(&api, &params, &principal)?;
     let services = api.node().services();
     services.loaded().await.map_err(ApiError::internal)?;
-    let index = services.catalog().read_loaded().map_err(ApiError::internal)?;
+    let index = services
+        .catalog()
+        .read_loaded()
+        .map_err(ApiError::internal)?;
     let is_named = params.has("service");
     let names: Vec<&str> = if is_named {
         let mut seen = BTreeSet::new();
-        params.all("service").filter(|name| seen.insert(name.to_lowercase())).collect()
+        params
+            .all("service")
+            .filter(|name| seen.insert(name.to_lowercase()))
+            .collect()
     } else {
         index.ensure_complete().map_err(ApiError::internal)?;
         index.services().map(|(name, _)| &**name).collect()
@@ -40,11 +51,16 @@ pub(super) async fn targets(
     let mut targets = Vec::new();
     for name in names {
         let instances = criteria.instances(&index, name)?;
-        let listed = instances.iter().filter(|instance| is_named || !instance.service.is_agent_api());
+        let listed = instances
+            .iter()
+            .filter(|instance| is_named || !instance.service.is_agent_api());
         targets.extend(listed.map(|instance| target(&index, instance, &api.settings().datacenter)));
     }
     drop(index);
-    Ok(reads::with_age(blocking::json(&targets)?, services.catalog()))
+    Ok(reads::with_age(
+        blocking::json(&targets)?,
+        services.catalog(),
+    ))
 }
 
 fn target(index: &Index, instance: &Instance, datacenter: &str) -> Target {
@@ -68,27 +84,53 @@ fn target(index: &Index, instance: &Instance, datacenter: &str) -> Target {
         ("service_port", &port),
         ("tags", &tags),
     ];
-    let mut labels: BTreeMap<String, String> =
-        plain.into_iter().map(|(name, value)| (format!("__meta_consul_{name}"), value.to_owned())).collect();
+    let mut labels: BTreeMap<String, String> = plain
+        .into_iter()
+        .map(|(name, value)| (format!("__meta_consul_{name}"), value.to_owned()))
+        .collect();
     let mut add = |kind: &str, name: &str, value: &str| {
-        labels.insert(format!("__meta_consul_{kind}_{}", label(name)), value.to_owned());
+        labels.insert(
+            format!("__meta_consul_{kind}_{}", label(name)),
+            value.to_owned(),
+        );
     };
-    node.meta.iter().for_each(|(name, value)| add("metadata", name, value));
-    service.meta.iter().for_each(|(name, value)| add("service_metadata", name, value));
+    node.meta
+        .iter()
+        .for_each(|(name, value)| add("metadata", name, value));
+    service
+        .meta
+        .iter()
+        .for_each(|(name, value)| add("service_metadata", name, value));
     for (name, address) in tagged_addresses_of(index, node).unwrap_or_default() {
         add("tagged_address", name, address);
     }
-    Target { targets: [target], labels }
+    Target {
+        targets: [target],
+        labels,
+    }
 }
 
 /// Aggregates checks as Consul clients do, with maintenance as a separate status.
 fn health(instance: &Instance) -> &'static str {
     let mut checks = instance.node.checks.iter().chain(&instance.service.checks);
-    let is_maintenance = |id: &str| id == "_node_maintenance" || id.starts_with("_service_maintenance:");
-    if checks.any(|check| is_maintenance(&check.id)) { "maintenance" } else { instance.health().as_str() }
+    let is_maintenance =
+        |id: &str| id == "_node_maintenance" || id.starts_with("_service_maintenance:");
+    if checks.any(|check| is_maintenance(&check.id)) {
+        "maintenance"
+    } else {
+        instance.health().as_str()
+    }
 }
 
 /// Converts a name to a valid label name.
 fn label(name: &str) -> String {
-    name.chars().map(|character| if character.is_ascii_alphanumeric() { character } else { '_' }).collect()
+    name.chars()
+        .map(|character| {
+            if character.is_ascii_alphanumeric() {
+                character
+            } else {
+                '_'
+            }
+        })
+        .collect()
 }

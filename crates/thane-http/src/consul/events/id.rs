@@ -25,12 +25,22 @@ pub(super) struct EventId {
 
 impl EventId {
     pub(super) fn new(name: &str, payload: &[u8], ltime: u64) -> Self {
-        let digest = |seed| Fingerprint::new().number(seed).number(ltime).text(name).bytes(payload).finish();
+        let digest = |seed| {
+            Fingerprint::new()
+                .number(seed)
+                .number(ltime)
+                .text(name)
+                .bytes(payload)
+                .finish()
+        };
         let index = ltime.min(LTIME_MAX) << HASH_BITS | digest(1) >> (u64::BITS - HASH_BITS);
         // The top two bits are the UUID variant. The low half gets the same two bits, because it is the XOR of the high
         // half and the index, whose top two bits are always zero.
         let high = digest(0) & !(0b11 << 62) & !(0xf << 12) | 0b10 << 62 | 8 << 12;
-        Self { high, low: high ^ index }
+        Self {
+            high,
+            low: high ^ index,
+        }
     }
 
     /// The number that Consul's clients derive from this ID.
@@ -47,7 +57,15 @@ pub(super) const fn ltime_of(index: u64) -> u64 {
 impl fmt::Display for EventId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hex = format!("{:016x}{:016x}", self.high, self.low);
-        write!(f, "{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
+        write!(
+            f,
+            "{}-{}-{}-{}-{}",
+            &hex[..8],
+            &hex[8..12],
+            &hex[12..16],
+            &hex[16..20],
+            &hex[20..]
+        )
     }
 }
 

@@ -73,16 +73,25 @@ impl Log {
     fn add(&mut self, event: Fired) -> u64 {
         self.last = event.id.index().max(self.last.max(EMPTY) + 1);
         self.bytes += size(&event);
-        self.events.push_back(Logged { index: self.last, event });
+        self.events.push_back(Logged {
+            index: self.last,
+            event,
+        });
         while self.events.len() > EVENTS_MAX || self.bytes > BYTES_MAX {
-            let Some(oldest) = self.events.pop_front() else { break };
+            let Some(oldest) = self.events.pop_front() else {
+                break;
+            };
             self.bytes -= size(&oldest.event);
         }
         self.last
     }
 
     fn list(&self, is_wanted: impl Fn(&str) -> bool, known: u64) -> Listing {
-        let named = || self.events.iter().filter(|logged| is_wanted(&logged.event.name));
+        let named = || {
+            self.events
+                .iter()
+                .filter(|logged| is_wanted(&logged.event.name))
+        };
         let last = named().next_back().map_or(EMPTY, |logged| logged.index);
         let (progress, index) = if ltime_of(known) > ltime_of(self.last) {
             (Progress::Unknown, last)
@@ -93,10 +102,14 @@ impl Log {
         };
         // A client skips the events that it has already handled only if one of the listed IDs matches its index. If no
         // ID matches, we must omit those events here.
-        let omits_handled =
-            progress == Progress::Advanced && named().all(|logged| logged.event.id.index() != known);
+        let omits_handled = progress == Progress::Advanced
+            && named().all(|logged| logged.event.id.index() != known);
         let events = named().filter(|logged| !omits_handled || logged.index > known);
-        Listing { events: events.map(|logged| logged.event.clone()).collect(), index, progress }
+        Listing {
+            events: events.map(|logged| logged.event.clone()).collect(),
+            index,
+            progress,
+        }
     }
 }
 
@@ -110,7 +123,9 @@ impl Recent {
         let shared = Arc::downgrade(&recent.0);
         tokio::spawn(async move {
             while let Some(event) = events.next().await {
-                let Some(shared) = shared.upgrade() else { return };
+                let Some(shared) = shared.upgrade() else {
+                    return;
+                };
                 if let Event::User(event) = event
                     && event_for(&name, &catalog, event.clone()).is_some()
                 {
@@ -121,8 +136,18 @@ impl Recent {
         recent
     }
 
-    fn add(&self, UserEvent { name, payload, ltime, .. }: &UserEvent) {
-        let Some(event) = fired(name, payload, *ltime) else { return };
+    fn add(
+        &self,
+        UserEvent {
+            name,
+            payload,
+            ltime,
+            ..
+        }: &UserEvent,
+    ) {
+        let Some(event) = fired(name, payload, *ltime) else {
+            return;
+        };
         let index = lock(&self.0.log).add(event);
         self.0.changed.send_replace(index);
     }
@@ -149,7 +174,9 @@ mod tests {
 
     /// Polls as `consul watch` does, and returns the events that its handler gets.
     fn poll(log: &Log, known: &mut u64) -> Vec<Fired> {
-        let Listing { mut events, index, .. } = log.list(|name| name == "deploy", *known);
+        let Listing {
+            mut events, index, ..
+        } = log.list(|name| name == "deploy", *known);
         let folded = |event: &Fired| {
             let id = u128::from_str_radix(&event.id.to_string().replace('-', ""), 16).unwrap();
             (id >> 64) as u64 ^ id as u64
@@ -157,8 +184,15 @@ mod tests {
         if let Some(handled) = events.iter().position(|event| folded(event) == *known) {
             events.drain(..=handled);
         }
-        assert!((*known..10_u64.pow(14)).contains(&index), "{index} after {known}");
-        if std::mem::replace(known, index) == index { Vec::new() } else { events }
+        assert!(
+            (*known..10_u64.pow(14)).contains(&index),
+            "{index} after {known}"
+        );
+        if std::mem::replace(known, index) == index {
+            Vec::new()
+        } else {
+            events
+        }
     }
 
     proptest! {
@@ -192,7 +226,10 @@ mod tests {
             b.add(event("deploy", at_b, 7));
         }
         let known = a.last.max(b.last);
-        assert_eq!([&a, &b].map(|log| log.list(|_| true, known).progress), [Progress::Unchanged; 2]);
+        assert_eq!(
+            [&a, &b].map(|log| log.list(|_| true, known).progress),
+            [Progress::Unchanged; 2]
+        );
         let ahead = event("deploy", "z", 8).id.index();
         assert_eq!(a.list(|_| true, ahead).progress, Progress::Unknown);
     }
@@ -205,12 +242,18 @@ mod tests {
             log.add(event("other", "x", ltime));
         }
         let after = log.list(|name| name == "deploy", known);
-        assert_eq!((after.events.len(), after.index, after.progress), (0, known, Progress::Unchanged));
+        assert_eq!(
+            (after.events.len(), after.index, after.progress),
+            (0, known, Progress::Unchanged)
+        );
         let all = log.list(|_| true, 0).events;
         assert_eq!((all.len(), all[0].ltime), (EVENTS_MAX, 2));
         for ltime in 1000..1004 {
             log.add(event("large", vec![0; BYTES_MAX / 4], ltime));
         }
-        assert!((1..4).contains(&log.list(|name| name == "large", 0).events.len()) && log.bytes <= BYTES_MAX);
+        assert!(
+            (1..4).contains(&log.list(|name| name == "large", 0).events.len())
+                && log.bytes <= BYTES_MAX
+        );
     }
 }

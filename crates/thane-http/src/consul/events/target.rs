@@ -41,13 +41,20 @@ impl Target {
     pub(super) fn read(params: &Params) -> Result<Self, ApiError> {
         let text = |name: &str| {
             let text = params.get(name).unwrap_or_default();
-            Pattern::new(text)
-                .map_err(|error| ApiError::bad_request(format!("Invalid pattern in ?{name}: {error}")))?;
+            Pattern::new(text).map_err(|error| {
+                ApiError::bad_request(format!("Invalid pattern in ?{name}: {error}"))
+            })?;
             Ok::<_, ApiError>(text.to_owned())
         };
-        let target = Self { node: text("node")?, service: text("service")?, tag: text("tag")? };
+        let target = Self {
+            node: text("node")?,
+            service: text("service")?,
+            tag: text("tag")?,
+        };
         if target.service.is_empty() && !target.tag.is_empty() {
-            return Err(ApiError::bad_request("Cannot provide tag filter without service filter"));
+            return Err(ApiError::bad_request(
+                "Cannot provide tag filter without service filter",
+            ));
         }
         Ok(target)
     }
@@ -57,7 +64,10 @@ impl Target {
         if *self == Self::default() {
             return Ok((name.to_owned(), payload));
         }
-        let envelope = Envelope { name: name.into(), target: self.clone() };
+        let envelope = Envelope {
+            name: name.into(),
+            target: self.clone(),
+        };
         let mut enclosed = serde_json::to_vec(&envelope).map_err(ApiError::internal)?;
         enclosed.push(b'\n');
         enclosed.extend_from_slice(&payload);
@@ -77,7 +87,9 @@ impl Target {
     /// Whether this member is a target. An invalid pattern matches no member.
     fn has(&self, member: &str, catalog: &Catalog) -> bool {
         let patterns = [&self.node, &self.service, &self.tag].map(|text| Pattern::new(text));
-        let [Ok(node), Ok(service), Ok(tag)] = patterns else { return false };
+        let [Ok(node), Ok(service), Ok(tag)] = patterns else {
+            return false;
+        };
         if !node.is_match(member.as_bytes()) {
             return false;
         }
@@ -85,10 +97,16 @@ impl Target {
             return true;
         }
         let index = catalog.read();
-        let own = index.node(member).into_iter().flat_map(|node| index.on_node(node));
-        let mut own =
-            own.map(|instance| &instance.service).filter(|own| service.is_match(own.name.as_bytes()));
-        own.any(|own| self.tag.is_empty() || own.tags.iter().any(|text| tag.is_match(text.as_bytes())))
+        let own = index
+            .node(member)
+            .into_iter()
+            .flat_map(|node| index.on_node(node));
+        let mut own = own
+            .map(|instance| &instance.service)
+            .filter(|own| service.is_match(own.name.as_bytes()));
+        own.any(|own| {
+            self.tag.is_empty() || own.tags.iter().any(|text| tag.is_match(text.as_bytes()))
+        })
     }
 }
 
@@ -99,7 +117,11 @@ pub fn event_for(member: &str, catalog: &Catalog, event: UserEvent) -> Option<Us
         return Some(event);
     }
     let (target, name, payload) = Target::open(&event.name, &event.payload)?;
-    target.has(member, catalog).then(|| UserEvent { name: name.into(), payload, ..event })
+    target.has(member, catalog).then(|| UserEvent {
+        name: name.into(),
+        payload,
+        ..event
+    })
 }
 
 /// Converts a received event to the form that clients see. Returns `None` if it is malformed.
@@ -107,5 +129,12 @@ pub(super) fn fired(name: &str, payload: &Bytes, ltime: u64) -> Option<Fired> {
     let id = EventId::new(name, payload, ltime);
     let (target, name, payload) = Target::open(name, payload)?;
     let payload = (!payload.is_empty()).then(|| STANDARD.encode(&payload));
-    Some(Fired { id, name, payload, target, version: 1, ltime })
+    Some(Fired {
+        id,
+        name,
+        payload,
+        target,
+        version: 1,
+        ltime,
+    })
 }

@@ -9,7 +9,9 @@ use crate::testing::Agent;
 async fn listed(agent: &Agent, count: usize) -> serde_json::Value {
     let mut index = 0;
     loop {
-        let answer = agent.get(&format!("/v1/event/list?index={index}&wait=10s")).await;
+        let answer = agent
+            .get(&format!("/v1/event/list?index={index}&wait=10s"))
+            .await;
         let list = answer.json();
         if list.as_array().unwrap().len() >= count {
             return list;
@@ -23,7 +25,12 @@ async fn listed(agent: &Agent, count: usize) -> serde_json::Value {
 async fn remote_events_are_listed_and_local_events_reach_other_members() {
     let agent = Agent::start().await;
     let mut events = agent.api.node().events();
-    agent.api.node().user_event("deploy", "v41", Coalesce::Yes).await.unwrap();
+    agent
+        .api
+        .node()
+        .user_event("deploy", "v41", Coalesce::Yes)
+        .await
+        .unwrap();
     let fired = agent.put("/v1/event/fire/deploy", "v42").await.json();
     let list = listed(&agent, 2).await;
     assert_eq!(list[0]["Payload"], json!("djQx"));
@@ -35,7 +42,13 @@ async fn remote_events_are_listed_and_local_events_reach_other_members() {
             seen.push((event.name.to_string(), event.payload));
         }
     }
-    assert_eq!(seen, [("deploy".to_owned(), "v41".into()), ("deploy".to_owned(), "v42".into())]);
+    assert_eq!(
+        seen,
+        [
+            ("deploy".to_owned(), "v41".into()),
+            ("deploy".to_owned(), "v42".into())
+        ]
+    );
 }
 
 #[tokio::test]
@@ -43,14 +56,20 @@ async fn a_client_waits_for_events_with_a_name() {
     let agent = Agent::start().await;
     let before = agent.get("/v1/event/list?name=deploy").await;
     assert_eq!(before.json(), json!([]));
-    let target = format!("/v1/event/list?name=deploy&index={}&wait=1m", before.index());
+    let target = format!(
+        "/v1/event/list?name=deploy&index={}&wait=1m",
+        before.index()
+    );
     let after = agent.get_after(&target, async {
         agent.put("/v1/event/fire/other", "").await;
         agent.put("/v1/event/fire/deploy", "").await;
     });
     let after = after.await;
     assert_eq!(
-        (after.json()[0]["Name"].clone(), after.json()[0]["Payload"].clone()),
+        (
+            after.json()[0]["Name"].clone(),
+            after.json()[0]["Payload"].clone()
+        ),
         (json!("deploy"), json!(null))
     );
     assert!(after.index() > before.index());
@@ -61,7 +80,9 @@ async fn an_index_of_an_earlier_release_does_not_block_for_long() {
     let agent = Agent::start().await;
     agent.put("/v1/event/fire/deploy", "v1").await;
     listed(&agent, 1).await;
-    let list = agent.get_after("/v1/event/list?index=902735711485454&wait=1m", async {}).await;
+    let list = agent
+        .get_after("/v1/event/list?index=902735711485454&wait=1m", async {})
+        .await;
     assert_eq!(list.json()[0]["Name"], "deploy");
     assert_eq!(list.index(), agent.get("/v1/event/list").await.index());
 }
@@ -70,7 +91,14 @@ async fn an_index_of_an_earlier_release_does_not_block_for_long() {
 async fn only_members_that_are_meant_see_an_event() {
     let agent = Agent::start().await;
     let tags = vec!["v1".to_owned()];
-    agent.register(Service { id: "1".into(), name: "web".into(), tags, ..Service::default() }).await;
+    agent
+        .register(Service {
+            id: "1".into(),
+            name: "web".into(),
+            tags,
+            ..Service::default()
+        })
+        .await;
     let cases = [
         ("node=b", false),
         ("node=^a$", true),
@@ -81,7 +109,9 @@ async fn only_members_that_are_meant_see_an_event() {
     ];
     let mut events = agent.api.node().events();
     for (target, _) in cases {
-        let fired = agent.put(&format!("/v1/event/fire/deploy?{target}"), "v1").await;
+        let fired = agent
+            .put(&format!("/v1/event/fire/deploy?{target}"), "v1")
+            .await;
         assert_eq!(fired.json()["Name"], "deploy", "{}", fired.text);
     }
     let node = agent.api.node();
@@ -97,7 +127,11 @@ async fn only_members_that_are_meant_see_an_event() {
         );
         let told = event_for("a", node.services().catalog(), event);
         let told = told.map(|event| (event.name.to_string(), event.payload));
-        assert_eq!(told, is_meant.then(|| ("deploy".to_owned(), "v1".into())), "{target}");
+        assert_eq!(
+            told,
+            is_meant.then(|| ("deploy".to_owned(), "v1".into())),
+            "{target}"
+        );
     }
     assert_eq!(listed(&agent, 2).await.as_array().unwrap().len(), 2);
 }
@@ -106,7 +140,20 @@ async fn only_members_that_are_meant_see_an_event() {
 async fn a_wrong_event_is_refused() {
     let agent = Agent::start().await;
     for (target, status) in [("", 400), ("a?node=(", 400), ("a?tag=v1", 400)] {
-        assert_eq!(agent.put(&format!("/v1/event/fire/{target}"), "").await.status, status, "{target}");
+        assert_eq!(
+            agent
+                .put(&format!("/v1/event/fire/{target}"), "")
+                .await
+                .status,
+            status,
+            "{target}"
+        );
     }
-    assert_eq!(agent.ask("PUT", "/v1/event/fire/a", vec![b'x'; 10_000]).await.status, 413);
+    assert_eq!(
+        agent
+            .ask("PUT", "/v1/event/fire/a", vec![b'x'; 10_000])
+            .await
+            .status,
+        413
+    );
 }

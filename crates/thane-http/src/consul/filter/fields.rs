@@ -23,7 +23,10 @@ const ADDRESS: Kind = Object(&[("Address", Text), ("Port", Number)]);
 const WEIGHTS: Kind = Object(&[("Passing", Number), ("Warning", Number)]);
 const LOCALITY: Kind = Object(&[("Region", Text), ("Zone", Text)]);
 const CONNECT: Kind = Object(&[("Native", Flag)]);
-const PROXY: Kind = Object(&[("DestinationServiceName", Text), ("DestinationServiceID", Text)]);
+const PROXY: Kind = Object(&[
+    ("DestinationServiceName", Text),
+    ("DestinationServiceID", Text),
+]);
 
 /// `agent/services`, and the services of `catalog/node`.
 pub(crate) const SERVICE: Kind = Object(&[
@@ -68,7 +71,11 @@ pub(crate) const NODE: Kind = Object(&[
 ]);
 
 /// `health/service`.
-pub(crate) const INSTANCE: Kind = Object(&[("Node", NODE), ("Service", SERVICE), ("Checks", List(&CHECK))]);
+pub(crate) const INSTANCE: Kind = Object(&[
+    ("Node", NODE),
+    ("Service", SERVICE),
+    ("Checks", List(&CHECK)),
+]);
 
 /// `catalog/service`, and the instances whose names `catalog/services` lists.
 pub(crate) const CATALOG_SERVICE: Kind = Object(&[

@@ -45,11 +45,19 @@ struct Parser<'a> {
 /// Reads a filter for objects with these fields.
 pub(super) fn parse(text: &str, fields: &'static Kind) -> Result<Expression, ApiError> {
     if text.len() > BYTES_MAX {
-        return Err(ApiError::bad_request(format!("the filter exceeds the maximum of {BYTES_MAX} bytes")));
+        return Err(ApiError::bad_request(format!(
+            "the filter exceeds the maximum of {BYTES_MAX} bytes"
+        )));
     }
     let mut tokens = tokens(text)?;
     tokens.reverse();
-    let mut parser = Parser { text, tokens, fields, depth: 0, patterns: 0 };
+    let mut parser = Parser {
+        text,
+        tokens,
+        fields,
+        depth: 0,
+        patterns: 0,
+    };
     let expression = parser.any()?;
     match parser.tokens.last() {
         None => Ok(expression),
@@ -68,21 +76,34 @@ fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, ApiError> {
     loop {
         let rest = text[at..].trim_start();
         at = text.len() - rest.len();
-        let Some(first) = rest.chars().next() else { return Ok(tokens) };
-        let (token, length) = if let Some(sign) = SIGNS.into_iter().find(|sign| rest.starts_with(sign)) {
-            (Token::Sign(sign), sign.len())
-        } else if matches!(first, '"' | '`') {
-            let Some(end) = end_of_quoted(rest) else {
-                return Err(wrong(text, at, "missing closing quote"));
-            };
-            (Token::Quoted(unquote(&rest[..end]).ok_or_else(|| wrong(text, at, ESCAPES))?), end)
-        } else {
-            let is_end = |character: char| character.is_whitespace() || "()[]\"`=!".contains(character);
-            match rest.find(is_end).unwrap_or(rest.len()) {
-                0 => return Err(wrong(text, at, "compare with == or !=, and put other symbols in quotes")),
-                length => (Token::Word(&rest[..length]), length),
-            }
+        let Some(first) = rest.chars().next() else {
+            return Ok(tokens);
         };
+        let (token, length) =
+            if let Some(sign) = SIGNS.into_iter().find(|sign| rest.starts_with(sign)) {
+                (Token::Sign(sign), sign.len())
+            } else if matches!(first, '"' | '`') {
+                let Some(end) = end_of_quoted(rest) else {
+                    return Err(wrong(text, at, "missing closing quote"));
+                };
+                (
+                    Token::Quoted(unquote(&rest[..end]).ok_or_else(|| wrong(text, at, ESCAPES))?),
+                    end,
+                )
+            } else {
+                let is_end =
+                    |character: char| character.is_whitespace() || "()[]\"`=!".contains(character);
+                match rest.find(is_end).unwrap_or(rest.len()) {
+                    0 => {
+                        return Err(wrong(
+                            text,
+                            at,
+                            "compare with == or !=, and put other symbols in quotes",
+                        ));
+                    }
+                    length => (Token::Word(&rest[..length]), length),
+                }
+            };
         tokens.push((at, token));
         at += length;
     }
@@ -118,7 +139,11 @@ impl Parser<'_> {
         while self.takes("or") {
             all.push(self.all()?);
         }
-        Ok(if all.len() == 1 { all.remove(0) } else { Expression::Any(all) })
+        Ok(if all.len() == 1 {
+            all.remove(0)
+        } else {
+            Expression::Any(all)
+        })
     }
 
     fn all(&mut self) -> Result<Expression, ApiError> {
@@ -126,14 +151,18 @@ impl Parser<'_> {
         while self.takes("and") {
             all.push(self.one()?);
         }
-        Ok(if all.len() == 1 { all.remove(0) } else { Expression::All(all) })
+        Ok(if all.len() == 1 {
+            all.remove(0)
+        } else {
+            Expression::All(all)
+        })
     }
 
     fn one(&mut self) -> Result<Expression, ApiError> {
         if self.depth == DEPTH_MAX {
-            return Err(
-                self.wrong(&format!("brackets and \"not\" can be nested at most {DEPTH_MAX} levels deep"))
-            );
+            return Err(self.wrong(&format!(
+                "brackets and \"not\" can be nested at most {DEPTH_MAX} levels deep"
+            )));
         }
         self.depth += 1;
         let expression = if self.takes("not") {
@@ -167,7 +196,11 @@ impl Parser<'_> {
             if matches!(kind, Kind::Number | Kind::Flag | Kind::Object(_)) {
                 return Err(self.wrong_at(first.at, &format!("{} is never empty", first.text)));
             }
-            return Ok(Match { path, test: Test::IsEmpty, is_negated });
+            return Ok(Match {
+                path,
+                test: Test::IsEmpty,
+                is_negated,
+            });
         }
         let is_negated = self.takes("not");
         if self.takes("in") {
@@ -188,7 +221,9 @@ impl Parser<'_> {
 
     fn equal(&mut self, field: Operand, is_negated: bool) -> Result<Match, ApiError> {
         let (path, kind) = self.find(&field)?;
-        let Operand { at, text: value, .. } = self.operand("a value")?;
+        let Operand {
+            at, text: value, ..
+        } = self.operand("a value")?;
         let test = match kind {
             Kind::Text => Some(Test::IsText(value)),
             Kind::Number => value.parse().ok().map(Test::IsNumber),
@@ -199,22 +234,43 @@ impl Parser<'_> {
             },
             Kind::Texts | Kind::Entries(_) | Kind::Object(_) | Kind::List(_) => {
                 let name = field.text;
-                let what =
-                    format!("{name} has several values; write \"{name} contains …\", or name one of them");
+                let what = format!(
+                    "{name} has several values; write \"{name} contains …\", or name one of them"
+                );
                 return Err(self.wrong_at(field.at, &what));
             }
         };
-        let wanted = if *kind == Kind::Flag { "true or false" } else { "a whole number" };
+        let wanted = if *kind == Kind::Flag {
+            "true or false"
+        } else {
+            "a whole number"
+        };
         let test = test.ok_or_else(|| self.wrong_at(at, &format!("{} is {wanted}", field.text)))?;
-        Ok(Match { path, test, is_negated })
+        Ok(Match {
+            path,
+            test,
+            is_negated,
+        })
     }
 
-    fn contains(&self, field: &Operand, value: String, is_negated: bool) -> Result<Match, ApiError> {
+    fn contains(
+        &self,
+        field: &Operand,
+        value: String,
+        is_negated: bool,
+    ) -> Result<Match, ApiError> {
         let (path, kind) = self.find(field)?;
         if !matches!(kind, Kind::Text | Kind::Texts | Kind::Entries(_)) {
-            return Err(self.wrong_at(field.at, &format!("{} does not contain strings", field.text)));
+            return Err(self.wrong_at(
+                field.at,
+                &format!("{} does not contain strings", field.text),
+            ));
         }
-        Ok(Match { path, test: Test::Contains(value), is_negated })
+        Ok(Match {
+            path,
+            test: Test::Contains(value),
+            is_negated,
+        })
     }
 
     fn matches(&mut self, field: &Operand, is_negated: bool) -> Result<Match, ApiError> {
@@ -222,14 +278,23 @@ impl Parser<'_> {
         if *kind != Kind::Text {
             return Err(self.wrong_at(field.at, &format!("{} is not a string", field.text)));
         }
-        let Operand { at, text: pattern, .. } = self.operand("a pattern")?;
+        let Operand {
+            at, text: pattern, ..
+        } = self.operand("a pattern")?;
         self.patterns += 1;
         if self.patterns > PATTERNS_MAX {
-            return Err(self.wrong_at(at, &format!("a filter can have at most {PATTERNS_MAX} patterns")));
+            return Err(self.wrong_at(
+                at,
+                &format!("a filter can have at most {PATTERNS_MAX} patterns"),
+            ));
         }
         let pattern = Pattern::new(&pattern)
             .map_err(|error| self.wrong_at(at, &format!("invalid pattern: {error}")))?;
-        Ok(Match { path, test: Test::Matches(pattern), is_negated })
+        Ok(Match {
+            path,
+            test: Test::Matches(pattern),
+            is_negated,
+        })
     }
 
     /// Resolves a field to its path and its type.
@@ -248,7 +313,10 @@ impl Parser<'_> {
                 Kind::Object(fields) => {
                     let Some((name, next)) = fields.iter().find(|(known, _)| known == name) else {
                         let known: Vec<&str> = fields.iter().map(|(it, _)| *it).collect();
-                        let what = format!("unknown field {name:?}; valid fields are {}", known.join(", "));
+                        let what = format!(
+                            "unknown field {name:?}; valid fields are {}",
+                            known.join(", ")
+                        );
                         return Err(self.wrong_at(field.at, &what));
                     };
                     path.push(Step::Field(name));
@@ -259,9 +327,10 @@ impl Parser<'_> {
                     kind = entry;
                 }
                 _ => {
-                    return Err(
-                        self.wrong_at(field.at, &format!("unknown field {name:?}: its parent has no fields"))
-                    );
+                    return Err(self.wrong_at(
+                        field.at,
+                        &format!("unknown field {name:?}: its parent has no fields"),
+                    ));
                 }
             }
         }
@@ -271,10 +340,17 @@ impl Parser<'_> {
     fn operand(&mut self, expected: &str) -> Result<Operand, ApiError> {
         let at = self.at();
         let (mut text, mut path) = match self.tokens.pop() {
-            Some((_, Token::Quoted(text))) => return Ok(Operand { at, text, path: None }),
-            Some((_, Token::Word(word))) => {
-                (word.to_owned(), word.split('.').map(str::to_owned).collect::<Vec<_>>())
+            Some((_, Token::Quoted(text))) => {
+                return Ok(Operand {
+                    at,
+                    text,
+                    path: None,
+                });
             }
+            Some((_, Token::Word(word))) => (
+                word.to_owned(),
+                word.split('.').map(str::to_owned).collect::<Vec<_>>(),
+            ),
             _ => return Err(self.wrong_at(at, &format!("expected {expected}"))),
         };
         while self.takes_sign("[") {
@@ -292,19 +368,31 @@ impl Parser<'_> {
                 self.tokens.pop();
             }
         }
-        Ok(Operand { at, text, path: Some(path) })
+        Ok(Operand {
+            at,
+            text,
+            path: Some(path),
+        })
     }
 
     fn takes(&mut self, word: &str) -> bool {
-        self.tokens.pop_if(|(_, token)| matches!(token, Token::Word(text) if *text == word)).is_some()
+        self.tokens
+            .pop_if(|(_, token)| matches!(token, Token::Word(text) if *text == word))
+            .is_some()
     }
 
     fn takes_sign(&mut self, sign: &str) -> bool {
-        self.tokens.pop_if(|(_, token)| matches!(token, Token::Sign(text) if *text == sign)).is_some()
+        self.tokens
+            .pop_if(|(_, token)| matches!(token, Token::Sign(text) if *text == sign))
+            .is_some()
     }
 
     fn expect_sign(&mut self, sign: &str) -> Result<(), ApiError> {
-        if self.takes_sign(sign) { Ok(()) } else { Err(self.wrong(&format!("expected {sign}"))) }
+        if self.takes_sign(sign) {
+            Ok(())
+        } else {
+            Err(self.wrong(&format!("expected {sign}")))
+        }
     }
 
     /// Returns the byte offset of the next token.

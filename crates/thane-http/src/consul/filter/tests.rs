@@ -29,21 +29,51 @@ fn conditions_are_read_as_consul_reads_them() {
         // A missing entry is empty, and is not equal to any value.
         ("Service.Meta.none == \"\"", false),
         ("Service.Meta.none != x", true),
-        ("Service.Meta.none is empty and Service.Meta.empty is empty", true),
-        ("Service.Meta.none is not empty or Service.Meta.none matches \".*\"", false),
+        (
+            "Service.Meta.none is empty and Service.Meta.empty is empty",
+            true,
+        ),
+        (
+            "Service.Meta.none is not empty or Service.Meta.none matches \".*\"",
+            false,
+        ),
         ("Node.Meta is empty and Node.Meta.rack not contains r", true),
         // An omitted field has its type's default value.
-        ("Service.Kind == \"\" and Service.Kind is empty and Service.Weights.Passing == 0", true),
-        ("v1 in Service.Tags and Service.Tags contains \"traefik.enable=true\"", true),
+        (
+            "Service.Kind == \"\" and Service.Kind is empty and Service.Weights.Passing == 0",
+            true,
+        ),
+        (
+            "v1 in Service.Tags and Service.Tags contains \"traefik.enable=true\"",
+            true,
+        ),
         ("v in Service.Tags", false),
-        ("v2 not in Service.Tags and Service.Tags not contains v2", true),
+        (
+            "v2 not in Service.Tags and Service.Tags not contains v2",
+            true,
+        ),
         ("we in Service.Service and v in Service.Meta", true),
-        ("Service.Port == 80 and Service.TaggedAddresses.wan.Port == 8080", true),
-        ("Service.TaggedAddresses[\"wan\"].Address == \"1.2.3.4\"", true),
+        (
+            "Service.Port == 80 and Service.TaggedAddresses.wan.Port == 8080",
+            true,
+        ),
+        (
+            "Service.TaggedAddresses[\"wan\"].Address == \"1.2.3.4\"",
+            true,
+        ),
         ("Service.EnableTagOverride == false", true),
-        (r"Service.Service matches `^\w{3,20}$` and Service.Service not matches `^\w{4,200}$`", true),
-        (r"Service.Service matches `^\Qweb\E$` and Service.Service not matches `^web{,1}$`", true),
-        ("Service.Service matches `^w\\w+$` and Service.Service not matches \"^\\\\d\"", true),
+        (
+            r"Service.Service matches `^\w{3,20}$` and Service.Service not matches `^\w{4,200}$`",
+            true,
+        ),
+        (
+            r"Service.Service matches `^\Qweb\E$` and Service.Service not matches `^web{,1}$`",
+            true,
+        ),
+        (
+            "Service.Service matches `^w\\w+$` and Service.Service not matches \"^\\\\d\"",
+            true,
+        ),
         // One matching element is enough, even for a negated operator.
         ("Checks.Status == warning", true),
         ("Checks.Status != passing", true),
@@ -51,13 +81,20 @@ fn conditions_are_read_as_consul_reads_them() {
         ("Checks.Status == critical", false),
         ("Checks is not empty", true),
         // `and` binds more tightly than `or`, and `not` more tightly than both.
-        ("Service.Port == 80 or Service.Port == 1 and Service.Port == 2", true),
-        ("(Service.Port == 80 or Service.Port == 1) and Service.Port == 2", false),
+        (
+            "Service.Port == 80 or Service.Port == 1 and Service.Port == 2",
+            true,
+        ),
+        (
+            "(Service.Port == 80 or Service.Port == 1) and Service.Port == 2",
+            false,
+        ),
         ("not Service.Port == 1 and not not Service.Port == 80", true),
         ("  (  Service.Port == 80  )  ", true),
     ];
     for (text, fits) in cases {
-        let filter = Filter::parse(text, &INSTANCE).unwrap_or_else(|error| panic!("{text}: {}", error.text));
+        let filter =
+            Filter::parse(text, &INSTANCE).unwrap_or_else(|error| panic!("{text}: {}", error.text));
         assert_eq!(filter.fits(&instance()), fits, "{text}");
     }
 }
@@ -68,14 +105,20 @@ fn an_invalid_filter_reports_the_position_and_the_problem() {
     let deep = "(".repeat(100) + "ID == x";
     let patterns = ["ID matches x"; 17].join(" or ");
     let cases = [
-        ("Foo == 1", "character 1: unknown field \"Foo\"; valid fields are ID, Service, Kind"),
+        (
+            "Foo == 1",
+            "character 1: unknown field \"Foo\"; valid fields are ID, Service, Kind",
+        ),
         (
             "ID == é and Weights.Foo == 1",
             "character 13: unknown field \"Foo\"; valid fields are Passing, Warning",
         ),
         ("ID.x == 1", "unknown field \"x\""),
         ("Port == eighty", "character 9: Port is a whole number"),
-        ("EnableTagOverride == 2", "EnableTagOverride is true or false"),
+        (
+            "EnableTagOverride == 2",
+            "EnableTagOverride is true or false",
+        ),
         ("Tags == v1", "write \"Tags contains …\""),
         ("Port is empty", "Port is never empty"),
         ("1 in Port", "Port does not contain strings"),
@@ -110,7 +153,13 @@ fn lists_and_objects_keep_only_matching_elements() {
     let mut by_id = json!({"a": {"Status": "passing"}, "b": {"Status": "critical"}});
     filter.keep(&mut list);
     filter.keep(&mut by_id);
-    assert_eq!((list, by_id), (json!([{"Status": "critical"}]), json!({"b": {"Status": "critical"}})));
+    assert_eq!(
+        (list, by_id),
+        (
+            json!([{"Status": "critical"}]),
+            json!({"b": {"Status": "critical"}})
+        )
+    );
 
     let none = Filter::read(&Params::parse("filter="), &CHECK).unwrap();
     assert!(none.fits(&json!({"Status": "passing"})));
@@ -143,7 +192,11 @@ impl Plain {
     }
 
     fn bound(&self) -> String {
-        if matches!(self, Self::Or(..)) { format!("({})", self.text()) } else { self.text() }
+        if matches!(self, Self::Or(..)) {
+            format!("({})", self.text())
+        } else {
+            self.text()
+        }
     }
 
     fn fits(&self, given: &Given) -> bool {
@@ -165,9 +218,16 @@ fn plain() -> impl Strategy<Value = Plain> {
         "[ab]".prop_map(Plain::HasTag),
     ];
     leaf.prop_recursive(5, 32, 2, |inner| {
-        let two = || (inner.clone().prop_map(Box::new), inner.clone().prop_map(Box::new));
+        let two = || {
+            (
+                inner.clone().prop_map(Box::new),
+                inner.clone().prop_map(Box::new),
+            )
+        };
         prop_oneof![
-            inner.clone().prop_map(|condition| Plain::Not(Box::new(condition))),
+            inner
+                .clone()
+                .prop_map(|condition| Plain::Not(Box::new(condition))),
             two().prop_map(|(a, b)| Plain::And(a, b)),
             two().prop_map(|(a, b)| Plain::Or(a, b)),
         ]

@@ -34,12 +34,17 @@ fn digest(value: &[u8]) -> u64 {
 
 /// Returns the companion key and value that attach `flags` to `key` for as long as it has this `value`.
 pub fn flags_entry(key: &str, value: &[u8], flags: u64) -> (String, Vec<u8>) {
-    (companion(key), format!("{flags} {:016x}", digest(value)).into_bytes())
+    (
+        companion(key),
+        format!("{flags} {:016x}", digest(value)).into_bytes(),
+    )
 }
 
 /// Returns the flags of a key with this `value`, given its `entry` under [`FLAGS_PREFIX`].
 pub fn stored_flags(entry: &Entry, value: &[u8]) -> u64 {
-    std::iter::once(entry.clone()).collect::<Flags>().get(owner(&entry.key), value)
+    std::iter::once(entry.clone())
+        .collect::<Flags>()
+        .get(owner(&entry.key), value)
 }
 
 /// The flags of a set of keys.
@@ -59,7 +64,10 @@ impl Flags {
 
     pub(super) fn get(&self, key: &str, value: &[u8]) -> u64 {
         let of_value = |(_, of): &&(u64, u64)| *of == digest(value);
-        self.0.get(key).filter(of_value).map_or(0, |(flags, _)| *flags)
+        self.0
+            .get(key)
+            .filter(of_value)
+            .map_or(0, |(flags, _)| *flags)
     }
 }
 
@@ -67,14 +75,22 @@ impl FromIterator<Entry> for Flags {
     fn from_iter<I: IntoIterator<Item = Entry>>(companions: I) -> Self {
         let read = |entry: Entry| {
             let (flags, of) = str::from_utf8(entry.value.bytes()?).ok()?.split_once(' ')?;
-            Some((owner(&entry.key).into(), (flags.parse().ok()?, u64::from_str_radix(of, 16).ok()?)))
+            Some((
+                owner(&entry.key).into(),
+                (flags.parse().ok()?, u64::from_str_radix(of, 16).ok()?),
+            ))
         };
         Self(companions.into_iter().filter_map(read).collect())
     }
 }
 
 /// Returns the additional edit needed to give a value these flags.
-pub(super) fn edit(store: &Kv, key: &str, value: &[u8], flags: u64) -> Result<Option<Edit>, ApiError> {
+pub(super) fn edit(
+    store: &Kv,
+    key: &str,
+    value: &[u8],
+    flags: u64,
+) -> Result<Option<Edit>, ApiError> {
     if is_companion(key) {
         return Err(ApiError::bad_request(format!(
             "The prefix {FLAGS_PREFIX} is reserved for storing the flags of other keys"
@@ -84,7 +100,9 @@ pub(super) fn edit(store: &Kv, key: &str, value: &[u8], flags: u64) -> Result<Op
     let action = if flags > 0 {
         if companion.len() > limits::KEY_BYTES_MAX {
             let bytes = limits::KEY_BYTES_MAX - FLAGS_PREFIX.len();
-            return Err(ApiError::bad_request(format!("A key with flags is limited to {bytes} bytes")));
+            return Err(ApiError::bad_request(format!(
+                "A key with flags is limited to {bytes} bytes"
+            )));
         }
         Action::Put(flags_entry(key, value, flags).1.into())
     } else if store.get(&companion).is_some() {

@@ -32,7 +32,10 @@ impl Default for Indexes {
 
 impl Indexes {
     fn since(forgotten: u64) -> Self {
-        Self(Mutex::new(Known { answers: BTreeMap::new(), forgotten }))
+        Self(Mutex::new(Known {
+            answers: BTreeMap::new(),
+            forgotten,
+        }))
     }
 
     /// Returns the time at which the response to this request changed to this hash, in milliseconds since 1970.
@@ -46,7 +49,12 @@ impl Indexes {
             None => written.max(known.forgotten),
         };
         if known.answers.len() >= ANSWERS_MAX {
-            let last = known.answers.values().map(|(_, changed)| *changed).max().unwrap_or_default();
+            let last = known
+                .answers
+                .values()
+                .map(|(_, changed)| *changed)
+                .max()
+                .unwrap_or_default();
             known.forgotten = known.forgotten.max(last);
             known.answers.clear();
         }
@@ -64,10 +72,21 @@ mod tests {
         let indexes = Indexes::since(100);
         let changed = |hash, written| indexes.changed("a".to_owned(), hash, written);
         // An old value, the same value again, a new value, and then a deletion.
-        assert_eq!([changed(1, 50), changed(1, 60), changed(2, 170), changed(0, 0)], [100, 100, 170, 171]);
+        assert_eq!(
+            [
+                changed(1, 50),
+                changed(1, 60),
+                changed(2, 170),
+                changed(0, 0)
+            ],
+            [100, 100, 170, 171]
+        );
         for other in 0..=ANSWERS_MAX {
             indexes.changed(other.to_string(), 1, 0);
         }
-        assert!(changed(0, 0) >= 171, "the index of a forgotten response does not decrease either");
+        assert!(
+            changed(0, 0) >= 171,
+            "the index of a forgotten response does not decrease either"
+        );
     }
 }

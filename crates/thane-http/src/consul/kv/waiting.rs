@@ -35,14 +35,25 @@ impl Waiting {
             places.is_followed = true;
         }
         let version = places.changes;
-        let changes = places.prefixes.entry(prefix.to_owned()).or_insert_with(|| watch::Sender::new(version));
+        let changes = places
+            .prefixes
+            .entry(prefix.to_owned())
+            .or_insert_with(|| watch::Sender::new(version));
         let changes = changes.subscribe();
-        Ok(Place { changes, prefix: prefix.to_owned(), waiting: Arc::clone(self), store: store.clone() })
+        Ok(Place {
+            changes,
+            prefix: prefix.to_owned(),
+            waiting: Arc::clone(self),
+            store: store.clone(),
+        })
     }
 
     /// Returns the version of a watched prefix. The version changes shortly after any key with that prefix changes.
     pub(super) fn version(&self, prefix: &str) -> Option<u64> {
-        lock(&self.0).prefixes.get(prefix).map(|changes| *changes.borrow())
+        lock(&self.0)
+            .prefixes
+            .get(prefix)
+            .map(|changes| *changes.borrow())
     }
 
     fn changed(&self, key: &str) {
@@ -70,7 +81,9 @@ impl Waiting {
 /// Forwards changes until the node stops or the API is dropped.
 async fn follow(waiting: Weak<Waiting>, mut changes: Watch) {
     while let Some(update) = changes.next_event().await {
-        let Some(waiting) = waiting.upgrade() else { return };
+        let Some(waiting) = waiting.upgrade() else {
+            return;
+        };
         match update {
             KvEvent::Put(entry) => waiting.changed(&entry.key),
             KvEvent::Deleted(key) => waiting.changed(&key),
@@ -101,7 +114,11 @@ impl Drop for Place {
     fn drop(&mut self) {
         let mut places = lock(&self.waiting.0);
         // This subscription's own receiver is still counted.
-        if places.prefixes.get(&self.prefix).is_some_and(|sender| sender.receiver_count() <= 1) {
+        if places
+            .prefixes
+            .get(&self.prefix)
+            .is_some_and(|sender| sender.receiver_count() <= 1)
+        {
             places.prefixes.remove(&self.prefix);
         }
     }

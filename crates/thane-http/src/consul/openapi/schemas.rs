@@ -3,7 +3,8 @@
 use crate::consul::filter::fields::{CATALOG_SERVICE, CHECK, INSTANCE, Kind, NODE, SERVICE};
 use crate::openapi::Document;
 use crate::openapi::schema::{
-    Schema, any, base64, boolean, duration, integer, list, map, named, number, object, one_of, string,
+    Schema, any, base64, boolean, duration, integer, list, map, named, number, object, one_of,
+    string,
 };
 
 pub(super) fn define(api: &mut Document) {
@@ -19,7 +20,9 @@ pub(super) fn define(api: &mut Document) {
 fn filterable(kind: &Kind) -> Schema {
     let nested = |kind: &Kind| {
         let mut names = [("Node", NODE), ("Service", SERVICE), ("Check", CHECK)].into_iter();
-        names.find(|(_, known)| known == kind).map_or_else(|| filterable(kind), |(name, _)| named(name))
+        names
+            .find(|(_, known)| known == kind)
+            .map_or_else(|| filterable(kind), |(name, _)| named(name))
     };
     match kind {
         Kind::Text => string().nullable(),
@@ -28,14 +31,16 @@ fn filterable(kind: &Kind) -> Schema {
         Kind::Texts => list(string()).nullable(),
         Kind::Entries(entry) => map(nested(entry)).nullable(),
         Kind::List(element) => list(nested(element)).nullable(),
-        Kind::Object(fields) => {
-            fields.iter().fold(object(), |schema, (name, kind)| schema.optional(name, nested(kind), ""))
-        }
+        Kind::Object(fields) => fields.iter().fold(object(), |schema, (name, kind)| {
+            schema.optional(name, nested(kind), "")
+        }),
     }
 }
 
 fn with_indexes(schema: Schema) -> Schema {
-    schema.optional("CreateIndex", integer(), "").optional("ModifyIndex", integer(), "")
+    schema
+        .optional("CreateIndex", integer(), "")
+        .optional("ModifyIndex", integer(), "")
 }
 
 fn catalog(api: &mut Document) {
@@ -43,11 +48,13 @@ fn catalog(api: &mut Document) {
     api.schema("Node", with_indexes(filterable(&NODE)));
     api.schema(
         "Service",
-        with_indexes(filterable(&SERVICE)).optional("Proxy", object(), NO_MESH).optional(
-            "ContentHash",
-            string(),
-            "Returned only by `/v1/agent/service/{id}`.",
-        ),
+        with_indexes(filterable(&SERVICE))
+            .optional("Proxy", object(), NO_MESH)
+            .optional(
+                "ContentHash",
+                string(),
+                "Returned only by `/v1/agent/service/{id}`.",
+            ),
     );
     // Generators name an inline object after its place, which here would collide with `CheckDefinition`.
     api.schema(
@@ -56,7 +63,11 @@ fn catalog(api: &mut Document) {
     );
     api.schema(
         "Check",
-        with_indexes(filterable(&CHECK)).optional("Definition", named("ExternalCheckDefinition"), ""),
+        with_indexes(filterable(&CHECK)).optional(
+            "Definition",
+            named("ExternalCheckDefinition"),
+            "",
+        ),
     );
     api.schema("Instance", filterable(&INSTANCE));
     api.schema(
@@ -79,11 +90,18 @@ fn catalog(api: &mut Document) {
             "",
         ),
     );
-    api.schema("Tags", map(list(string())).describe("The tags of each service, by service name."));
+    api.schema(
+        "Tags",
+        map(list(string())).describe("The tags of each service, by service name."),
+    );
     api.schema(
         "ServiceHealth",
         object()
-            .field("AggregatedStatus", health(), "The worst status of the service's and the node's checks.")
+            .field(
+                "AggregatedStatus",
+                health(),
+                "The worst status of the service's and the node's checks.",
+            )
             .field("Service", named("Service").nullable(), "")
             .field("Checks", list(named("Check")).nullable(), ""),
     );
@@ -94,29 +112,47 @@ fn health() -> Schema {
 }
 
 fn definitions(api: &mut Document) {
-    let address = object().optional("Address", string(), "").optional("Port", integer(), "");
+    let address = object()
+        .optional("Address", string(), "")
+        .optional("Port", integer(), "");
     api.schema(
         "ServiceDefinition",
         object()
             .field("Name", string(), "")
-            .optional("ID", string(), "Must be unique on the agent. Defaults to the name.")
+            .optional(
+                "ID",
+                string(),
+                "Must be unique on the agent. Defaults to the name.",
+            )
             .optional("Tags", list(string()), "")
             .optional("Meta", map(string()), "")
             .optional("Address", string(), "Defaults to the node's address.")
             .optional("Port", integer(), "")
-            .optional("SocketPath", string(), "The path of the service's Unix socket.")
+            .optional(
+                "SocketPath",
+                string(),
+                "The path of the service's Unix socket.",
+            )
             .optional(
                 "Locality",
-                object().optional("Region", string(), "").optional("Zone", string(), ""),
+                object()
+                    .optional("Region", string(), "")
+                    .optional("Zone", string(), ""),
                 "",
             )
             .optional("TaggedAddresses", map(address), "")
             .optional(
                 "Weights",
-                object().optional("Passing", integer(), "").optional("Warning", integer(), ""),
+                object()
+                    .optional("Passing", integer(), "")
+                    .optional("Warning", integer(), ""),
                 "",
             )
-            .optional("EnableTagOverride", boolean(), "Allow `/v1/catalog/register` to change the tags.")
+            .optional(
+                "EnableTagOverride",
+                boolean(),
+                "Allow `/v1/catalog/register` to change the tags.",
+            )
             .optional("Check", named("CheckDefinition"), "")
             .optional("Checks", list(named("CheckDefinition")), ""),
     );
@@ -153,7 +189,12 @@ fn definitions(api: &mut Document) {
             .optional("FailuresBeforeCritical", integer(), "")
             .optional("DeregisterCriticalServiceAfter", duration(), ""),
     );
-    api.schema("CheckUpdate", object().field("Status", health(), "").optional("Output", string(), ""));
+    api.schema(
+        "CheckUpdate",
+        object()
+            .field("Status", health(), "")
+            .optional("Output", string(), ""),
+    );
     api.schema(
         "Registration",
         object()
@@ -168,7 +209,11 @@ fn definitions(api: &mut Document) {
             .optional("TaggedAddresses", map(string()), "")
             .optional("NodeMeta", map(string()), "")
             .optional("Locality", map(string()), "The node's `Region` and `Zone`.")
-            .optional("SkipNodeUpdate", boolean(), "Leave an existing node's address and metadata unchanged.")
+            .optional(
+                "SkipNodeUpdate",
+                boolean(),
+                "Leave an existing node's address and metadata unchanged.",
+            )
             .optional("Service", named("Service"), "")
             .optional("Check", named("Check"), "")
             .optional("Checks", list(named("Check")), ""),
@@ -176,7 +221,11 @@ fn definitions(api: &mut Document) {
     api.schema(
         "Deregistration",
         object()
-            .field("Node", string(), "Without `ServiceID` or `CheckID`, the whole node is removed.")
+            .field(
+                "Node",
+                string(),
+                "Without `ServiceID` or `CheckID`, the whole node is removed.",
+            )
             .optional("Datacenter", string(), "")
             .optional("ServiceID", string(), "")
             .optional("CheckID", string(), ""),
@@ -185,25 +234,42 @@ fn definitions(api: &mut Document) {
 
 fn agent(api: &mut Document) {
     let with_all = |schema: Schema, names: &str, kind: fn() -> Schema| {
-        names.split_whitespace().fold(schema, |schema, name| schema.field(name, kind(), ""))
+        names
+            .split_whitespace()
+            .fold(schema, |schema, name| schema.field(name, kind(), ""))
     };
     let member = object()
         .field("Name", string(), "")
         .field("Addr", string(), "")
         .field("Port", integer(), "")
         .field("Tags", map(string()), "")
-        .field("Status", integer(), "1: alive, 2: leaving, 3: left, 4: failed.");
+        .field(
+            "Status",
+            integer(),
+            "1: alive, 2: leaving, 3: left, 4: failed.",
+        );
     let versions = "ProtocolMin ProtocolMax ProtocolCur DelegateMin DelegateMax DelegateCur";
     api.schema("AgentMember", with_all(member, versions, integer));
 
-    api.schema("AgentVersion", with_all(object(), "SHA BuildDate HumanVersion FIPS", string));
+    api.schema(
+        "AgentVersion",
+        with_all(object(), "SHA BuildDate HumanVersion FIPS", string),
+    );
     let config = object().field("Server", boolean(), "Whether the agent is a voter.");
-    let config = with_all(config, "Datacenter PrimaryDatacenter NodeName NodeID Revision Version", string);
+    let config = with_all(
+        config,
+        "Datacenter PrimaryDatacenter NodeName NodeID Revision Version",
+        string,
+    );
     api.schema(
         "AgentSelf",
         object()
             .field("Config", config, "")
-            .field("DebugConfig", object(), "The DNS settings, and placeholders that clients look for.")
+            .field(
+                "DebugConfig",
+                object(),
+                "The DNS settings, and placeholders that clients look for.",
+            )
             .field("Coord", named("Coordinate").nullable(), "")
             .field("Member", named("AgentMember"), "")
             .field("Meta", map(string()), "The member's tags.")
@@ -211,31 +277,53 @@ fn agent(api: &mut Document) {
     );
 
     let server = || {
-        with_all(with_all(object(), "ID Address", string), "Leader Voter", boolean).field(
-            "LastIndex",
-            integer(),
-            "",
+        with_all(
+            with_all(object(), "ID Address", string),
+            "Leader Voter",
+            boolean,
         )
+        .field("LastIndex", integer(), "")
     };
     let peers = list(with_all(server(), "Node ProtocolVersion", string));
     api.schema(
         "RaftConfiguration",
-        object().field("Servers", peers, "").field("Index", integer(), "Always 0."),
+        object()
+            .field("Servers", peers, "")
+            .field("Index", integer(), "Always 0."),
     );
-    let health = with_all(server(), "Name SerfStatus Version LastContact StableSince", string);
+    let health = with_all(
+        server(),
+        "Name SerfStatus Version LastContact StableSince",
+        string,
+    );
     api.schema(
         "RaftHealth",
-        object().field("Healthy", boolean(), "").field("FailureTolerance", integer(), "").field(
-            "Servers",
-            list(health.field("Healthy", boolean(), "").field("LastTerm", integer(), "")),
-            "`LastContact`, `LastTerm` and `StableSince` are placeholders.",
-        ),
+        object()
+            .field("Healthy", boolean(), "")
+            .field("FailureTolerance", integer(), "")
+            .field(
+                "Servers",
+                list(
+                    health
+                        .field("Healthy", boolean(), "")
+                        .field("LastTerm", integer(), ""),
+                ),
+                "`LastContact`, `LastTerm` and `StableSince` are placeholders.",
+            ),
     );
 
-    let metric = || object().field("Name", string(), "").field("Labels", map(string()), "");
+    let metric = || {
+        object()
+            .field("Name", string(), "")
+            .field("Labels", map(string()), "")
+    };
     api.schema(
         "MetricSummary",
-        with_all(metric().field("Count", integer(), ""), "Rate Sum Min Max Mean Stddev", number),
+        with_all(
+            metric().field("Count", integer(), ""),
+            "Rate Sum Min Max Mean Stddev",
+            number,
+        ),
     );
     api.schema(
         "Metrics",
@@ -249,21 +337,34 @@ fn agent(api: &mut Document) {
 
     api.schema(
         "Coordinate",
-        with_all(object().field("Vec", list(number()), ""), "Error Adjustment Height", number),
+        with_all(
+            object().field("Vec", list(number()), ""),
+            "Error Adjustment Height",
+            number,
+        ),
     );
     api.schema(
         "NodeCoordinate",
-        with_all(object().field("Coord", named("Coordinate"), ""), "Node Segment", string),
+        with_all(
+            object().field("Coord", named("Coordinate"), ""),
+            "Node Segment",
+            string,
+        ),
     );
     let area = object().field("Coordinates", list(named("NodeCoordinate")), "");
-    api.schema("DatacenterCoordinates", with_all(area, "Datacenter AreaID", string));
-
-    let event = object().field("Payload", base64().nullable(), "").field("Version", integer(), "").field(
-        "LTime",
-        integer(),
-        "The event's Lamport time.",
+    api.schema(
+        "DatacenterCoordinates",
+        with_all(area, "Datacenter AreaID", string),
     );
-    api.schema("Event", with_all(event, "ID Name NodeFilter ServiceFilter TagFilter", string));
+
+    let event = object()
+        .field("Payload", base64().nullable(), "")
+        .field("Version", integer(), "")
+        .field("LTime", integer(), "The event's Lamport time.");
+    api.schema(
+        "Event",
+        with_all(event, "ID Name NodeFilter ServiceFilter TagFilter", string),
+    );
 }
 
 fn keys(api: &mut Document) {
@@ -273,7 +374,11 @@ fn keys(api: &mut Document) {
             .field("Key", string(), "")
             .field("Value", base64().nullable(), "")
             .field("Flags", integer(), "")
-            .field("LockIndex", integer(), "The number of times the lock has been acquired.")
+            .field(
+                "LockIndex",
+                integer(),
+                "The number of times the lock has been acquired.",
+            )
             .optional("Session", string(), "The session that holds the lock."),
     );
     let verbs = "set cas lock unlock get get-or-empty get-tree check-index check-session check-not-exists delete delete-cas delete-tree";
@@ -287,16 +392,33 @@ fn keys(api: &mut Document) {
             integer(),
             "The expected `ModifyIndex`, for `cas`, `delete-cas` and `check-index`.",
         )
-        .optional("Session", string().nullable(), "For `lock`, `unlock` and `check-session`.");
-    api.schema("TxnOperation", object().field("KV", operation, "Only key operations are supported."));
+        .optional(
+            "Session",
+            string().nullable(),
+            "For `lock`, `unlock` and `check-session`.",
+        );
+    api.schema(
+        "TxnOperation",
+        object().field("KV", operation, "Only key operations are supported."),
+    );
     let error = object()
-        .field("OpIndex", integer(), "The position of the failed operation, starting at 0.")
+        .field(
+            "OpIndex",
+            integer(),
+            "The position of the failed operation, starting at 0.",
+        )
         .field("What", string(), "");
     api.schema(
         "TxnResult",
         object()
-            .describe("The result of a transaction. The optional fields are present if it only reads.")
-            .field("Results", list(object().field("KV", named("Pair"), "")).nullable(), "")
+            .describe(
+                "The result of a transaction. The optional fields are present if it only reads.",
+            )
+            .field(
+                "Results",
+                list(object().field("KV", named("Pair"), "")).nullable(),
+                "",
+            )
             .field("Errors", list(error).nullable(), "")
             .optional("Index", integer(), "")
             .optional("LastContact", integer(), "")
@@ -306,7 +428,8 @@ fn keys(api: &mut Document) {
 }
 
 fn sessions(api: &mut Document) {
-    let behavior = || one_of("release delete").describe("What happens to locked keys when the session ends.");
+    let behavior =
+        || one_of("release delete").describe("What happens to locked keys when the session ends.");
     api.schema(
         "SessionDefinition",
         object()
@@ -333,7 +456,11 @@ fn sessions(api: &mut Document) {
             .field("LockDelay", integer(), "In nanoseconds.")
             .field("Behavior", behavior(), "")
             .field("TTL", string(), "Empty if the session has no TTL.")
-            .field("NodeChecks", list(string()), "All checks, including service checks.")
+            .field(
+                "NodeChecks",
+                list(string()),
+                "All checks, including service checks.",
+            )
             .field("ServiceChecks", list(any()).nullable(), "Always `null`."),
     );
 }
@@ -341,32 +468,47 @@ fn sessions(api: &mut Document) {
 fn integrations(api: &mut Document) {
     api.schema(
         "PrometheusTarget",
-        object().field("targets", list(string()), "").field("labels", map(string()), ""),
+        object()
+            .field("targets", list(string()), "")
+            .field("labels", map(string()), ""),
     );
     api.schema(
         "DiscoveryRequest",
         object()
             .describe("Envoy's `DiscoveryRequest`. Other fields are ignored.")
-            .optional("resource_names", list(string()), "Cluster names, which are service names.")
-            .optional("type_url", string(), "Must be the type of `ClusterLoadAssignment`, if present."),
+            .optional(
+                "resource_names",
+                list(string()),
+                "Cluster names, which are service names.",
+            )
+            .optional(
+                "type_url",
+                string(),
+                "Must be the type of `ClusterLoadAssignment`, if present.",
+            ),
     );
-    let socket = object().field("address", string(), "").field("port_value", integer(), "");
+    let socket = object()
+        .field("address", string(), "")
+        .field("port_value", integer(), "");
     let address = object().field("socket_address", socket, "");
     let endpoint = object()
         .field("endpoint", object().field("address", address, ""), "")
         .field("health_status", one_of("HEALTHY DEGRADED UNHEALTHY"), "")
         .field("load_balancing_weight", integer(), "");
-    let locality = object().optional("region", string(), "").optional("zone", string(), "");
-    let endpoints = object().field("locality", locality, "From the member tags `region` and `zone`.").field(
-        "lb_endpoints",
-        list(endpoint),
-        "",
-    );
-    let assignment = object().field("@type", string(), "").field("cluster_name", string(), "").field(
-        "endpoints",
-        list(endpoints),
-        "",
-    );
+    let locality = object()
+        .optional("region", string(), "")
+        .optional("zone", string(), "");
+    let endpoints = object()
+        .field(
+            "locality",
+            locality,
+            "From the member tags `region` and `zone`.",
+        )
+        .field("lb_endpoints", list(endpoint), "");
+    let assignment = object()
+        .field("@type", string(), "")
+        .field("cluster_name", string(), "")
+        .field("endpoints", list(endpoints), "");
     api.schema(
         "DiscoveryResponse",
         object()

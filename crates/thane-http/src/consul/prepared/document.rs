@@ -20,7 +20,11 @@ const MAPS: [&str; 2] = ["nodemeta", "servicemeta"];
 
 /// Requests are decoded by [`parse_like_go`], so their fields are lowercase.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all(serialize = "PascalCase", deserialize = "camelCase"))]
+#[serde(
+    default,
+    deny_unknown_fields,
+    rename_all(serialize = "PascalCase", deserialize = "camelCase")
+)]
 pub(super) struct QueryDocument {
     #[serde(rename(serialize = "ID"))]
     pub(super) id: String,
@@ -41,7 +45,11 @@ pub(super) struct QueryDocument {
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all(serialize = "PascalCase", deserialize = "camelCase"))]
+#[serde(
+    default,
+    deny_unknown_fields,
+    rename_all(serialize = "PascalCase", deserialize = "camelCase")
+)]
 struct TemplateDocument {
     r#type: String,
     regexp: String,
@@ -50,7 +58,11 @@ struct TemplateDocument {
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all(serialize = "PascalCase", deserialize = "camelCase"))]
+#[serde(
+    default,
+    deny_unknown_fields,
+    rename_all(serialize = "PascalCase", deserialize = "camelCase")
+)]
 struct ServiceDocument {
     service: String,
     failover: FailoverDocument,
@@ -76,7 +88,11 @@ struct ServiceDocument {
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all(serialize = "PascalCase", deserialize = "camelCase"))]
+#[serde(
+    default,
+    deny_unknown_fields,
+    rename_all(serialize = "PascalCase", deserialize = "camelCase")
+)]
 struct FailoverDocument {
     #[serde(alias = "nearestn")]
     nearest_n: i64,
@@ -85,7 +101,11 @@ struct FailoverDocument {
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all(serialize = "PascalCase", deserialize = "camelCase"))]
+#[serde(
+    default,
+    deny_unknown_fields,
+    rename_all(serialize = "PascalCase", deserialize = "camelCase")
+)]
 struct TargetDocument {
     peer: String,
     datacenter: String,
@@ -104,8 +124,12 @@ pub(super) struct DnsDocument {
 
 impl DnsDocument {
     pub(super) fn of(definition: &Definition) -> Self {
-        let nanos = definition.dns_ttl.map(|ttl| i64::try_from(ttl.as_nanos()).unwrap_or(i64::MAX));
-        Self { ttl: nanos.map(duration::format).unwrap_or_default() }
+        let nanos = definition
+            .dns_ttl
+            .map(|ttl| i64::try_from(ttl.as_nanos()).unwrap_or(i64::MAX));
+        Self {
+            ttl: nanos.map(duration::format).unwrap_or_default(),
+        }
     }
 }
 
@@ -117,17 +141,35 @@ impl QueryDocument {
 
     pub(super) fn of(query: PreparedQuery) -> Self {
         let dns = DnsDocument::of(&query.definition);
-        let Definition { name, session, token_hash, template, service, .. } = query.definition;
-        let target = |datacenter| TargetDocument { datacenter, ..TargetDocument::default() };
-        let template = template.map(|Template { regexp, remove_empty_tags, .. }| TemplateDocument {
-            r#type: NAME_PREFIX_MATCH.to_owned(),
-            regexp,
-            remove_empty_tags,
-        });
+        let Definition {
+            name,
+            session,
+            token_hash,
+            template,
+            service,
+            ..
+        } = query.definition;
+        let target = |datacenter| TargetDocument {
+            datacenter,
+            ..TargetDocument::default()
+        };
+        let template = template.map(
+            |Template {
+                 regexp,
+                 remove_empty_tags,
+                 ..
+             }| TemplateDocument {
+                r#type: NAME_PREFIX_MATCH.to_owned(),
+                regexp,
+                remove_empty_tags,
+            },
+        );
         Self {
             id: query.id,
             name,
-            session: session.map(|session| session.to_string()).unwrap_or_default(),
+            session: session
+                .map(|session| session.to_string())
+                .unwrap_or_default(),
             token: token_hash.map(|_| HIDDEN.to_owned()).unwrap_or_default(),
             template: template.unwrap_or_default(),
             service: ServiceDocument {
@@ -155,7 +197,15 @@ impl QueryDocument {
     }
 
     pub(super) fn into_definition(self, keys: KeysFrom) -> Result<Definition, ApiError> {
-        let Self { name, session, token, template, service, dns, .. } = self;
+        let Self {
+            name,
+            session,
+            token,
+            template,
+            service,
+            dns,
+            ..
+        } = self;
         let mut definition = Definition::new(&name, &service.service);
         if !session.is_empty() {
             let id = session.parse().ok().filter(|_| keys == KeysFrom::Order);
@@ -172,7 +222,12 @@ impl QueryDocument {
         }
         if !dns.ttl.is_empty() {
             let ttl = duration::parse(&dns.ttl);
-            let malformed = |_| invalid(&format!("Bad DNS TTL '{}': use a duration such as 10s", dns.ttl));
+            let malformed = |_| {
+                invalid(&format!(
+                    "Bad DNS TTL '{}': use a duration such as 10s",
+                    dns.ttl
+                ))
+            };
             definition.dns_ttl = Some(ttl.map_err(malformed)?);
         }
         definition.template = template.into_template()?;
@@ -200,9 +255,15 @@ impl TemplateDocument {
 
 impl ServiceDocument {
     fn fill(self, definition: &mut Definition) -> Result<(), ApiError> {
-        let FailoverDocument { nearest_n, datacenters, targets } = self.failover;
+        let FailoverDocument {
+            nearest_n,
+            datacenters,
+            targets,
+        } = self.failover;
         let targets = targets.unwrap_or_default();
-        let scopes = targets.iter().flat_map(|target| [&target.namespace, &target.partition]);
+        let scopes = targets
+            .iter()
+            .flat_map(|target| [&target.namespace, &target.partition]);
         if scopes
             .chain([&self.namespace, &self.partition])
             .any(|scope| !matches!(scope.as_str(), "" | "default"))
@@ -215,10 +276,14 @@ impl ServiceDocument {
             .chain([&self.peer, &self.sameness_group])
             .any(|peer| !peer.is_empty())
         {
-            return Err(invalid("Thane has no cluster peering; name a Datacenter instead"));
+            return Err(invalid(
+                "Thane has no cluster peering; name a Datacenter instead",
+            ));
         }
         if nearest_n < 0 {
-            return Err(invalid(&format!("Bad NearestN '{nearest_n}', must be >= 0")));
+            return Err(invalid(&format!(
+                "Bad NearestN '{nearest_n}', must be >= 0"
+            )));
         }
         let service = &mut definition.service;
         service.tags = self.tags.unwrap_or_default();
@@ -230,7 +295,10 @@ impl ServiceDocument {
         service.connect = self.connect;
         service.failover.nearest = u32::try_from(nearest_n).unwrap_or(u32::MAX);
         service.failover.cells = datacenters.unwrap_or_default();
-        service.failover.targets = targets.into_iter().map(|target| target.datacenter).collect();
+        service.failover.targets = targets
+            .into_iter()
+            .map(|target| target.datacenter)
+            .collect();
         Ok(())
     }
 }

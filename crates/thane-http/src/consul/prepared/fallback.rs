@@ -10,7 +10,9 @@ use serde::Deserialize;
 use thane::Error;
 use thane::cells::Cells;
 use thane::services::prepared::Match;
-use thane::services::{Check, Health, Instance, MEMBER_CHECK, Service, ServiceAddress, Weights, catalog};
+use thane::services::{
+    Check, Health, Instance, MEMBER_CHECK, Service, ServiceAddress, Weights, catalog,
+};
 
 use crate::BoxFuture;
 use crate::consul::datacenters;
@@ -89,14 +91,18 @@ pub(in crate::consul) fn instances_in(
         if service.is_empty() {
             return Ok(Vec::new());
         }
-        let uri = service.bytes().fold("/v1/health/service/".to_owned(), |mut uri, byte| {
-            // Writing to a string cannot fail.
-            _ = write!(uri, "%{byte:02X}");
-            uri
-        });
+        let uri = service
+            .bytes()
+            .fold("/v1/health/service/".to_owned(), |mut uri, byte| {
+                // Writing to a string cannot fail.
+                _ = write!(uri, "%{byte:02X}");
+                uri
+            });
         let (status, body) = datacenters::get(&cells, &cell, uri, timeout).await?;
         // The call to the other cell has already limited the size.
-        let body = to_bytes(body, usize::MAX).await.map_err(|error| Error::internal(error.to_string()))?;
+        let body = to_bytes(body, usize::MAX)
+            .await
+            .map_err(|error| Error::internal(error.to_string()))?;
         if status != 200 {
             return Err(Error::unavailable(String::from_utf8_lossy(&body)));
         }
@@ -107,17 +113,26 @@ pub(in crate::consul) fn instances_in(
 fn parse(body: &[u8]) -> Result<Vec<Match>, Error> {
     let entries: Vec<Entry> = serde_json::from_slice(body)
         .map_err(|error| Error::internal(format!("its response cannot be read: {error}")))?;
-    Ok(entries.into_iter().map(|entry| Match::new(entry.into_instance(), None)).collect())
+    Ok(entries
+        .into_iter()
+        .map(|entry| Match::new(entry.into_instance(), None))
+        .collect())
 }
 
 impl Entry {
     fn into_instance(self) -> Instance {
-        let (of_node, of_service): (Vec<_>, Vec<_>) =
-            self.checks.into_iter().partition(|check| check.service_id.is_empty());
+        let (of_node, of_service): (Vec<_>, Vec<_>) = self
+            .checks
+            .into_iter()
+            .partition(|check| check.service_id.is_empty());
         let is_member = of_node.iter().any(|check| check.id == MEMBER_CHECK);
         let name: Arc<str> = self.node.node.into();
         let node = catalog::Node {
-            owner: if is_member { Arc::clone(&name) } else { Arc::default() },
+            owner: if is_member {
+                Arc::clone(&name)
+            } else {
+                Arc::default()
+            },
             name,
             address: self.node.address,
             meta: self.node.meta.unwrap_or_default(),
@@ -139,7 +154,8 @@ impl Entry {
             weights,
             enable_tag_override,
         } = self.service;
-        let tagged = |(name, AddressEntry { address, port })| (name, ServiceAddress { address, port });
+        let tagged =
+            |(name, AddressEntry { address, port })| (name, ServiceAddress { address, port });
         let service = Service {
             id,
             name: service,
@@ -149,7 +165,10 @@ impl Entry {
             address,
             port,
             tagged_addresses: tagged_addresses.into_iter().map(tagged).collect(),
-            weights: Weights { passing: weights.passing, warning: weights.warning },
+            weights: Weights {
+                passing: weights.passing,
+                warning: weights.warning,
+            },
             enable_tag_override,
             checks: of_service.into_iter().map(CheckEntry::into_check).collect(),
         };
@@ -166,8 +185,23 @@ impl Entry {
 
 impl CheckEntry {
     fn into_check(self) -> Check {
-        let Self { id, name, status, notes, output, kind, .. } = self;
-        Check { id, name, notes, kind, health: Health::parse(&status).unwrap_or(Health::Critical), output }
+        let Self {
+            id,
+            name,
+            status,
+            notes,
+            output,
+            kind,
+            ..
+        } = self;
+        Check {
+            id,
+            name,
+            notes,
+            kind,
+            health: Health::parse(&status).unwrap_or(Health::Critical),
+            output,
+        }
     }
 }
 
@@ -179,15 +213,32 @@ mod tests {
     #[tokio::test]
     async fn a_health_response_yields_the_instances_of_the_catalog() {
         let agent = Agent::start().await;
-        let checks = vec![Check { id: "up".into(), health: Health::Warning, ..Check::default() }];
-        let service =
-            Service { id: "web-1".into(), name: "web".into(), port: 80, checks, ..Service::default() };
+        let checks = vec![Check {
+            id: "up".into(),
+            health: Health::Warning,
+            ..Check::default()
+        }];
+        let service = Service {
+            id: "web-1".into(),
+            name: "web".into(),
+            port: 80,
+            checks,
+            ..Service::default()
+        };
         agent.register(service.clone()).await;
 
         let matches = parse(agent.get("/v1/health/service/web").await.text.as_bytes()).unwrap();
-        let [Match { instance, .. }] = &matches[..] else { panic!("{matches:?}") };
-        assert_eq!((&*instance.service, instance.address()), (&service, "127.0.0.1"));
-        assert!(instance.node.is_member() && instance.node.meta["zone"] == "z1", "{instance:?}");
+        let [Match { instance, .. }] = &matches[..] else {
+            panic!("{matches:?}")
+        };
+        assert_eq!(
+            (&*instance.service, instance.address()),
+            (&service, "127.0.0.1")
+        );
+        assert!(
+            instance.node.is_member() && instance.node.meta["zone"] == "z1",
+            "{instance:?}"
+        );
         assert!(parse(b"{}").is_err());
     }
 }

@@ -49,7 +49,11 @@ impl Problem {
     /// Classifies an error of the operating system that occurred during `action`.
     pub(super) fn of_io(action: &str, error: &io::Error) -> Self {
         let text = format!("{action}: {}", reason(error));
-        if is_agent_error(error) { Self::Agent(text) } else { Self::Service(text) }
+        if is_agent_error(error) {
+            Self::Agent(text)
+        } else {
+            Self::Service(text)
+        }
     }
 
     pub(super) fn map(self, change: impl FnOnce(String) -> String) -> Self {
@@ -61,7 +65,9 @@ impl Problem {
 
     /// Picks the problem to report for a host with several addresses: the first one that concerns the service rather than the agent.
     pub(super) fn most_relevant(problems: Vec<Self>) -> Self {
-        let first = problems.into_iter().min_by_key(|problem| matches!(problem, Self::Agent(_)));
+        let first = problems
+            .into_iter()
+            .min_by_key(|problem| matches!(problem, Self::Agent(_)));
         first.unwrap_or_else(|| Self::Service("no such host".to_owned()))
     }
 }
@@ -93,8 +99,11 @@ pub(super) async fn target<'a>(network: &str, address: &'a str) -> Result<(&'a s
     if let Some(target) = host_and_port(address, None) {
         return Ok(target);
     }
-    let invalid = |reason: &str| Problem::Service(format!("dial {network}: address {address}: {reason}"));
-    let (host, name) = address.rsplit_once(':').ok_or_else(|| invalid("missing port in address"))?;
+    let invalid =
+        |reason: &str| Problem::Service(format!("dial {network}: address {address}: {reason}"));
+    let (host, name) = address
+        .rsplit_once(':')
+        .ok_or_else(|| invalid("missing port in address"))?;
     let services = tokio::task::spawn_blocking(|| std::fs::read_to_string("/etc/services")).await;
     let services = services.map_err(io::Error::other).flatten();
     let services = services.map_err(|error| Problem::of_io("open /etc/services", &error))?;
@@ -108,8 +117,10 @@ fn named_port(services: &str, name: &str, network: &str) -> Option<u16> {
         let mut words = line.split('#').next()?.split_whitespace();
         let official = words.next()?;
         let (port, protocol) = words.next()?.split_once('/')?;
-        let matches =
-            protocol == network && words.chain([official]).any(|word| word.eq_ignore_ascii_case(name));
+        let matches = protocol == network
+            && words
+                .chain([official])
+                .any(|word| word.eq_ignore_ascii_case(name));
         port.parse().ok().filter(|_| matches)
     })
 }
@@ -118,8 +129,17 @@ fn named_port(services: &str, name: &str, network: &str) -> Option<u16> {
 /// the local machine.
 pub(super) fn host_and_port(address: &str, default: Option<u16>) -> Option<(&str, u16)> {
     let (host, port) = match address.rsplit_once(':') {
-        Some((host, port)) if !port.ends_with(']') && (!host.contains(':') || host.ends_with(']')) => {
-            (host, if port.is_empty() { default? } else { port.parse().ok()? })
+        Some((host, port))
+            if !port.ends_with(']') && (!host.contains(':') || host.ends_with(']')) =>
+        {
+            (
+                host,
+                if port.is_empty() {
+                    default?
+                } else {
+                    port.parse().ok()?
+                },
+            )
         }
         _ => (address, default?),
     };
@@ -127,22 +147,31 @@ pub(super) fn host_and_port(address: &str, default: Option<u16>) -> Option<(&str
 }
 
 fn bare_host(host: &str) -> &str {
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let host = host
+        .strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'))
+        .unwrap_or(host);
     if host.is_empty() { "localhost" } else { host }
 }
 
 /// Connects to the first address of a host that accepts the connection.
-pub(super) async fn connect(host: &str, port: u16, deadline: Instant) -> Result<TcpStream, Problem> {
+pub(super) async fn connect(
+    host: &str,
+    port: u16,
+    deadline: Instant,
+) -> Result<TcpStream, Problem> {
     let addresses = resolve("tcp", host, port, deadline).await?;
     let mut problems = Vec::new();
     for (tried, address) in addresses.iter().enumerate() {
         // Limit each attempt, so that an unresponsive address leaves time for the others.
         let share = (deadline - Instant::now()) / (addresses.len() - tried) as u32;
-        problems.push(match timeout_at(Instant::now() + share, TcpStream::connect(address)).await {
-            Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => Problem::of_io(&format!("dial tcp {address}: connect"), &error),
-            Err(_elapsed) => Problem::Service(format!("dial tcp {address}: i/o timeout")),
-        });
+        problems.push(
+            match timeout_at(Instant::now() + share, TcpStream::connect(address)).await {
+                Ok(Ok(stream)) => return Ok(stream),
+                Ok(Err(error)) => Problem::of_io(&format!("dial tcp {address}: connect"), &error),
+                Err(_elapsed) => Problem::Service(format!("dial tcp {address}: i/o timeout")),
+            },
+        );
     }
     Err(Problem::most_relevant(problems))
 }
@@ -159,14 +188,19 @@ pub(super) async fn resolve(
     }
     if host.eq_ignore_ascii_case("localhost") {
         // This name is common in checks, and RFC 6761 fixes its addresses, so it does not need a resolver thread.
-        let loopback = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
+        let loopback = [
+            IpAddr::V4(Ipv4Addr::LOCALHOST),
+            IpAddr::V6(Ipv6Addr::LOCALHOST),
+        ];
         return Ok(loopback.map(|ip| SocketAddr::new(ip, port)).to_vec());
     }
     let lookup = async {
         let _slot = LOOKUPS.acquire().await;
         thane::look_up(host, port).await
     };
-    let found = timeout_at(deadline, lookup).await.unwrap_or_else(|_elapsed| Err("i/o timeout".to_owned()));
+    let found = timeout_at(deadline, lookup)
+        .await
+        .unwrap_or_else(|_elapsed| Err("i/o timeout".to_owned()));
     found.map_err(|reason| Problem::Service(format!("dial {network}: lookup {host}: {reason}")))
 }
 
@@ -177,9 +211,14 @@ pub(super) fn is_agent_error(error: &io::Error) -> bool {
 /// Formats an error of the operating system as Go does.
 pub(super) fn reason(error: &io::Error) -> String {
     let text = error.to_string();
-    let Some((text, _code)) = text.split_once(" (os error") else { return text };
+    let Some((text, _code)) = text.split_once(" (os error") else {
+        return text;
+    };
     let mut characters = text.chars();
-    characters.next().map(|first| first.to_lowercase().chain(characters).collect()).unwrap_or_default()
+    characters
+        .next()
+        .map(|first| first.to_lowercase().chain(characters).collect())
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -34,13 +34,19 @@ pub(super) async fn run(
 }
 
 async fn call(scheme: &str, address: &str, service: &str, stream: Stream) -> Result<(), Problem> {
-    let host = if address.starts_with(':') { "localhost" } else { "" };
-    let request = Request::post(format!("{scheme}://{host}{address}/grpc.health.v1.Health/Check"))
-        .header("content-type", "application/grpc")
-        .header("te", "trailers")
-        .header("user-agent", super::USER_AGENT)
-        .body(())
-        .map_err(|error| Problem::service(error.to_string()))?;
+    let host = if address.starts_with(':') {
+        "localhost"
+    } else {
+        ""
+    };
+    let request = Request::post(format!(
+        "{scheme}://{host}{address}/grpc.health.v1.Health/Check"
+    ))
+    .header("content-type", "application/grpc")
+    .header("te", "trailers")
+    .header("user-agent", super::USER_AGENT)
+    .body(())
+    .map_err(|error| Problem::service(error.to_string()))?;
     let (sender, connection) = client::handshake(stream).await?;
     let talk = async {
         let mut sender = sender.ready().await?;
@@ -48,8 +54,10 @@ async fn call(scheme: &str, address: &str, service: &str, stream: Stream) -> Res
         body.send_data(message(service), true)?;
         let response = response.await?;
         if !response.status().is_success() {
-            let reason =
-                format!("the server responded with {}, so it is not a gRPC server", response.status());
+            let reason = format!(
+                "the server responded with {}, so it is not a gRPC server",
+                response.status()
+            );
             return Err(Problem::Service(reason));
         }
         check_status(response.headers())?;
@@ -60,7 +68,9 @@ async fn call(scheme: &str, address: &str, service: &str, stream: Stream) -> Res
             // The server may only send more once this capacity is released.
             body.flow_control().release_capacity(bytes.len())?;
             if answer.len() + bytes.len() > ANSWER_BYTES_MAX {
-                return Err(Problem::service("the response is too long to be a gRPC health response"));
+                return Err(Problem::service(
+                    "the response is too long to be a gRPC health response",
+                ));
             }
             answer.extend_from_slice(&bytes);
         }
@@ -71,7 +81,9 @@ async fn call(scheme: &str, address: &str, service: &str, stream: Stream) -> Res
             Some(SERVING) => Ok(()),
             Some(0) => Err(Problem::service("the service reported status UNKNOWN")),
             Some(2) => Err(Problem::service("the service reported status NOT_SERVING")),
-            Some(3) => Err(Problem::service("the service reported status SERVICE_UNKNOWN")),
+            Some(3) => Err(Problem::service(
+                "the service reported status SERVICE_UNKNOWN",
+            )),
             _ => Err(Problem::service("the response is malformed")),
         }
     };
@@ -80,12 +92,22 @@ async fn call(scheme: &str, address: &str, service: &str, stream: Stream) -> Res
 
 /// gRPC reports errors in a header or a trailer.
 fn check_status(headers: &HeaderMap) -> Result<(), Problem> {
-    let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
+    let text = |name: &str| {
+        headers
+            .get(name)
+            .map(|value| String::from_utf8_lossy(value.as_bytes()))
+    };
     match text("grpc-status") {
         Some(code) if code != "0" => {
             let why = text("grpc-message").unwrap_or_default();
-            let hint = if code == "12" { " (the server has no health service)" } else { "" };
-            Err(Problem::service(format!("rpc error: code = {code} desc = {why}{hint}")))
+            let hint = if code == "12" {
+                " (the server has no health service)"
+            } else {
+                ""
+            };
+            Err(Problem::service(format!(
+                "rpc error: code = {code} desc = {why}{hint}"
+            )))
         }
         _ => Ok(()),
     }
@@ -133,7 +155,10 @@ mod tests {
     fn messages_are_valid_protocol_buffers() {
         assert_eq!(&message("")[..], [0, 0, 0, 0, 0]);
         assert_eq!(&message("web")[..], b"\0\0\0\0\x05\x0a\x03web");
-        assert_eq!(&message(&"x".repeat(200))[..9], b"\0\0\0\0\xcb\x0a\xc8\x01x");
+        assert_eq!(
+            &message(&"x".repeat(200))[..9],
+            b"\0\0\0\0\xcb\x0a\xc8\x01x"
+        );
         let answers: [(&[u8], Option<u64>); 5] = [
             (b"\0\0\0\0\x02\x08\x01", Some(SERVING)),
             (b"\0\0\0\0\x00", Some(0)),

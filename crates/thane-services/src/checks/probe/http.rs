@@ -23,7 +23,12 @@ use super::{USER_AGENT, tls};
 const REDIRECTS_MAX: usize = 10;
 
 /// Headers that describe the connection and the framing of the body. A check cannot set them.
-const TRANSPORT_HEADERS: [&str; 4] = ["Connection", "Content-Length", "Trailer", "Transfer-Encoding"];
+const TRANSPORT_HEADERS: [&str; 4] = [
+    "Connection",
+    "Content-Length",
+    "Trailer",
+    "Transfer-Encoding",
+];
 /// Headers that a redirect must not pass on to another domain.
 const SENSITIVE_HEADERS: [&str; 4] = ["Authorization", "Cookie", "Cookie2", "WWW-Authenticate"];
 
@@ -42,21 +47,36 @@ pub(super) async fn run(
     tls: tls::Client<'_>,
     deadline: Instant,
 ) -> Result<(Health, String), Problem> {
-    let method = if call.method.is_empty() { "GET" } else { call.method };
+    let method = if call.method.is_empty() {
+        "GET"
+    } else {
+        call.method
+    };
     // Every member can read the output, so it must not contain the password.
     let url = redacted(call.url);
-    let failed =
-        |url: &str, problem: Problem| problem.map(|reason| format!("{} {url}: {reason}", title_case(method)));
+    let failed = |url: &str, problem: Problem| {
+        problem.map(|reason| format!("{} {url}: {reason}", title_case(method)))
+    };
     let mut request = Request::new(call, method).map_err(|problem| failed(&url, problem))?;
     let response = follow(&mut request, call.follows_redirects, tls, deadline).await;
-    let Response { status, reason, body, .. } =
-        response.map_err(|problem| failed(&request.url.to_string(), problem))?;
+    let Response {
+        status,
+        reason,
+        body,
+        ..
+    } = response.map_err(|problem| failed(&request.url.to_string(), problem))?;
     let health = match status {
         200..=299 => Health::Passing,
         429 => Health::Warning,
         _ => Health::Critical,
     };
-    Ok((health, format!("HTTP {method} {url}: {status} {reason} Output: {}", String::from_utf8_lossy(&body))))
+    Ok((
+        health,
+        format!(
+            "HTTP {method} {url}: {status} {reason} Output: {}",
+            String::from_utf8_lossy(&body)
+        ),
+    ))
 }
 
 /// Sends a request and follows its redirects. Afterwards, `request` is the last one that was sent.
@@ -73,7 +93,9 @@ async fn follow(
         }
         request.redirect(&response)?;
     }
-    Err(Problem::Service(format!("stopped after {REDIRECTS_MAX} redirects")))
+    Err(Problem::Service(format!(
+        "stopped after {REDIRECTS_MAX} redirects"
+    )))
 }
 
 #[derive(Debug)]
@@ -94,12 +116,20 @@ impl<'a> Request<'a> {
         let url = Url::parse(call.url)?;
         let invalid = |_malformed| Problem::service(format!("net/http: invalid method {method:?}"));
         let method = method.parse().map_err(invalid)?;
-        let mut request =
-            Self { url, method, host: None, headers: Vec::new(), referer: None, body: call.body };
+        let mut request = Self {
+            url,
+            method,
+            host: None,
+            headers: Vec::new(),
+            referer: None,
+            body: call.body,
+        };
         for (name, values) in call.header {
             for value in values.iter().map(|value| value.trim()) {
                 if HeaderName::try_from(name).is_err() || HeaderValue::try_from(value).is_err() {
-                    return Err(Problem::service(format!("net/http: invalid header field {name:?}")));
+                    return Err(Problem::service(format!(
+                        "net/http: invalid header field {name:?}"
+                    )));
                 }
                 if name.eq_ignore_ascii_case("Host") {
                     request.host = request.host.or((!value.is_empty()).then_some(value));
@@ -112,28 +142,41 @@ impl<'a> Request<'a> {
     }
 
     fn host(&self) -> String {
-        self.host.map_or_else(|| self.url.host_header(), str::to_owned)
+        self.host
+            .map_or_else(|| self.url.host_header(), str::to_owned)
     }
 
     /// The headers to send with any version of HTTP.
     fn header_fields(&self) -> Vec<(&str, String)> {
-        let mut fields: Vec<_> =
-            self.headers.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
+        let mut fields: Vec<_> = self
+            .headers
+            .iter()
+            .map(|(name, value)| (*name, (*value).to_owned()))
+            .collect();
         // Servers respond with 411 if these methods have no length, even without a body.
-        let has_length =
-            !self.body.is_empty() || matches!(self.method, Method::POST | Method::PUT | Method::PATCH);
+        let has_length = !self.body.is_empty()
+            || matches!(self.method, Method::POST | Method::PUT | Method::PATCH);
         let defaults = [
             ("User-Agent", Some(USER_AGENT.to_owned())),
             ("Accept", Some("text/plain, text/*, */*".to_owned())),
             (
                 "Authorization",
-                self.url.credentials().map(|plain| format!("Basic {}", STANDARD.encode(plain))),
+                self.url
+                    .credentials()
+                    .map(|plain| format!("Basic {}", STANDARD.encode(plain))),
             ),
             ("Referer", self.referer.clone()),
-            ("Content-Length", has_length.then(|| self.body.len().to_string())),
+            (
+                "Content-Length",
+                has_length.then(|| self.body.len().to_string()),
+            ),
         ];
         for (name, value) in defaults {
-            if !self.headers.iter().any(|(given, _)| given.eq_ignore_ascii_case(name)) {
+            if !self
+                .headers
+                .iter()
+                .any(|(given, _)| given.eq_ignore_ascii_case(name))
+            {
                 fields.extend(value.map(|value| (name, value)));
             }
         }
@@ -142,16 +185,22 @@ impl<'a> Request<'a> {
 
     /// Updates this request to follow a redirect. (Go: `client.go`, `Client.do`.)
     fn redirect(&mut self, response: &Response) -> Result<(), Problem> {
-        let Response { status, location, .. } = response;
+        let Response {
+            status, location, ..
+        } = response;
         let missing = || Problem::service(format!("{status} response missing Location header"));
         let location = location.as_deref().ok_or_else(missing)?;
         let unparsable = |reason| format!("failed to parse Location header {location:?}: {reason}");
-        let next = self.url.join(location).map_err(|problem| problem.map(unparsable))?;
+        let next = self
+            .url
+            .join(location)
+            .map_err(|problem| problem.map(unparsable))?;
         if url::is_absolute(location) {
             self.host = None;
         }
         if !next.is_in_domain_of(&self.url) {
-            self.headers.retain(|(name, _)| !is_one_of(name, &SENSITIVE_HEADERS));
+            self.headers
+                .retain(|(name, _)| !is_one_of(name, &SENSITIVE_HEADERS));
         }
         if matches!(status, 301..=303) {
             self.body = "";
@@ -173,5 +222,8 @@ fn is_one_of(name: &str, names: &[&str]) -> bool {
 fn title_case(method: &str) -> String {
     let mut characters = method.chars();
     let first = characters.next().map(|first| first.to_ascii_uppercase());
-    first.into_iter().chain(characters.map(|c| c.to_ascii_lowercase())).collect()
+    first
+        .into_iter()
+        .chain(characters.map(|c| c.to_ascii_lowercase()))
+        .collect()
 }

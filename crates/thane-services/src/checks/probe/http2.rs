@@ -16,8 +16,9 @@ pub(super) async fn ping(
     deadline: Instant,
 ) -> Result<String, Problem> {
     let stream = open(address, tls, &[ALPN], deadline).await;
-    let stream =
-        stream.map_err(|problem| problem.map(|reason| format!("Failed to dial to {address}: {reason}")))?;
+    let stream = stream.map_err(|problem| {
+        problem.map(|reason| format!("Failed to dial to {address}: {reason}"))
+    })?;
     let reason = match timeout_at(deadline, exchange_ping(stream)).await {
         Ok(Ok(())) => return Ok("HTTP2 ping was successful".to_owned()),
         Ok(Err(error)) => error.to_string(),
@@ -30,11 +31,16 @@ async fn exchange_ping(stream: Stream) -> Result<(), h2::Error> {
     // The connection closes when its last sender is dropped.
     let (_sender, mut connection) = client::handshake(stream).await?;
     let mut pings = connection.ping_pong().ok_or(h2::Reason::INTERNAL_ERROR)?;
-    drive(connection, pings.ping(h2::Ping::opaque())).await.map(drop)
+    drive(connection, pings.ping(h2::Ping::opaque()))
+        .await
+        .map(drop)
 }
 
 /// Runs `exchange` while polling the connection that it uses, so that no task outlives the probe.
-pub(super) async fn drive<T>(connection: Connection<Stream>, exchange: impl Future<Output = T>) -> T {
+pub(super) async fn drive<T>(
+    connection: Connection<Stream>,
+    exchange: impl Future<Output = T>,
+) -> T {
     let closed = async {
         // Dropping the connection passes its error on to the exchange.
         _ = connection.await;

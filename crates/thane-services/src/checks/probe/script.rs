@@ -35,17 +35,25 @@ impl Drop for Group {
 
 pub(super) async fn run(args: &[String], limit: Duration) -> Result<(Health, String), Problem> {
     let Some((program, args)) = args.split_first() else {
-        return Err(Problem::Service("the check has no command to run".to_owned()));
+        return Err(Problem::Service(
+            "the check has no command to run".to_owned(),
+        ));
     };
     let mut tail = Tail::default();
     let mut command = Command::new(program);
     let run = execute(command.args(args), &mut tail);
     let Ok(ended) = timeout(limit, run).await else {
-        return Err(failure(&format!("Timed out ({limit:?}) running check"), &tail.text()));
+        return Err(failure(
+            &format!("Timed out ({limit:?}) running check"),
+            &tail.text(),
+        ));
     };
     let status = ended.map_err(|error| Problem::of_io(&format!("fork/exec {program}"), &error))?;
     if let Some(signal) = status.signal() {
-        return Err(failure(&format!("The command was killed by signal {signal}"), &tail.text()));
+        return Err(failure(
+            &format!("The command was killed by signal {signal}"),
+            &tail.text(),
+        ));
     }
     let health = match status.code() {
         Some(0) => Health::Passing,
@@ -65,7 +73,11 @@ async fn execute(command: &mut Command, tail: &mut Tail) -> io::Result<ExitStatu
     // Use one pipe for both streams, so that their order is preserved.
     let (output, writer) = io::pipe()?;
     let mut output = pipe::Receiver::from_owned_fd(output.into())?;
-    command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).process_group(0);
+    command
+        .stdin(Stdio::null())
+        .stdout(writer.try_clone()?)
+        .stderr(writer)
+        .process_group(0);
     let (mut child, _listed) = children::spawn(command)?;
     let id = child.id().and_then(|id| i32::try_from(id).ok());
     let mut group = Group(id.and_then(Pid::from_raw));

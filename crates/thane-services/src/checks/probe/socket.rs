@@ -23,7 +23,10 @@ pub(super) async fn tcp(
     let mut stream = open(address, tls, &[], deadline).await?;
     // Servers log an error if a TLS connection ends without a closing alert. A failure to send it does not affect the result.
     _ = timeout_at(deadline, stream.shutdown()).await;
-    Ok(format!("{} connect {address}: Success", if tls.is_some() { "TCP+TLS" } else { "TCP" }))
+    Ok(format!(
+        "{} connect {address}: Success",
+        if tls.is_some() { "TCP+TLS" } else { "TCP" }
+    ))
 }
 
 /// Sends an empty datagram. As in Consul, both a response and silence are a success: only an ICMP error fails the check.
@@ -45,7 +48,11 @@ pub(super) async fn udp(address: &str, deadline: Instant) -> Result<String, Prob
 }
 
 async fn exchange(peer: SocketAddr) -> io::Result<()> {
-    let any = if peer.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+    let any = if peer.is_ipv4() {
+        IpAddr::from(Ipv4Addr::UNSPECIFIED)
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(peer).await?;
     socket.send(&[]).await?;

@@ -9,7 +9,9 @@ use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+};
 use rustls_native_certs::ErrorKind;
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
@@ -46,9 +48,15 @@ impl Client<'_> {
         deadline: Instant,
     ) -> Result<TlsStream<TcpStream>, Problem> {
         let config = if self.skip_verify {
-            self.tls.skipping.get_or_try_init(async || config(Verifier::Skip)).await
+            self.tls
+                .skipping
+                .get_or_try_init(async || config(Verifier::Skip))
+                .await
         } else {
-            self.tls.verifying.get_or_try_init(async || trusting(system_certificates().await?)).await
+            self.tls
+                .verifying
+                .get_or_try_init(async || trusting(system_certificates().await?))
+                .await
         };
         let mut config = config?.clone();
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
@@ -57,9 +65,18 @@ impl Client<'_> {
             (Ok(name), _) => name,
             // The name is not verified, and an IP address is never sent as the server name.
             (Err(_), Ok(peer)) if self.skip_verify => peer.ip().into(),
-            (Err(_), _) => return Err(Problem::Service(format!("tls: {name:?} is not a valid server name"))),
+            (Err(_), _) => {
+                return Err(Problem::Service(format!(
+                    "tls: {name:?} is not a valid server name"
+                )));
+            }
         };
-        match timeout_at(deadline, TlsConnector::from(Arc::new(config)).connect(name, stream)).await {
+        match timeout_at(
+            deadline,
+            TlsConnector::from(Arc::new(config)).connect(name, stream),
+        )
+        .await
+        {
             Ok(connected) => connected.map_err(|error| Problem::Service(format!("tls: {error}"))),
             Err(_elapsed) => Err(Problem::Service("tls: handshake timeout".to_owned())),
         }
@@ -69,7 +86,10 @@ impl Client<'_> {
 #[cfg(test)]
 impl Tls {
     pub(super) fn trusting(certificate: CertificateDer<'static>) -> Self {
-        Self { verifying: OnceCell::new_with(trusting(vec![certificate]).ok()), ..Self::default() }
+        Self {
+            verifying: OnceCell::new_with(trusting(vec![certificate]).ok()),
+            ..Self::default()
+        }
     }
 }
 
@@ -87,23 +107,32 @@ async fn system_certificates() -> Result<Vec<CertificateDer<'static>>, Problem> 
 
 /// Returns the verifier that health checks use, for another client that must accept the same servers as a Go program. With `trusted`
 /// set to `None`, it accepts any certificate. Returns `None` if none of the trusted certificates is usable.
-pub fn server_verifier(trusted: Option<Vec<CertificateDer<'static>>>) -> Option<Arc<dyn ServerCertVerifier>> {
-    Some(Arc::new(trusted.map_or(Some(Verifier::Skip), Verifier::trusting)?))
+pub fn server_verifier(
+    trusted: Option<Vec<CertificateDer<'static>>>,
+) -> Option<Arc<dyn ServerCertVerifier>> {
+    Some(Arc::new(
+        trusted.map_or(Some(Verifier::Skip), Verifier::trusting)?,
+    ))
 }
 
 fn trusting(trusted: Vec<CertificateDer<'static>>) -> Result<ClientConfig, Problem> {
     let verifier = Verifier::trusting(trusted).ok_or_else(|| {
         let advice = "install the package \"ca-certificates\", or set \"tls_skip_verify\"";
-        Problem::Service(format!("tls: this machine has no trusted certificate authorities: {advice}"))
+        Problem::Service(format!(
+            "tls: this machine has no trusted certificate authorities: {advice}"
+        ))
     })?;
     config(verifier)
 }
 
 fn config(verifier: Verifier) -> Result<ClientConfig, Problem> {
-    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let builder =
+        ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| Problem::Agent(error.to_string()))?;
-    let mut config =
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
+    let mut config = builder
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_no_client_auth();
     // A resumed session skips the certificate, which may have expired since the last probe.
     config.resumption = Resumption::disabled();
     Ok(config)
@@ -118,7 +147,10 @@ fn provider() -> Arc<CryptoProvider> {
 #[derive(Debug)]
 enum Verifier {
     /// Accepts a certificate that chains to a trusted certificate, or is itself trusted.
-    Trust { chains: Arc<WebPkiServerVerifier>, trusted: Vec<CertificateDer<'static>> },
+    Trust {
+        chains: Arc<WebPkiServerVerifier>,
+        trusted: Vec<CertificateDer<'static>>,
+    },
     /// Accepts any certificate without parsing it, so X.509 version 1 and short keys work too. The handshake signature is not checked
     /// either: it only proves that the server has the key of a certificate that anyone could have created.
     Skip,
@@ -128,7 +160,9 @@ impl Verifier {
     fn trusting(trusted: Vec<CertificateDer<'static>>) -> Option<Self> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
-        let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build().ok()?;
+        let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
+            .build()
+            .ok()?;
         Some(Self::Trust { chains, trusted })
     }
 }
@@ -142,8 +176,11 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let Self::Trust { chains, trusted } = self else { return Ok(ServerCertVerified::assertion()) };
-        match chains.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
+        let Self::Trust { chains, trusted } = self else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        match chains.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        {
             Err(error) if is_about_the_chain(&error) => {
                 if !trusted.contains(end_entity) {
                     return Err(CertificateError::UnknownIssuer.into());
@@ -180,7 +217,9 @@ impl ServerCertVerifier for Verifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+        provider()
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
 
@@ -190,7 +229,10 @@ fn is_about_the_chain(error: &rustls::Error) -> bool {
     match error {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => true,
         rustls::Error::InvalidCertificate(CertificateError::Other(other)) => {
-            matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))
+            matches!(
+                other.0.downcast_ref(),
+                Some(webpki::Error::CaUsedAsEndEntity)
+            )
         }
         _ => false,
     }

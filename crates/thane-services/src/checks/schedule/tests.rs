@@ -22,7 +22,12 @@ fn defined(id: &str, probe: Probe) -> Defined {
 }
 
 fn tcp(id: &str) -> Defined {
-    defined(id, Probe::Tcp { address: "127.0.0.1:1".to_owned() })
+    defined(
+        id,
+        Probe::Tcp {
+            address: "127.0.0.1:1".to_owned(),
+        },
+    )
 }
 
 /// Runs each turn when it is due, and returns the checks whose probes start, with their start times.
@@ -56,7 +61,10 @@ async fn checks_stay_spread_over_the_interval() {
     let later = begun(&mut schedule, at(21_000)).await;
     for second in 11..21 {
         let count = later.iter().filter(|(at, _)| at / 1000 == second).count();
-        assert!((4..60).contains(&count), "{count} of 200 checks in second {second}");
+        assert!(
+            (4..60).contains(&count),
+            "{count} of 200 checks in second {second}"
+        );
     }
 }
 
@@ -91,7 +99,11 @@ async fn a_probe_that_hangs_is_not_begun_again_and_ends_with_its_check() {
 #[tokio::test]
 async fn a_stopped_process_expires_nothing_that_could_not_report() {
     let mut schedule = Schedule::default();
-    schedule.set(&defined("a", Probe::Ttl(Duration::from_secs(15))), Health::Passing, at(0));
+    schedule.set(
+        &defined("a", Probe::Ttl(Duration::from_secs(15))),
+        Health::Passing,
+        at(0),
+    );
     let mut turn = |ms: u64| schedule.turn(at(ms), |_start| unreachable!("nothing to probe"));
     let first = turn(0);
     assert_eq!(first.next, Some(at(1000)), "the pulse");
@@ -112,11 +124,21 @@ async fn a_result_of_an_earlier_definition_does_not_count() {
         tokio::spawn(async {}).abort_handle()
     };
     schedule.turn(at(1000), &mut begin);
-    let other = defined("a", Probe::Tcp { address: "127.0.0.1:2".to_owned() });
+    let other = defined(
+        "a",
+        Probe::Tcp {
+            address: "127.0.0.1:2".to_owned(),
+        },
+    );
     schedule.set(&other, Health::Critical, at(1000));
     schedule.turn(at(2000), &mut begin);
     let mut probed = |generation| {
-        schedule.probed("a", generation, Outcome::Result(Health::Passing, String::new()), at(2000))
+        schedule.probed(
+            "a",
+            generation,
+            Outcome::Result(Health::Passing, String::new()),
+            at(2000),
+        )
     };
     assert!(probed(generations[0]).is_none());
     assert!(probed(generations[1]).is_some());
@@ -125,11 +147,18 @@ async fn a_result_of_an_earlier_definition_does_not_count() {
 #[tokio::test]
 async fn a_probe_that_could_not_run_is_retried_before_its_interval() {
     let mut schedule = Schedule::default();
-    let hourly = CheckDefinition { interval: Duration::from_secs(3600), ..tcp("a").spec.definition.clone() };
+    let hourly = CheckDefinition {
+        interval: Duration::from_secs(3600),
+        ..tcp("a").spec.definition.clone()
+    };
     schedule.set(&Defined::for_test(hourly), Health::Passing, at(0));
     let mut published = Vec::new();
     for second in 1..=3 {
-        assert_eq!(begun(&mut schedule, at(second * 1000)).await.len(), 1, "second {second}");
+        assert_eq!(
+            begun(&mut schedule, at(second * 1000)).await.len(),
+            1,
+            "second {second}"
+        );
         let outcome = Outcome::NotRun("too many open files".to_owned());
         published.push(schedule.probed("a", schedule.generation, outcome, at(second * 1000)));
         schedule.next_turn = Some(at(second * 1000));

@@ -20,7 +20,9 @@ fn check(probe: Probe) -> CheckDefinition {
 }
 
 fn tcp() -> CheckDefinition {
-    check(Probe::Tcp { address: "127.0.0.1:1".to_owned() })
+    check(Probe::Tcp {
+        address: "127.0.0.1:1".to_owned(),
+    })
 }
 
 fn at(seconds: u64) -> Time {
@@ -37,8 +39,18 @@ fn results_count_when_there_are_enough_in_a_row() {
             0,
             vec![(Passing, Passing), (Critical, Critical), (Warning, Warning)],
         ),
-        ("the first result takes effect immediately", 3, 3, vec![(Passing, Passing)]),
-        ("so does a first failure", 3, 3, vec![(Critical, Critical), (Passing, Critical)]),
+        (
+            "the first result takes effect immediately",
+            3,
+            3,
+            vec![(Passing, Passing)],
+        ),
+        (
+            "so does a first failure",
+            3,
+            3,
+            vec![(Critical, Critical), (Passing, Critical)],
+        ),
         (
             "two in a row",
             2,
@@ -63,23 +75,39 @@ fn results_count_when_there_are_enough_in_a_row() {
             "a warning counts as a success",
             2,
             0,
-            vec![(Critical, Critical), (Warning, Critical), (Passing, Passing)],
+            vec![
+                (Critical, Critical),
+                (Warning, Critical),
+                (Passing, Passing),
+            ],
         ),
     ] {
-        let rules =
-            CheckDefinition { success_before_passing: passing, failures_before_critical: critical, ..tcp() };
+        let rules = CheckDefinition {
+            success_before_passing: passing,
+            failures_before_critical: critical,
+            ..tcp()
+        };
         let mut state = CheckState::new(&rules, Critical, false, at(0));
         for (step, (result, expected)) in steps.into_iter().enumerate() {
-            let counts = state.probed(&rules.clone().into(), result, at(step as u64)).is_some();
-            assert_eq!((state.health, counts), (expected, expected == result), "{name}, step {step}");
+            let counts = state
+                .probed(&rules.clone().into(), result, at(step as u64))
+                .is_some();
+            assert_eq!(
+                (state.health, counts),
+                (expected, expected == result),
+                "{name}, step {step}"
+            );
         }
     }
 }
 
 #[test]
 fn failures_cause_a_warning_before_they_are_critical() {
-    let mut rules =
-        CheckSpec::from(CheckDefinition { success_before_passing: 2, failures_before_critical: 4, ..tcp() });
+    let mut rules = CheckSpec::from(CheckDefinition {
+        success_before_passing: 2,
+        failures_before_critical: 4,
+        ..tcp()
+    });
     rules.options.failures_before_warning = Some(2);
     let mut state = CheckState::new(&rules.definition, Passing, true, at(0));
     let steps = [
@@ -95,20 +123,33 @@ fn failures_cause_a_warning_before_they_are_critical() {
         (Critical, Some(Critical)),
     ];
     for (step, (result, expected)) in steps.into_iter().enumerate() {
-        assert_eq!(state.probed(&rules, result, at(step as u64)), expected, "step {step}");
+        assert_eq!(
+            state.probed(&rules, result, at(step as u64)),
+            expected,
+            "step {step}"
+        );
     }
 }
 
 #[test]
 fn probes_that_cannot_run_become_failures_but_never_deregister() {
     let deregister_after = Some(Duration::from_secs(60));
-    let rules = CheckSpec::from(CheckDefinition { failures_before_critical: 2, deregister_after, ..tcp() });
+    let rules = CheckSpec::from(CheckDefinition {
+        failures_before_critical: 2,
+        deregister_after,
+        ..tcp()
+    });
     let mut state = CheckState::new(&rules.definition, Passing, true, at(0));
     for _ in 0..2 {
         let outcomes = [1, 2, 3, 4].map(|second| state.not_run(&rules, at(second)));
         assert_eq!(
             outcomes,
-            [NotRun::Retry, NotRun::Retry, NotRun::Failed(None), NotRun::Failed(Some(Critical))]
+            [
+                NotRun::Retry,
+                NotRun::Retry,
+                NotRun::Failed(None),
+                NotRun::Failed(Some(Critical))
+            ]
         );
         assert_eq!(state.deadline(&rules.definition), None);
         assert_eq!(state.probed(&rules, Passing, at(5)), Some(Passing));
@@ -120,32 +161,69 @@ fn a_ttl_expires_once_after_the_last_report() {
     let rules = check(Probe::Ttl(Duration::from_secs(10)));
     let mut state = CheckState::new(&rules, Critical, false, at(0));
     state.reported(&rules, Passing, at(5));
-    assert_eq!((state.poll(&rules, at(14)), state.deadline(&rules)), (None, Some(at(15))));
-    assert_eq!((state.poll(&rules, at(15)), state.health), (Some(Due::Expired), Critical));
-    assert_eq!((state.poll(&rules, at(99)), state.deadline(&rules), state.is_expired()), (None, None, true));
+    assert_eq!(
+        (state.poll(&rules, at(14)), state.deadline(&rules)),
+        (None, Some(at(15)))
+    );
+    assert_eq!(
+        (state.poll(&rules, at(15)), state.health),
+        (Some(Due::Expired), Critical)
+    );
+    assert_eq!(
+        (
+            state.poll(&rules, at(99)),
+            state.deadline(&rules),
+            state.is_expired()
+        ),
+        (None, None, true)
+    );
     state.reported(&rules, Warning, at(100));
-    assert_eq!((state.deadline(&rules), state.is_expired()), (Some(at(110)), false));
+    assert_eq!(
+        (state.deadline(&rules), state.is_expired()),
+        (Some(at(110)), false)
+    );
 }
 
 #[test]
 fn a_service_is_deregistered_after_at_least_a_minute() {
     for (after, expected) in [(1, 60), (60, 60), (90, 90)] {
-        let rules = CheckDefinition { deregister_after: Some(Duration::from_secs(after)), ..tcp() };
+        let rules = CheckDefinition {
+            deregister_after: Some(Duration::from_secs(after)),
+            ..tcp()
+        };
         let mut state = CheckState::new(&rules, Critical, false, at(0));
-        assert_eq!(state.deadline(&rules), None, "the check is not known to be critical yet");
+        assert_eq!(
+            state.deadline(&rules),
+            None,
+            "the check is not known to be critical yet"
+        );
         state.probed(&rules.clone().into(), Critical, at(10));
         state.probed(&rules.clone().into(), Critical, at(20));
-        assert_eq!(state.deadline(&rules), Some(at(10 + expected)), "after {after} s");
+        assert_eq!(
+            state.deadline(&rules),
+            Some(at(10 + expected)),
+            "after {after} s"
+        );
         state.probed(&rules.clone().into(), Passing, at(30));
         assert_eq!(state.deadline(&rules), None);
         state.probed(&rules.clone().into(), Critical, at(40));
         assert_eq!(state.poll(&rules, at(39 + expected)), None);
         assert_eq!(state.poll(&rules, at(40 + expected)), Some(Due::Deregister));
-        assert_eq!(state.poll(&rules, at(40 + expected)), None, "the deregistration is requested once");
+        assert_eq!(
+            state.poll(&rules, at(40 + expected)),
+            None,
+            "the deregistration is requested once"
+        );
     }
-    let of_the_node =
-        CheckDefinition { service_id: None, deregister_after: Some(Duration::from_secs(1)), ..tcp() };
-    assert_eq!(CheckState::new(&of_the_node, Critical, true, at(0)).deadline(&of_the_node), None);
+    let of_the_node = CheckDefinition {
+        service_id: None,
+        deregister_after: Some(Duration::from_secs(1)),
+        ..tcp()
+    };
+    assert_eq!(
+        CheckState::new(&of_the_node, Critical, true, at(0)).deadline(&of_the_node),
+        None
+    );
 }
 
 #[test]
@@ -154,10 +232,16 @@ fn clients_get_a_full_ttl_after_the_process_was_paused() {
     rules.deregister_after = Some(Duration::from_secs(60));
     let mut state = CheckState::new(&rules, Passing, true, at(0));
     state.resumed(&rules, Duration::from_secs(60), at(62));
-    assert_eq!((state.poll(&rules, at(71)), state.poll(&rules, at(72))), (None, Some(Due::Expired)));
+    assert_eq!(
+        (state.poll(&rules, at(71)), state.poll(&rules, at(72))),
+        (None, Some(Due::Expired))
+    );
     // Time during which the process was paused does not count toward how long the service was critical.
     state.resumed(&rules, Duration::from_secs(600), at(700));
-    assert_eq!((state.poll(&rules, at(731)), state.poll(&rules, at(732))), (None, Some(Due::Deregister)));
+    assert_eq!(
+        (state.poll(&rules, at(731)), state.poll(&rules, at(732))),
+        (None, Some(Due::Deregister))
+    );
 }
 
 fn health() -> impl Strategy<Value = Health> {

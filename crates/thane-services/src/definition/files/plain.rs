@@ -20,7 +20,12 @@ pub struct Definitions {
 ///
 /// # Errors
 /// Additionally fails if a check has [options](crate::definition::CheckOptions).
-pub fn read(shown_file: &str, text: &str, tree: &Tree, format: Format) -> Result<Definitions, Vec<Problem>> {
+pub fn read(
+    shown_file: &str,
+    text: &str,
+    tree: &Tree,
+    format: Format,
+) -> Result<Definitions, Vec<Problem>> {
     Definitions::lossless(read_specs(shown_file, text, tree, format)?)
 }
 
@@ -29,7 +34,9 @@ pub fn read(shown_file: &str, text: &str, tree: &Tree, format: Format) -> Result
 /// # Errors
 /// Additionally fails if a check has [options](crate::definition::CheckOptions).
 pub fn read_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Definitions>, Vec<Problem>> {
-    read_spec_contents(shown_file, bytes)?.map(Definitions::lossless).transpose()
+    read_spec_contents(shown_file, bytes)?
+        .map(Definitions::lossless)
+        .transpose()
 }
 
 impl Definitions {
@@ -39,29 +46,67 @@ impl Definitions {
     }
 
     fn lossless(specs: Specs) -> Result<Self, Vec<Problem>> {
-        let services =
-            specs.services.iter().map(|service| (service.definition.has_options(), &service.place));
-        let checks = specs.checks.iter().map(|check| (check.definition.has_options(), &check.place));
+        let services = specs
+            .services
+            .iter()
+            .map(|service| (service.definition.has_options(), &service.place));
+        let checks = specs
+            .checks
+            .iter()
+            .map(|check| (check.definition.has_options(), &check.place));
         match services.chain(checks).find(|(has_options, _)| *has_options) {
-            Some((_, place)) => {
-                Err(vec![Problem { place: place.clone(), text: HAS_OPTIONS.to_owned(), is_error: true }])
-            }
+            Some((_, place)) => Err(vec![Problem {
+                place: place.clone(),
+                text: HAS_OPTIONS.to_owned(),
+                is_error: true,
+            }]),
             None => Ok(Self::without_options(specs)),
         }
     }
 
-    fn without_options(Specs { services, checks, notes }: Specs) -> Self {
-        let services =
-            services.into_iter().map(|service| service.map(ServiceSpec::without_options)).collect();
-        let checks = checks.into_iter().map(|check| check.map(|spec| spec.definition)).collect();
-        Self { services, checks, notes }
+    fn without_options(
+        Specs {
+            services,
+            checks,
+            notes,
+        }: Specs,
+    ) -> Self {
+        let services = services
+            .into_iter()
+            .map(|service| service.map(ServiceSpec::without_options))
+            .collect();
+        let checks = checks
+            .into_iter()
+            .map(|check| check.map(|spec| spec.definition))
+            .collect();
+        Self {
+            services,
+            checks,
+            notes,
+        }
     }
 }
 
 impl From<Definitions> for Specs {
-    fn from(Definitions { services, checks, notes }: Definitions) -> Self {
-        let services = services.into_iter().map(|service| service.map(Into::into)).collect();
-        let checks = checks.into_iter().map(|check| check.map(Into::into)).collect();
-        Self { services, checks, notes }
+    fn from(
+        Definitions {
+            services,
+            checks,
+            notes,
+        }: Definitions,
+    ) -> Self {
+        let services = services
+            .into_iter()
+            .map(|service| service.map(Into::into))
+            .collect();
+        let checks = checks
+            .into_iter()
+            .map(|check| check.map(Into::into))
+            .collect();
+        Self {
+            services,
+            checks,
+            notes,
+        }
     }
 }

@@ -41,9 +41,17 @@ impl CatalogChange {
     /// # Errors
     /// If it has `ID`, `Service` or a check, but neither `ServiceID` nor `CheckID`.
     pub fn ensure_deregistrable(&self) -> Result<(), RequestError> {
-        let Registration { node, service, checks, .. } = &self.registration;
-        let keys =
-            [("ID", !node.id.is_empty()), ("Service", service.is_some()), ("Check", !checks.is_empty())];
+        let Registration {
+            node,
+            service,
+            checks,
+            ..
+        } = &self.registration;
+        let keys = [
+            ("ID", !node.id.is_empty()),
+            ("Service", service.is_some()),
+            ("Check", !checks.is_empty()),
+        ];
         match keys.into_iter().find(|(_, is_set)| *is_set) {
             Some((key, _)) if self.part() == Part::Node => Err(RequestError::Invalid(format!(
                 "{key}: a deregistration has no such key; use ServiceID or CheckID, or only Node to remove the whole node"
@@ -57,9 +65,13 @@ impl CatalogChange {
     /// # Errors
     /// If the address is missing, or the node's ID is not a UUID.
     pub fn ensure_registrable(&self) -> Result<(), RequestError> {
-        let Registration { node, keeps_node, .. } = &self.registration;
+        let Registration {
+            node, keeps_node, ..
+        } = &self.registration;
         if !node.id.is_empty() && !is_uuid(&node.id) {
-            return Err(RequestError::Refused("Bad node ID: it must be a UUID, or empty".to_owned()));
+            return Err(RequestError::Refused(
+                "Bad node ID: it must be a UUID, or empty".to_owned(),
+            ));
         }
         ensure_address(&node.address, *keeps_node)
     }
@@ -117,7 +129,10 @@ pub fn catalog_change(body: &[u8]) -> Result<CatalogChange, RequestError> {
         let mut change = CatalogChange::default();
         from.fields(&[CHANGE], tree, &mut change);
         if change.registration.node.name.is_empty() {
-            from.forbidden(tree.at, "Node is missing: set it to the name of the machine");
+            from.forbidden(
+                tree.at,
+                "Node is missing: set it to the name of the machine",
+            );
         }
         Some(change)
     })
@@ -128,9 +143,22 @@ pub fn catalog_change(body: &[u8]) -> Result<CatalogChange, RequestError> {
 /// # Errors
 /// The first problem in the body.
 pub fn external(body: &[u8]) -> Result<External, RequestError> {
-    let CatalogChange { datacenter, registration, service_id, check_id } = catalog_change(body)?;
-    let Registration { node, keeps_node, service, checks, .. } = registration;
-    let convert = |external::ExternalCheck { service_id, check, .. }| ExternalCheck { service_id, check };
+    let CatalogChange {
+        datacenter,
+        registration,
+        service_id,
+        check_id,
+    } = catalog_change(body)?;
+    let Registration {
+        node,
+        keeps_node,
+        service,
+        checks,
+        ..
+    } = registration;
+    let convert = |external::ExternalCheck {
+                       service_id, check, ..
+                   }| ExternalCheck { service_id, check };
     Ok(External {
         datacenter,
         node: node.name,
@@ -154,34 +182,64 @@ fn ensure_address(address: &str, keeps_node: bool) -> Result<(), RequestError> {
 
 fn is_uuid(id: &str) -> bool {
     id.split('-').map(str::len).eq([8, 4, 4, 4, 12])
-        && id.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
+        && id
+            .bytes()
+            .all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
 }
 
 const CHANGE: &[Field<CatalogChange>] = &[
     field("datacenter", "Datacenter", stores!(text => datacenter)),
     field("id", "ID", stores!(id => registration.node.id)),
     field("node", "Node", stores!(id => registration.node.name)),
-    field("address", "Address", stores!(address => registration.node.address)),
-    field("tagged_addresses", "TaggedAddresses", stores!(map(address) => registration.node.tagged_addresses)),
-    field("node_meta", "NodeMeta", stores!(map(text) => registration.node.meta)),
-    field("locality", "Locality", stores!(map(text) => registration.node.locality)),
+    field(
+        "address",
+        "Address",
+        stores!(address => registration.node.address),
+    ),
+    field(
+        "tagged_addresses",
+        "TaggedAddresses",
+        stores!(map(address) => registration.node.tagged_addresses),
+    ),
+    field(
+        "node_meta",
+        "NodeMeta",
+        stores!(map(text) => registration.node.meta),
+    ),
+    field(
+        "locality",
+        "Locality",
+        stores!(map(text) => registration.node.locality),
+    ),
     field("service", "Service", |change, tree, from| {
         change.registration.service = Some(service::read_entry(from, tree));
     }),
     field("check", "Check", |change, tree, from| {
-        from.one(tree, |from, tree| change.registration.checks.push(read_check(from, tree)));
+        from.one(tree, |from, tree| {
+            change.registration.checks.push(read_check(from, tree))
+        });
     }),
     field("checks", "Checks", |change, tree, from| {
-        from.several(tree, |from, tree| change.registration.checks.push(read_check(from, tree)));
+        from.several(tree, |from, tree| {
+            change.registration.checks.push(read_check(from, tree))
+        });
     }),
     underscored(field("service_id", "ServiceID", stores!(id => service_id))),
     field("check_id", "CheckID", stores!(id => check_id)),
-    field("skip_node_update", "SkipNodeUpdate", stores!(bool => registration.keeps_node)),
+    field(
+        "skip_node_update",
+        "SkipNodeUpdate",
+        stores!(bool => registration.keeps_node),
+    ),
     ignored("peer_name", "PeerName"),
     ignored("write_request", "WriteRequest"),
     ignored("token", "Token"),
-    field("namespace", "Namespace", |_, tree, from| only_default(tree, from)),
-    field("partition", "Partition", |_, tree, from| only_default(tree, from)),
+    field("namespace", "Namespace", |_, tree, from| {
+        only_default(tree, from)
+    }),
+    field("partition", "Partition", |_, tree, from| {
+        only_default(tree, from)
+    }),
 ];
 
 /// The keys of a check. Clients often send back what they have read, which repeats fields of the node and the service.
@@ -190,7 +248,9 @@ const CHECK: &[Field<external::ExternalCheck>] = &[
     field("name", "Name", stores!(id => check.name)),
     field("notes", "Notes", stores!(text => check.notes)),
     field("output", "Output", stores!(text => check.output)),
-    field("status", "Status", |read, tree, from| health(tree, from, &mut read.check.health)),
+    field("status", "Status", |read, tree, from| {
+        health(tree, from, &mut read.check.health)
+    }),
     field("type", "Type", |read, tree, from| {
         // An empty type must not replace the type derived from the definition.
         if tree.value != Value::Text(String::new()) {
@@ -217,8 +277,12 @@ const CHECK: &[Field<external::ExternalCheck>] = &[
     ignored("peer_name", "PeerName"),
     ignored("create_index", "CreateIndex"),
     ignored("modify_index", "ModifyIndex"),
-    field("namespace", "Namespace", |_, tree, from| only_default(tree, from)),
-    field("partition", "Partition", |_, tree, from| only_default(tree, from)),
+    field("namespace", "Namespace", |_, tree, from| {
+        only_default(tree, from)
+    }),
+    field("partition", "Partition", |_, tree, from| {
+        only_default(tree, from)
+    }),
 ];
 
 fn read_check(from: &mut Decoder, tree: &Tree) -> external::ExternalCheck {
@@ -228,7 +292,10 @@ fn read_check(from: &mut Decoder, tree: &Tree) -> external::ExternalCheck {
         read.check.id.clone_from(&read.check.name);
     }
     if read.check.id.is_empty() {
-        from.fault(tree.at, "the check has neither CheckID nor Name: set one of them");
+        from.fault(
+            tree.at,
+            "the check has neither CheckID nor Name: set one of them",
+        );
     }
     read
 }
@@ -295,9 +362,15 @@ fn read_definition(from: &mut Decoder, tree: &Tree) -> Map<String, Json> {
         return Map::new();
     };
     let mut definition = Map::new();
-    for entry in entries.iter().filter(|entry| entry.tree.value != Value::Null) {
+    for entry in entries
+        .iter()
+        .filter(|entry| entry.tree.value != Value::Null)
+    {
         let name = entry.name.replace('_', "");
-        let Some((key, kind)) = DEFINITION.iter().find(|(key, _)| key.eq_ignore_ascii_case(&name)) else {
+        let Some((key, kind)) = DEFINITION
+            .iter()
+            .find(|(key, _)| key.eq_ignore_ascii_case(&name))
+        else {
             continue;
         };
         if let Some(value) = from.within(key, |from| read_value(from, &entry.tree, *kind)) {
@@ -317,11 +390,17 @@ fn read_value(from: &mut Decoder, tree: &Tree, kind: Type) -> Option<Json> {
         Type::Text => unless_empty(|text| from.text(tree, text)).map(Json::from),
         Type::Texts => unless_empty(|texts| from.texts(tree, texts)).map(Json::from),
         Type::Flag => unless_empty(|flag| from.bool(tree, flag)).map(Json::from),
-        Type::Headers => unless_empty(|headers| from.map(tree, headers, Decoder::texts)).map(Json::from_iter),
+        Type::Headers => {
+            unless_empty(|headers| from.map(tree, headers, Decoder::texts)).map(Json::from_iter)
+        }
         Type::Duration | Type::Nanoseconds => {
             let time: Duration = unless_empty(|time| from.duration(tree, time))??;
             let nanos = i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
-            Some(if matches!(kind, Type::Duration) { duration::format(nanos).into() } else { nanos.into() })
+            Some(if matches!(kind, Type::Duration) {
+                duration::format(nanos).into()
+            } else {
+                nanos.into()
+            })
         }
     }
 }

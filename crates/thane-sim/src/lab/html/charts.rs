@@ -59,10 +59,16 @@ pub(super) struct Mark {
 
 /// All charts that have data, for one study or for two side by side.
 pub(super) fn charts(studies: &[(&str, &Study)]) -> Vec<Chart> {
-    [detection(studies), spreading(studies), views(studies), alarms(studies), traffic(studies)]
-        .into_iter()
-        .filter(|chart| chart.series.iter().any(|series| !series.points.is_empty()))
-        .collect()
+    [
+        detection(studies),
+        spreading(studies),
+        views(studies),
+        alarms(studies),
+        traffic(studies),
+    ]
+    .into_iter()
+    .filter(|chart| chart.series.iter().any(|series| !series.points.is_empty()))
+    .collect()
 }
 
 /// Prefixes a label with the study's name, if it has one: `A: label`.
@@ -97,8 +103,16 @@ fn seeds_note(studies: &[(&str, &Study)]) -> String {
 fn detection(studies: &[(&str, &Study)]) -> Chart {
     let mut series = Vec::new();
     for (number, (name, study)) in studies.iter().enumerate() {
-        let crashes: Vec<_> = study.reports.iter().flat_map(|report| &report.crashes).collect();
-        let mut all: Vec<f32> = crashes.iter().flat_map(|crash| &crash.delays).copied().collect();
+        let crashes: Vec<_> = study
+            .reports
+            .iter()
+            .flat_map(|report| &report.crashes)
+            .collect();
+        let mut all: Vec<f32> = crashes
+            .iter()
+            .flat_map(|crash| &crash.delays)
+            .copied()
+            .collect();
         let pairs = all.len() + crashes.iter().map(|crash| crash.unaware).sum::<usize>();
         all.sort_by(f32::total_cmp);
         let curve = |sorted: &[f32], of: usize| {
@@ -109,14 +123,32 @@ fn detection(studies: &[(&str, &Study)]) -> Chart {
                 .collect();
             thinned(&points)
         };
-        let mut first: Vec<f32> = crashes.iter().filter_map(|crash| crash.delays.first()).copied().collect();
+        let mut first: Vec<f32> = crashes
+            .iter()
+            .filter_map(|crash| crash.delays.first())
+            .copied()
+            .collect();
         first.sort_by(f32::total_cmp);
-        let (first_colour, all_colour) = if studies.len() > 1 { (number + 2, number) } else { (2, 0) };
+        let (first_colour, all_colour) = if studies.len() > 1 {
+            (number + 2, number)
+        } else {
+            (2, 0)
+        };
         for (what, colour, points) in [
-            ("crashes detected by any member", first_colour, curve(&first, crashes.len())),
+            (
+                "crashes detected by any member",
+                first_colour,
+                curve(&first, crashes.len()),
+            ),
             ("members aware of the crash", all_colour, curve(&all, pairs)),
         ] {
-            series.push(Series { name: named(name, what), colour, kind: "step", points, band: Vec::new() });
+            series.push(Series {
+                name: named(name, what),
+                colour,
+                kind: "step",
+                points,
+                band: Vec::new(),
+            });
         }
     }
     Chart {
@@ -136,7 +168,11 @@ fn detection(studies: &[(&str, &Study)]) -> Chart {
 fn spreading(studies: &[(&str, &Study)]) -> Chart {
     let mut series = Vec::new();
     for (number, (name, study)) in studies.iter().enumerate() {
-        let events: Vec<&Spread> = study.reports.iter().flat_map(|report| &report.events).collect();
+        let events: Vec<&Spread> = study
+            .reports
+            .iter()
+            .flat_map(|report| &report.events)
+            .collect();
         let mut points = Vec::new();
         let mut band = Vec::new();
         for percent in 1..=100_u32 {
@@ -156,7 +192,13 @@ fn spreading(studies: &[(&str, &Study)]) -> Chart {
             band.push([at(0.05), at(0.95)]);
         }
         let name = named(name, "median event");
-        series.push(Series { name, colour: number, kind: "line", points, band });
+        series.push(Series {
+            name,
+            colour: number,
+            kind: "line",
+            points,
+            band,
+        });
     }
     Chart {
         id: "spread",
@@ -183,24 +225,49 @@ fn over_time(
 ) -> Chart {
     let mut series = Vec::new();
     for (number, (name, study)) in studies.iter().enumerate() {
-        let Some(report) = study.reports.first() else { continue };
+        let Some(report) = study.reports.first() else {
+            continue;
+        };
         for (place, (what, kind, points)) in curves(report).into_iter().enumerate() {
-            let colour = if studies.len() > 1 { number + 2 * place } else { [0, 2][place % 2] };
-            series.push(Series { name: named(name, what), colour, kind, points, band: Vec::new() });
+            let colour = if studies.len() > 1 {
+                number + 2 * place
+            } else {
+                [0, 2][place % 2]
+            };
+            series.push(Series {
+                name: named(name, what),
+                colour,
+                kind,
+                points,
+                band: Vec::new(),
+            });
         }
     }
     let first = studies.first().and_then(|(_, study)| study.reports.first());
-    let faults = first.map(|report| report.faults.as_slice()).unwrap_or_default();
+    let faults = first
+        .map(|report| report.faults.as_slice())
+        .unwrap_or_default();
     let marks = faults.iter().take(MARKS_MAX);
-    let marks =
-        marks.map(|fault| Mark { what: fault.what.clone(), from: fault.from, until: fault.until }).collect();
-    let end =
-        studies.iter().filter_map(|(_, study)| Some(study.reports.first()?.seconds)).fold(0.0, f64::max);
+    let marks = marks
+        .map(|fault| Mark {
+            what: fault.what.clone(),
+            from: fault.from,
+            until: fault.until,
+        })
+        .collect();
+    let end = studies
+        .iter()
+        .filter_map(|(_, study)| Some(study.reports.first()?.seconds))
+        .fold(0.0, f64::max);
     Chart {
         id,
         title: title.to_owned(),
         about: format!("{about}{}", seeds_note(studies)),
-        x: Axis { label: "time", unit: "s", max: Some(end) },
+        x: Axis {
+            label: "time",
+            unit: "s",
+            max: Some(end),
+        },
         y,
         series,
         marks,
@@ -213,7 +280,11 @@ fn views(studies: &[(&str, &Study)]) -> Chart {
         "views",
         "Members with an incorrect member list",
         "The number of members that list an absent member or omit a running one.",
-        Axis { label: "members", unit: "count", max: None },
+        Axis {
+            label: "members",
+            unit: "count",
+            max: None,
+        },
         |report| {
             let curve: Vec<[f64; 2]> = Sample::merged(&report.samples, POINTS_MAX)
                 .iter()
@@ -231,17 +302,26 @@ fn alarms(studies: &[(&str, &Study)]) -> Chart {
         "Suspicions and false alarms",
         "For each interval, the number of new suspicions, and the number of times a healthy, reachable member \
          was declared failed.",
-        Axis { label: "number", unit: "count", max: None },
+        Axis {
+            label: "number",
+            unit: "count",
+            max: None,
+        },
         |report| {
             let bins = Sample::merged(&report.samples, BINS_MAX);
-            let curve = |of: fn(&Sample) -> u64| bins.iter().map(|bin| [bin.at, of(bin) as f64]).collect();
+            let curve =
+                |of: fn(&Sample) -> u64| bins.iter().map(|bin| [bin.at, of(bin) as f64]).collect();
             vec![
                 ("suspicions", "bars", curve(|bin| bin.suspicions)),
                 ("false alarms", "bars", curve(|bin| bin.wrong_alarms)),
             ]
         },
     );
-    if chart.series.iter().all(|series| series.points.iter().all(|[_, count]| *count <= 0.0)) {
+    if chart
+        .series
+        .iter()
+        .all(|series| series.points.iter().all(|[_, count]| *count <= 0.0))
+    {
         chart.series.clear();
     }
     chart
@@ -253,7 +333,11 @@ fn traffic(studies: &[(&str, &Study)]) -> Chart {
         "traffic",
         "Traffic per member",
         "Average bytes per second sent by a member, excluding UDP, TCP and IP headers.",
-        Axis { label: "per member per second", unit: "bytes", max: None },
+        Axis {
+            label: "per member per second",
+            unit: "bytes",
+            max: None,
+        },
         |report| {
             let bins = Sample::merged(&report.samples, BINS_MAX);
             let mut before = 0.0;
@@ -263,8 +347,9 @@ fn traffic(studies: &[(&str, &Study)]) -> Chart {
                 before = bin.at;
             }
             let curve = |of: fn(&Sample) -> u64| {
-                let rate =
-                    |(bin, span): (&Sample, &f64)| [bin.at, of(bin) as f64 / span / bin.up.max(1) as f64];
+                let rate = |(bin, span): (&Sample, &f64)| {
+                    [bin.at, of(bin) as f64 / span / bin.up.max(1) as f64]
+                };
                 bins.iter().zip(&spans).map(rate).collect()
             };
             vec![
@@ -293,7 +378,10 @@ mod tests {
         assert!(bins.len() <= 60, "{}", bins.len());
         assert_eq!(bins.iter().map(|bin| bin.packets).sum::<u64>(), 1000);
         assert_eq!(bins.last().map(|bin| bin.at), Some(1000.0));
-        assert!(bins.iter().all(|bin| bin.differing == 6), "each bin keeps its worst value");
+        assert!(
+            bins.iter().all(|bin| bin.differing == 6),
+            "each bin keeps its worst value"
+        );
     }
 
     #[test]
@@ -302,7 +390,11 @@ mod tests {
             let points: Vec<usize> = (0..count).collect();
             let thin = thinned(&points);
             assert!(thin.len() <= POINTS_MAX + 1, "{count}: {}", thin.len());
-            assert_eq!((thin.first(), thin.last()), (points.first(), points.last()), "{count}");
+            assert_eq!(
+                (thin.first(), thin.last()),
+                (points.first(), points.last()),
+                "{count}"
+            );
         }
     }
 }

@@ -55,7 +55,10 @@ struct Dot {
 impl Lanes {
     /// Prefixes the title with the name of a study in a comparison.
     pub(super) fn titled(self, study: &str) -> Self {
-        Self { title: format!("{study}: {}", self.title), ..self }
+        Self {
+            title: format!("{study}: {}", self.title),
+            ..self
+        }
     }
 }
 
@@ -85,13 +88,27 @@ pub(super) fn lanes(report: &Report) -> Option<Lanes> {
     });
     let each = lanes.collect();
     let title = format!("Suspicions about {}", timeline.member);
-    Some(Lanes { title, entries: timeline.entries.clone(), from, until, each, more })
+    Some(Lanes {
+        title,
+        entries: timeline.entries.clone(),
+        from,
+        until,
+        each,
+        more,
+    })
 }
 
 fn lane(name: &str, is_own: bool, entries: &[&Entry], from: f64, until: f64) -> Lane {
-    let mut lane = Lane { name: name.to_owned(), ..Lane::default() };
-    let mut open: Option<Bar> =
-        is_own.then(|| Bar { from, until, what: "up", why: "its process is running".to_owned() });
+    let mut lane = Lane {
+        name: name.to_owned(),
+        ..Lane::default()
+    };
+    let mut open: Option<Bar> = is_own.then(|| Bar {
+        from,
+        until,
+        what: "up",
+        why: "its process is running".to_owned(),
+    });
     for entry in entries {
         if lane.bars.len() + lane.dots.len() >= MARKS_MAX {
             break;
@@ -103,16 +120,34 @@ fn lane(name: &str, is_own: bool, entries: &[&Entry], from: f64, until: f64) -> 
             EntryKind::Up => Some("up"),
             EntryKind::Refuted | EntryKind::Back => None,
             EntryKind::Confirmed => {
-                lane.dots.push(Dot { at: entry.at, what: "confirmed", why: entry.why.clone() });
+                lane.dots.push(Dot {
+                    at: entry.at,
+                    what: "confirmed",
+                    why: entry.why.clone(),
+                });
                 continue;
             }
         };
         if let Some(bar) = open.take() {
-            lane.bars.push(Bar { until: entry.at, ..bar });
+            lane.bars.push(Bar {
+                until: entry.at,
+                ..bar
+            });
         }
         match next {
-            Some(what) => open = Some(Bar { from: entry.at, until, what, why: entry.why.clone() }),
-            None => lane.dots.push(Dot { at: entry.at, what: "refuted", why: entry.why.clone() }),
+            Some(what) => {
+                open = Some(Bar {
+                    from: entry.at,
+                    until,
+                    what,
+                    why: entry.why.clone(),
+                })
+            }
+            None => lane.dots.push(Dot {
+                at: entry.at,
+                what: "refuted",
+                why: entry.why.clone(),
+            }),
         }
     }
     lane.bars.extend(open);

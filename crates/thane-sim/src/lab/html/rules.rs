@@ -10,8 +10,13 @@ use crate::rumour::{Compared, Costs};
 pub fn rules_page(compared: &Compared, command: &str) -> String {
     const TITLE: &str = "Comparison of gossip stop rules";
     let mut body: String = String::new();
-    let Compared { nodes, bytes, runs, .. } = compared;
-    _ = writeln!(body, "<header>\n<p class=\"brand\">thane sim</p>\n<h1>{TITLE}</h1>");
+    let Compared {
+        nodes, bytes, runs, ..
+    } = compared;
+    _ = writeln!(
+        body,
+        "<header>\n<p class=\"brand\">thane sim</p>\n<h1>{TITLE}</h1>"
+    );
     let loss: f64 = compared.lost_percent();
     _ = writeln!(
         body,
@@ -24,7 +29,10 @@ pub fn rules_page(compared: &Compared, command: &str) -> String {
         plain(command)
     );
     table(&mut body, compared);
-    let drawings: Drawings = Drawings { charts: vec![chart(compared)], lanes: Vec::new() };
+    let drawings: Drawings = Drawings {
+        charts: vec![chart(compared)],
+        lanes: Vec::new(),
+    };
     places(&mut body, &drawings);
     whole(TITLE, &body, &drawings)
 }
@@ -32,11 +40,15 @@ pub fn rules_page(compared: &Compared, command: &str) -> String {
 fn table(page: &mut String, compared: &Compared) {
     _ = writeln!(page, "<section>\n<div class=\"wide\"><table>");
     let [first, others @ ..] = Compared::COLUMNS;
-    let heads: String = others.map(|head: &str| format!("<th class=\"n\">{head}</th>")).concat();
+    let heads: String = others
+        .map(|head: &str| format!("<th class=\"n\">{head}</th>"))
+        .concat();
     _ = writeln!(page, "<tr><th>{first}</th>{heads}</tr>");
     for costs in &compared.rules {
         let [rule, others @ ..] = costs.cells();
-        let cells: String = others.map(|cell: String| format!("<td class=\"n\">{cell}</td>")).concat();
+        let cells: String = others
+            .map(|cell: String| format!("<td class=\"n\">{cell}</td>"))
+            .concat();
         _ = writeln!(page, "<tr><td>{rule}</td>{cells}</tr>");
     }
     _ = writeln!(page, "</table></div>\n<ul>");
@@ -47,11 +59,16 @@ fn table(page: &mut String, compared: &Compared) {
 }
 
 fn chart(compared: &Compared) -> Chart {
-    let gossip = compared.rules.iter().filter(|costs: &&Costs| costs.figures.reached.len() > 1);
+    let gossip = compared
+        .rules
+        .iter()
+        .filter(|costs: &&Costs| costs.figures.reached.len() > 1);
     let series = gossip.enumerate().map(|(colour, costs): (usize, &Costs)| {
         let points = (0_u32..)
             .zip(&costs.figures.reached)
-            .map(|(round, share): (u32, &f64)| [f64::from(round) * compared.gossip_interval, *share]);
+            .map(|(round, share): (u32, &f64)| {
+                [f64::from(round) * compared.gossip_interval, *share]
+            });
         Series {
             name: costs.figures.rule.to_owned(),
             colour,
@@ -84,7 +101,10 @@ mod tests {
     #[test]
     fn the_page_has_a_row_and_a_curve_for_each_rule_that_gossips() {
         let question: Question = Question {
-            cluster: Cluster { members: 20, loss: 0.1 },
+            cluster: Cluster {
+                members: 20,
+                loss: 0.1,
+            },
             gossip_interval: Duration::from_millis(200),
             bytes: 100,
             seeds: vec![1, 2],
@@ -93,8 +113,16 @@ mod tests {
         let page: String = rules_page(&compared, "thane sim <rules>");
         assert!(page.contains("thane sim &lt;rules&gt;") && page.contains("data-chart=\"rules\""));
         for costs in &compared.rules {
-            assert!(page.contains(&format!("<tr><td>{}</td>", costs.figures.rule)), "{}", costs.figures.rule);
+            assert!(
+                page.contains(&format!("<tr><td>{}</td>", costs.figures.rule)),
+                "{}",
+                costs.figures.rule
+            );
         }
-        assert_eq!(chart(&compared).series.len(), compared.rules.len() - 1, "anti-entropy does not gossip");
+        assert_eq!(
+            chart(&compared).series.len(),
+            compared.rules.len() - 1,
+            "anti-entropy does not gossip"
+        );
     }
 }

@@ -29,7 +29,9 @@ impl<'a> Play<'a> {
         let mut world = World::observed(seed, setup.quality.clone(), meter);
         world.network_mut().topology = setup.topology.clone();
         let mut rng = SimRng::new(seed, "lab", 0);
-        let payload = (0..setup.load.event_bytes).map(|_| rng.u64() as u8).collect();
+        let payload = (0..setup.load.event_bytes)
+            .map(|_| rng.u64() as u8)
+            .collect();
         let mut play = Self {
             setup,
             spectator: None,
@@ -77,7 +79,13 @@ impl<'a> Play<'a> {
         if self.setup.clock_drift > 0.0 {
             let share = (2.0 * self.clocks.unit() - 1.0) * self.setup.clock_drift;
             let drift_ppm = (share * 1e6).round() as i32;
-            self.world.set_clock(host, Clock { offset: Duration::ZERO, drift_ppm });
+            self.world.set_clock(
+                host,
+                Clock {
+                    offset: Duration::ZERO,
+                    drift_ppm,
+                },
+            );
         }
         host
     }
@@ -91,15 +99,33 @@ impl<'a> Play<'a> {
         match self.setup.start {
             Start::Formed => self.form_before(progress),
             Start::Together => {
-                self.plan(Time::ZERO, Step::Start { host: HostId(0), is_return: false });
+                self.plan(
+                    Time::ZERO,
+                    Step::Start {
+                        host: HostId(0),
+                        is_return: false,
+                    },
+                );
                 for host in self.world.hosts().skip(1) {
                     let at = Time::ZERO + self.rng.span(Duration::ZERO, Duration::from_secs(1));
-                    self.plan(at, Step::Start { host, is_return: false });
+                    self.plan(
+                        at,
+                        Step::Start {
+                            host,
+                            is_return: false,
+                        },
+                    );
                 }
             }
             Start::OneByOne(every) => {
                 for host in self.world.hosts() {
-                    self.plan(Time::ZERO + every * host.0, Step::Start { host, is_return: false });
+                    self.plan(
+                        Time::ZERO + every * host.0,
+                        Step::Start {
+                            host,
+                            is_return: false,
+                        },
+                    );
                 }
             }
         }
@@ -117,7 +143,10 @@ impl<'a> Play<'a> {
     /// Forms the cluster on a healthy network, then starts the clock.
     fn form_before(&mut self, progress: &mut dyn FnMut(&Progress) -> bool) {
         let latency = self.setup.quality.latency;
-        self.world.network_mut().quality = Quality { latency, ..Quality::good() };
+        self.world.network_mut().quality = Quality {
+            latency,
+            ..Quality::good()
+        };
         let hosts: Vec<HostId> = self.world.hosts().collect();
         self.world.start_as_cluster(&hosts);
         if self.setup.load.messages > 0.0 {
@@ -125,18 +154,25 @@ impl<'a> Play<'a> {
         }
         // Let the initial gossip die down, so that it is not measured.
         let mut go_on = progress(&self.how_far(true));
-        while go_on && !self.world.observer().halted() && self.world.now() < Time::ZERO + FORMING_MAX {
+        while go_on
+            && !self.world.observer().halted()
+            && self.world.now() < Time::ZERO + FORMING_MAX
+        {
             self.world.run_for(Duration::from_secs(1));
             go_on = progress(&self.how_far(true));
-            let is_quiet =
-                |host: &HostId| self.world.node(*host).is_some_and(|node| node.stats().membership_queue == 0);
+            let is_quiet = |host: &HostId| {
+                self.world
+                    .node(*host)
+                    .is_some_and(|node| node.stats().membership_queue == 0)
+            };
             if self.world.observer().agrees() && hosts.iter().all(is_quiet) {
                 break;
             }
         }
         let grown = self.world.now() + self.setup.age;
         while go_on && !self.world.observer().halted() && self.world.now() < grown {
-            self.world.run_to((self.world.now() + Duration::from_secs(1)).min(grown));
+            self.world
+                .run_to((self.world.now() + Duration::from_secs(1)).min(grown));
             go_on = progress(&self.how_far(true));
         }
         self.interrupted = !go_on;
@@ -154,11 +190,19 @@ impl<'a> Play<'a> {
     pub(super) fn begin(&mut self, number: usize) {
         let fault = &self.setup.faults[number];
         let now = self.world.now();
-        let hosts = if fault.kind.brings_hosts() { Vec::new() } else { self.pick(&fault.target) };
+        let hosts = if fault.kind.brings_hosts() {
+            Vec::new()
+        } else {
+            self.pick(&fault.target)
+        };
         self.mark(fault, now);
         match fault.kind {
             FaultKind::Crash | FaultKind::PowerLoss | FaultKind::Remove | FaultKind::Leave => {
-                let crash = if fault.kind == FaultKind::PowerLoss { Crash::Machine } else { Crash::Process };
+                let crash = if fault.kind == FaultKind::PowerLoss {
+                    Crash::Machine
+                } else {
+                    Crash::Process
+                };
                 self.meter().changed(fault.title(), now);
                 for host in hosts {
                     self.take_away(host, fault.kind == FaultKind::Leave, crash, fault.lasting);
@@ -179,7 +223,10 @@ impl<'a> Play<'a> {
                 }
                 self.plan(now + span, Step::Over);
             }
-            FaultKind::Slow(_) | FaultKind::Block | FaultKind::DiskFull | FaultKind::DiskFailing => {
+            FaultKind::Slow(_)
+            | FaultKind::Block
+            | FaultKind::DiskFull
+            | FaultKind::DiskFailing => {
                 self.burden(number, hosts);
             }
             FaultKind::RollingRestart => {
@@ -222,7 +269,12 @@ impl<'a> Play<'a> {
         let span = fault.lasting.unwrap_or(self.setup.duration).as_secs_f64();
         // Enough messages to last until the fault ends.
         let messages = (2.0 * span / pace.as_secs_f64()).ceil() as u32 + 1;
-        let what = Byzantine { pace, messages, has_key, lies: lies.kinds().collect() };
+        let what = Byzantine {
+            pace,
+            messages,
+            has_key,
+            lies: lies.kinds().collect(),
+        };
         let mut hosts = Vec::new();
         for _ in 0..fault.target.count(self.setup.nodes) {
             if what.can_forge(!self.setup.config.keyring.is_empty()) {
@@ -230,7 +282,11 @@ impl<'a> Play<'a> {
             }
             let name = format!("liar-{}", self.liars.len() + 1);
             let advertise = self.world.next_addr();
-            let config = Config { name, advertise, ..self.setup.config.clone() };
+            let config = Config {
+                name,
+                advertise,
+                ..self.setup.config.clone()
+            };
             let host = self.world.add_byzantine(config, what.clone());
             self.liars.push(host);
             hosts.push(host);
@@ -242,8 +298,10 @@ impl<'a> Play<'a> {
     fn impair(&mut self, number: usize, hosts: Vec<HostId>) {
         let fault = &self.setup.faults[number];
         let these = Hosts::Only(hosts.clone());
-        let both =
-            |effect| LinkFault { both_ways: true, ..LinkFault::between(Hosts::All, these.clone(), effect) };
+        let both = |effect| LinkFault {
+            both_ways: true,
+            ..LinkFault::between(Hosts::All, these.clone(), effect)
+        };
         let link = match fault.kind {
             FaultKind::Partition => LinkFault {
                 both_ways: true,
@@ -260,7 +318,11 @@ impl<'a> Play<'a> {
             _ => return,
         };
         // Members on the smaller side of a partition are as healthy as the others.
-        let impaired = if fault.kind == FaultKind::Partition { Vec::new() } else { hosts };
+        let impaired = if fault.kind == FaultKind::Partition {
+            Vec::new()
+        } else {
+            hosts
+        };
         for host in &impaired {
             self.meter().seats[host.index()].impairments += 1;
         }
@@ -282,7 +344,11 @@ impl<'a> Play<'a> {
             }
         }
         // A disk fault is not visible on the network.
-        let impaired = if fault.kind.is_of_disks() { Vec::new() } else { hosts };
+        let impaired = if fault.kind.is_of_disks() {
+            Vec::new()
+        } else {
+            hosts
+        };
         for host in &impaired {
             self.meter().seats[host.index()].impairments += 1;
         }
@@ -293,7 +359,14 @@ impl<'a> Play<'a> {
         match self.setup.faults[number].lasting {
             Some(lasting) => {
                 let at = self.world.now() + lasting;
-                self.plan(at, Step::Repair { fault: number, hosts, link });
+                self.plan(
+                    at,
+                    Step::Repair {
+                        fault: number,
+                        hosts,
+                        link,
+                    },
+                );
             }
             None => self.for_good = true,
         }
@@ -310,7 +383,13 @@ impl<'a> Play<'a> {
         }
         if !left.is_empty() {
             let every = fault.every.unwrap_or(Duration::from_secs(1));
-            self.plan(now + every, Step::Turn { fault: number, left });
+            self.plan(
+                now + every,
+                Step::Turn {
+                    fault: number,
+                    left,
+                },
+            );
         }
     }
 
@@ -322,11 +401,20 @@ impl<'a> Play<'a> {
             | FaultKind::Remove
             | FaultKind::Leave
             | FaultKind::Join => from,
-            _ => from + fault.over_after(self.setup.nodes).unwrap_or(self.setup.duration).as_secs_f64(),
+            _ => {
+                from + fault
+                    .over_after(self.setup.nodes)
+                    .unwrap_or(self.setup.duration)
+                    .as_secs_f64()
+            }
         };
         let until = until.min(self.setup.duration.as_secs_f64());
         if self.marks.len() < MARKS_MAX {
-            self.marks.push(FaultMark { what: fault.title(), from, until });
+            self.marks.push(FaultMark {
+                what: fault.title(),
+                from,
+                until,
+            });
         }
     }
 }

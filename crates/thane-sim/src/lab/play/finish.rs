@@ -5,7 +5,8 @@ use thane_core::{Counters, Node, Time};
 use super::Play;
 use crate::lab::meter::{CrashRecord, MessageRecord, Meter};
 use crate::lab::report::{
-    Agreement, Alarms, Between, BrokenRule, Crash, Gossip, Lied, Queries, Report, Spread, Started, Traffic,
+    Agreement, Alarms, Between, BrokenRule, Crash, Gossip, Lied, Queries, Report, Spread, Started,
+    Traffic,
 };
 use crate::lab::setup::name_of;
 use crate::lab::statistics::quantile;
@@ -30,14 +31,20 @@ impl Play<'_> {
         let meter = self.meter();
         let spread_of = |record: &mut MessageRecord| {
             record.delays.sort_by(f32::total_cmp);
-            spread(record.at.since(zero).as_secs_f64(), record.members, std::mem::take(&mut record.delays))
+            spread(
+                record.at.since(zero).as_secs_f64(),
+                record.members,
+                std::mem::take(&mut record.delays),
+            )
         };
         let events = meter.events.iter_mut().map(spread_of).collect();
         let messages = meter.messages.iter_mut().map(spread_of).collect();
         let agreements = meter.agreements.iter().map(|record| Agreement {
             what: record.what.clone(),
             at: record.at.since(zero).as_secs_f64(),
-            after: record.agreed.map(|agreed| agreed.since(record.at).as_secs_f64()),
+            after: record
+                .agreed
+                .map(|agreed| agreed.since(record.at).as_secs_f64()),
         });
         let agreements = agreements.collect();
         let since_zero = |at: Time| at.since(zero).as_secs_f64();
@@ -51,8 +58,9 @@ impl Play<'_> {
         let crashed: Vec<u32> = meter.crashes.iter().map(|crash| crash.member).collect();
         // Prefer a member that was wrongly declared failed, since its timeline is the most interesting, and otherwise a
         // member that crashed.
-        let prefer =
-            |member: u32| wronged.contains(&member) || (wronged.is_empty() && crashed.contains(&member));
+        let prefer = |member: u32| {
+            wronged.contains(&member) || (wronged.is_empty() && crashed.contains(&member))
+        };
         let timeline = std::mem::take(&mut meter.logs).into_timeline(prefer, zero);
         Report {
             seed: self.world.seed(),
@@ -83,8 +91,12 @@ impl Play<'_> {
     /// Computes gossip statistics from the members that are running at the end.
     fn gossip(&self) -> Option<Gossip> {
         let sent = self.world.observer().messages_sent;
-        let counters: Vec<Counters> =
-            self.world.hosts().filter_map(|host| self.world.node(host)).map(Node::counters).collect();
+        let counters: Vec<Counters> = self
+            .world
+            .hosts()
+            .filter_map(|host| self.world.node(host))
+            .map(Node::counters)
+            .collect();
         (sent > 0).then(|| Gossip {
             copies: counters.iter().map(|it| it.topic_posts_sent).sum::<u64>() as f64
                 / (sent * counters.len().max(1)) as f64,
@@ -98,12 +110,17 @@ impl Play<'_> {
         }
         let refused = |host| {
             let counters = self.world.node(host).map(Node::counters);
-            counters.map_or(0, |counters| counters.packets_dropped + counters.messages_dropped)
+            counters.map_or(0, |counters| {
+                counters.packets_dropped + counters.messages_dropped
+            })
         };
         let tally = self.world.tally();
         let meter = self.world.observer();
         Some(Lied {
-            sent: tally.lies_malformed + tally.lies_replayed + tally.lies_forged + tally.lies_impersonating,
+            sent: tally.lies_malformed
+                + tally.lies_replayed
+                + tally.lies_forged
+                + tally.lies_impersonating,
             refused: self.world.hosts().map(refused).sum(),
             false_names: meter.false_names(),
             false_events: meter.false_events,
@@ -141,16 +158,30 @@ impl Play<'_> {
     fn traffic(&self, seconds: f64) -> Traffic {
         let meter = self.world.observer();
         let seats = &meter.seats;
-        let total = |of: fn(&crate::lab::meter::Seat) -> u64| seats.iter().map(of).sum::<u64>() as f64;
+        let total =
+            |of: fn(&crate::lab::meter::Seat) -> u64| seats.iter().map(of).sum::<u64>() as f64;
         // Divide by uptime, so that members that are down do not lower the average.
-        let per_member =
-            |total: f64| if self.member_seconds > 0.0 { total / self.member_seconds } else { 0.0 };
-        let busiest = seats.iter().map(|seat| seat.packet_bytes + seat.stream_bytes).max().unwrap_or(0);
+        let per_member = |total: f64| {
+            if self.member_seconds > 0.0 {
+                total / self.member_seconds
+            } else {
+                0.0
+            }
+        };
+        let busiest = seats
+            .iter()
+            .map(|seat| seat.packet_bytes + seat.stream_bytes)
+            .max()
+            .unwrap_or(0);
         Traffic {
             packets: per_member(total(|seat| seat.packets)),
             packet_bytes: per_member(total(|seat| seat.packet_bytes)),
             stream_bytes: per_member(total(|seat| seat.stream_bytes)),
-            busiest_bytes: if seconds > 0.0 { busiest as f64 / seconds } else { 0.0 },
+            busiest_bytes: if seconds > 0.0 {
+                busiest as f64 / seconds
+            } else {
+                0.0
+            },
             peak_bytes: self.peak_bytes,
             between_regions: meter.has_regions().then(|| Between {
                 packets: per_member(meter.between.packets as f64),
@@ -164,24 +195,43 @@ impl Play<'_> {
 /// The median time until all members avoided a crashed member. Crashes that some members never noticed sort last.
 fn avoided_after_ms(meter: &Meter) -> Option<u64> {
     let times = meter.crashes.iter().map(|record| {
-        let members = record.delays.len() + record.unaware.unwrap_or_else(|| meter.listed(record.member));
+        let members = record.delays.len()
+            + record
+                .unaware
+                .unwrap_or_else(|| meter.listed(record.member));
         let avoided = record.avoided.filter(|_| record.avoiding.len() >= members);
-        avoided.map_or(u64::MAX, |moment| moment.since(record.at).as_millis() as u64)
+        avoided.map_or(u64::MAX, |moment| {
+            moment.since(record.at).as_millis() as u64
+        })
     });
     let mut times: Vec<_> = times.collect();
     times.sort_unstable();
-    times.get(times.len() / 2).copied().filter(|time| *time < u64::MAX)
+    times
+        .get(times.len() / 2)
+        .copied()
+        .filter(|time| *time < u64::MAX)
 }
 
 fn crashes(meter: &mut Meter, zero: Time) -> Vec<Crash> {
     let records = std::mem::take(&mut meter.crashes);
     let entries = records.into_iter().map(|record| {
-        let CrashRecord { member, at, silent, suspected, mut delays, unaware, .. } = record;
+        let CrashRecord {
+            member,
+            at,
+            silent,
+            suspected,
+            mut delays,
+            unaware,
+            ..
+        } = record;
         delays.sort_by(f32::total_cmp);
         let unaware = unaware.unwrap_or_else(|| meter.listed(member));
         let aware = delays.len();
         // Half of all members that should detect the crash, including those that never did.
-        let half = (aware + unaware).div_ceil(2).checked_sub(1).and_then(|index| delays.get(index));
+        let half = (aware + unaware)
+            .div_ceil(2)
+            .checked_sub(1)
+            .and_then(|index| delays.get(index));
         let last = if unaware == 0 { delays.last() } else { None };
         Crash {
             member: name_of(member as usize),
@@ -202,7 +252,10 @@ fn crashes(meter: &mut Meter, zero: Time) -> Vec<Crash> {
 fn spread(at: f64, members: usize, delays: Vec<f32>) -> Spread {
     let after = |share: f64| {
         let needed = (share * members as f64).ceil() as usize;
-        needed.checked_sub(1).and_then(|index| delays.get(index)).map(|delay| f64::from(*delay))
+        needed
+            .checked_sub(1)
+            .and_then(|index| delays.get(index))
+            .map(|delay| f64::from(*delay))
     };
     Spread {
         at,
@@ -216,7 +269,11 @@ fn spread(at: f64, members: usize, delays: Vec<f32>) -> Spread {
 }
 
 fn queries(meter: &Meter) -> Queries {
-    let mut last: Vec<f64> = meter.queries.iter().filter_map(|query| query.last).collect();
+    let mut last: Vec<f64> = meter
+        .queries
+        .iter()
+        .filter_map(|query| query.last)
+        .collect();
     last.sort_by(f64::total_cmp);
     Queries {
         asked: meter.queries.len(),

@@ -33,7 +33,9 @@ pub(super) struct Spectator<'a> {
 
 impl fmt::Debug for Spectator<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Spectator").field("faults", &self.faults).finish_non_exhaustive()
+        f.debug_struct("Spectator")
+            .field("faults", &self.faults)
+            .finish_non_exhaustive()
     }
 }
 
@@ -50,7 +52,10 @@ pub fn watch<'a>(
     setup.complete()?;
     let mut play = Play::new(setup, seed);
     play.form(&mut |_: &Progress| true);
-    play.spectator = Some(Spectator { look: Box::new(look), faults: 0 });
+    play.spectator = Some(Spectator {
+        look: Box::new(look),
+        faults: 0,
+    });
     play.go_on(&mut |_: &Progress| true);
     Ok(play.finish())
 }
@@ -58,20 +63,44 @@ pub fn watch<'a>(
 impl Play<'_> {
     /// Shows the current scene to the spectator, if any. Returns whether the run should continue.
     pub(super) fn show(&mut self) -> bool {
-        let Some(spectator) = &mut self.spectator else { return true };
-        let wanted = self.setup.watch.map_or(HostId(0), |number| HostId(number as u32 - 1));
+        let Some(spectator) = &mut self.spectator else {
+            return true;
+        };
+        let wanted = self
+            .setup
+            .watch
+            .map_or(HostId(0), |number| HostId(number as u32 - 1));
         let hosts = [wanted].into_iter().chain(self.world.hosts());
-        let is_there = |host: &HostId| self.world.node(*host).is_some() && !self.world.is_paused(*host);
-        let Some(host) = hosts.into_iter().find(is_there) else { return true };
-        let watched = self.world.observer_mut().watched.replace(Watched { host, happened: Vec::new() });
-        let happened = watched.filter(|watched| watched.host == host).map(|watched| watched.happened);
-        let faults = self.marks[spectator.faults..].iter().map(|mark| mark.what.clone()).collect();
+        let is_there =
+            |host: &HostId| self.world.node(*host).is_some() && !self.world.is_paused(*host);
+        let Some(host) = hosts.into_iter().find(is_there) else {
+            return true;
+        };
+        let watched = self.world.observer_mut().watched.replace(Watched {
+            host,
+            happened: Vec::new(),
+        });
+        let happened = watched
+            .filter(|watched| watched.host == host)
+            .map(|watched| watched.happened);
+        let faults = self.marks[spectator.faults..]
+            .iter()
+            .map(|mark| mark.what.clone())
+            .collect();
         spectator.faults = self.marks.len();
-        let Some(node) = self.world.node(host) else { return true };
+        let Some(node) = self.world.node(host) else {
+            return true;
+        };
         let now = self.world.now();
         let happened = happened.unwrap_or_default();
         let is_last = now >= self.zero + self.setup.duration;
-        let scene = Scene { now, node, happened, faults, is_last };
+        let scene = Scene {
+            now,
+            node,
+            happened,
+            faults,
+            is_last,
+        };
         (spectator.look)(scene)
     }
 }
@@ -90,7 +119,11 @@ mod tests {
         let mut last = Time::ZERO;
         let report = watch(&setup, 3, |scene| {
             for (_, happening) in &scene.happened {
-                if let Happening::Member { what: MemberChange::Failed, change } = happening {
+                if let Happening::Member {
+                    what: MemberChange::Failed,
+                    change,
+                } = happening
+                {
                     failed.push(change.member.name.to_string());
                 }
             }

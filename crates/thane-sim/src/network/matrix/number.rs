@@ -23,8 +23,9 @@ const UNITS: [(&str, f64); 8] = [
 ];
 
 /// The usual ways to write that there is no measurement.
-const MISSING: [&str; 13] =
-    ["", "-", "--", "\u{2013}", "\u{2014}", "nan", "na", "n/a", "#n/a", "<na>", "null", "none", "?"];
+const MISSING: [&str; 13] = [
+    "", "-", "--", "\u{2013}", "\u{2014}", "nan", "na", "n/a", "#n/a", "<na>", "null", "none", "?",
+];
 
 /// Whether a cell marks a missing measurement.
 pub(super) fn is_missing(cell: &str) -> bool {
@@ -33,7 +34,9 @@ pub(super) fn is_missing(cell: &str) -> bool {
 
 /// Whether a cell is a time with either decimal separator.
 pub(super) fn is_time(cell: &str) -> bool {
-    milliseconds(cell, Decimal::Point).or_else(|| milliseconds(cell, Decimal::Comma)).is_some()
+    milliseconds(cell, Decimal::Point)
+        .or_else(|| milliseconds(cell, Decimal::Comma))
+        .is_some()
 }
 
 /// Whether a cell is a name.
@@ -51,7 +54,12 @@ pub(super) fn milliseconds(cell: &str, decimal: Decimal) -> Option<f64> {
     let number = cell.trim_end_matches(char::is_alphabetic);
     let scale = match &cell[number.len()..] {
         "" => 1.0,
-        unit => UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?.1,
+        unit => {
+            UNITS
+                .iter()
+                .find(|(name, _)| name.eq_ignore_ascii_case(unit))?
+                .1
+        }
     };
     let number = number.trim_end();
     let (sign, other) = match decimal {
@@ -64,7 +72,10 @@ pub(super) fn milliseconds(cell: &str, decimal: Decimal) -> Option<f64> {
         None => (number, "0"),
     };
     let (thousands, rest) = thousands(whole, other)?;
-    format!("{thousands}{rest}.{fraction}").parse::<f64>().ok().map(|number| number * scale)
+    format!("{thousands}{rest}.{fraction}")
+        .parse::<f64>()
+        .ok()
+        .map(|number| number * scale)
 }
 
 /// The decimal separator of the file, if this cell reveals it. `1,012` does not.
@@ -72,7 +83,10 @@ pub(super) fn decimal_of(cell: &str) -> Option<Decimal> {
     if !cell.contains([',', '.']) {
         return None;
     }
-    match (milliseconds(cell, Decimal::Point), milliseconds(cell, Decimal::Comma)) {
+    match (
+        milliseconds(cell, Decimal::Point),
+        milliseconds(cell, Decimal::Comma),
+    ) {
         (Some(_), None) => Some(Decimal::Point),
         (None, Some(_)) => Some(Decimal::Comma),
         _ => None,
@@ -85,7 +99,8 @@ fn thousands(whole: &str, separator: char) -> Option<(&str, &str)> {
     if is_digits(whole) {
         return Some((whole, ""));
     }
-    let (thousands, rest) = whole.split_once([separator, ' ', '\u{a0}', '\u{202f}', '\'', '\u{2019}'])?;
+    let (thousands, rest) =
+        whole.split_once([separator, ' ', '\u{a0}', '\u{202f}', '\'', '\u{2019}'])?;
     let is_grouped = is_digits(thousands) && thousands.len() <= 3 && !thousands.starts_with('0');
     (is_grouped && is_digits(rest) && rest.len() == 3).then_some((thousands, rest))
 }
@@ -124,9 +139,19 @@ mod tests {
             ("12,", None, None),
             ("", None, None),
         ] {
-            assert_eq!((milliseconds(cell, Point), milliseconds(cell, Comma)), (point, comma), "{cell:?}");
+            assert_eq!(
+                (milliseconds(cell, Point), milliseconds(cell, Comma)),
+                (point, comma),
+                "{cell:?}"
+            );
         }
-        assert_eq!((decimal_of("12.5"), decimal_of("12,5")), (Some(Point), Some(Comma)));
-        assert_eq!((decimal_of("1.012"), decimal_of("1,012"), decimal_of("7")), (None, None, None));
+        assert_eq!(
+            (decimal_of("12.5"), decimal_of("12,5")),
+            (Some(Point), Some(Comma))
+        );
+        assert_eq!(
+            (decimal_of("1.012"), decimal_of("1,012"), decimal_of("7")),
+            (None, None, None)
+        );
     }
 }

@@ -39,7 +39,9 @@ impl Shape {
             titles += 1;
             match Self::below(table, titles) {
                 // Without a header, the first data row could be mistaken for a title.
-                Ok((shape, has_heading)) if has_heading || shape.columns.first() == Some(&Some(0)) => {
+                Ok((shape, has_heading))
+                    if has_heading || shape.columns.first() == Some(&Some(0)) =>
+                {
                     found = Ok((shape, has_heading));
                 }
                 Ok(_) => {}
@@ -57,13 +59,21 @@ impl Shape {
             return Err(wrong_size(rows.min(width)));
         }
         let corner = table.rows[top].cell(0);
-        let heading: Vec<&str> = (1..width).map(|column| table.rows[top].cell(column)).collect();
-        let names: Vec<&str> = (top + 1..top + rows).map(|row| table.rows[row].cell(0)).collect();
+        let heading: Vec<&str> = (1..width)
+            .map(|column| table.rows[top].cell(column))
+            .collect();
+        let names: Vec<&str> = (top + 1..top + rows)
+            .map(|row| table.rows[row].cell(0))
+            .collect();
         let in_order = |first_row, first_column| {
             let places = top + rows - first_row;
             let columns = (first_column..width).map(Some).collect::<Vec<_>>();
             if places == columns.len() {
-                Ok(Self { first_row, columns, is_named: false })
+                Ok(Self {
+                    first_row,
+                    columns,
+                    is_named: false,
+                })
             } else {
                 Err(not_square(table, places, columns.len()))
             }
@@ -88,7 +98,9 @@ impl Shape {
             (false, false) if are_numbered(table, top, &heading, &names)? => {
                 by_name(table, top, &heading, &names).map(|shape| (shape, true))
             }
-            (false, false) if rows == width + 1 && is_count(&[&[corner], &heading[..]].concat()) => {
+            (false, false)
+                if rows == width + 1 && is_count(&[&[corner], &heading[..]].concat()) =>
+            {
                 in_order(top + 1, 0).map(|shape| (shape, true))
             }
             (false, false) if rows + 1 == width && is_count(&[&[corner], &names[..]].concat()) => {
@@ -101,17 +113,33 @@ impl Shape {
 
 /// Whether a row could be a title above the table: it has few cells, and none is a time.
 fn is_title(table: &Table<'_>, row: usize) -> bool {
-    let Some(row) = table.rows.get(row) else { return false };
+    let Some(row) = table.rows.get(row) else {
+        return false;
+    };
     let filled = row.filled().count();
     (filled == 1 || filled * 2 < table.width) && row.filled().all(is_name)
 }
 
 /// Rejects a table whose title mentions a unit other than milliseconds.
 fn check_unit(table: &Table<'_>, row: usize) -> Result<(), Error> {
-    const OTHERS: [&str; 6] = ["seconds", "second", "sec", "microseconds", "\u{b5}s", "minutes"];
-    let title = table.rows[row].filled().collect::<Vec<_>>().join(" ").to_lowercase();
+    const OTHERS: [&str; 6] = [
+        "seconds",
+        "second",
+        "sec",
+        "microseconds",
+        "\u{b5}s",
+        "minutes",
+    ];
+    let title = table.rows[row]
+        .filled()
+        .collect::<Vec<_>>()
+        .join(" ")
+        .to_lowercase();
     let mut words = title.split(|letter: char| !letter.is_alphabetic());
-    if words.clone().any(|word| matches!(word, "ms" | "msec" | "milliseconds" | "millisecond")) {
+    if words
+        .clone()
+        .any(|word| matches!(word, "ms" | "msec" | "milliseconds" | "millisecond"))
+    {
         return Ok(());
     }
     match words.find(|word| OTHERS.contains(word)) {
@@ -132,21 +160,29 @@ fn is_mark(table: &Table<'_>, top: usize) -> bool {
 /// Whether the cells count up from 0 or 1.
 fn is_count(cells: &[&str]) -> bool {
     let from = |first: usize| {
-        cells.iter().enumerate().all(|(index, cell)| cell.parse::<usize>() == Ok(first + index))
+        cells
+            .iter()
+            .enumerate()
+            .all(|(index, cell)| cell.parse::<usize>() == Ok(first + index))
     };
     from(0) || from(1)
 }
 
 /// Whether the first row and the first column are numeric place names.
-fn are_numbered(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> Result<bool, Error> {
+fn are_numbered(
+    table: &Table<'_>,
+    top: usize,
+    heading: &[&str],
+    names: &[&str],
+) -> Result<bool, Error> {
     let corner = table.rows[top].cell(0);
     if is_name(corner) {
         // Numeric names are integers, whereas times rarely all are. One typo must not turn a row of times into a
         // header.
-        let are_whole = heading
-            .iter()
-            .chain(names)
-            .all(|cell| cell.parse::<f64>().is_ok_and(|number| number.fract() == 0.0));
+        let are_whole = heading.iter().chain(names).all(|cell| {
+            cell.parse::<f64>()
+                .is_ok_and(|number| number.fract() == 0.0)
+        });
         if is_mark(table, top) {
             return Ok(false);
         }
@@ -180,23 +216,51 @@ fn are_numbered(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str])
 }
 
 /// Matches columns to rows by name, in any order.
-fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> Result<Shape, Error> {
+fn by_name(
+    table: &Table<'_>,
+    top: usize,
+    heading: &[&str],
+    names: &[&str],
+) -> Result<Shape, Error> {
     let first_row = top + 1;
     if names.len() < 2 {
         return Err(wrong_size(names.len()));
     }
     if heading == names {
         let columns = (1..=names.len()).map(Some).collect();
-        return Ok(Shape { first_row, columns, is_named: true });
+        return Ok(Shape {
+            first_row,
+            columns,
+            is_named: true,
+        });
     }
     // Ignore case, unless two places differ only in case.
-    let lower = |names: &[&str]| names.iter().map(|name| name.to_lowercase()).collect::<BTreeSet<_>>().len();
+    let lower = |names: &[&str]| {
+        names
+            .iter()
+            .map(|name| name.to_lowercase())
+            .collect::<BTreeSet<_>>()
+            .len()
+    };
     let is_folded = lower(heading) == heading.len() && lower(names) == names.len();
-    let key = |name: &str| if is_folded { name.to_lowercase() } else { name.to_owned() };
+    let key = |name: &str| {
+        if is_folded {
+            name.to_lowercase()
+        } else {
+            name.to_owned()
+        }
+    };
     let mut places: BTreeMap<String, usize> = BTreeMap::new();
-    for (index, name) in heading.iter().enumerate().filter(|(_, name)| !name.is_empty()) {
+    for (index, name) in heading
+        .iter()
+        .enumerate()
+        .filter(|(_, name)| !name.is_empty())
+    {
         if places.insert(key(name), index + 1).is_some() {
-            return Err(Error::invalid(format!("{}: {name:?} appears twice", table.place(top, index + 1))));
+            return Err(Error::invalid(format!(
+                "{}: {name:?} appears twice",
+                table.place(top, index + 1)
+            )));
         }
     }
     let mut rows: BTreeMap<String, usize> = BTreeMap::new();
@@ -208,7 +272,10 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
             )));
         }
     }
-    let columns: Vec<Option<usize>> = names.iter().map(|name| places.get(&key(name)).copied()).collect();
+    let columns: Vec<Option<usize>> = names
+        .iter()
+        .map(|name| places.get(&key(name)).copied())
+        .collect();
     if columns.iter().flatten().count() < 2 {
         return Err(Error::invalid(format!(
             "the column names in the first line do not match the row names; both must name the locations (line \
@@ -218,16 +285,21 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
         )));
     }
     // Ignore columns that contain only comments.
-    let has_times =
-        |column: usize| (first_row..table.rows.len()).any(|row| is_time(table.rows[row].cell(column)));
+    let has_times = |column: usize| {
+        (first_row..table.rows.len()).any(|row| is_time(table.rows[row].cell(column)))
+    };
     let lost: Vec<(usize, &str)> = heading
         .iter()
         .enumerate()
         .map(|(index, name)| (index + 1, *name))
         .filter(|(column, name)| !rows.contains_key(&key(name)) && has_times(*column))
         .collect();
-    let strangers: Vec<(usize, &str)> =
-        names.iter().copied().enumerate().filter(|(index, _)| columns[*index].is_none()).collect();
+    let strangers: Vec<(usize, &str)> = names
+        .iter()
+        .copied()
+        .enumerate()
+        .filter(|(index, _)| columns[*index].is_none())
+        .collect();
     for (index, name) in &strangers {
         if let Some((_, near)) = lost.iter().find(|(_, lost)| is_slip(name, lost)) {
             let place = table.place(first_row + index, 0);
@@ -257,14 +329,20 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
              rows as columns"
         )));
     }
-    Ok(Shape { first_row, columns, is_named: true })
+    Ok(Shape {
+        first_row,
+        columns,
+        is_named: true,
+    })
 }
 
 /// Whether two names are probably variants of the same name.
 fn is_slip(one: &str, other: &str) -> bool {
     // An accent may be a separate combining character, as on macOS.
     let plain = |name: &str| {
-        let letters = name.chars().filter(|c| c.is_alphanumeric() && !('\u{300}'..'\u{370}').contains(c));
+        let letters = name
+            .chars()
+            .filter(|c| c.is_alphanumeric() && !('\u{300}'..'\u{370}').contains(c));
         letters.collect::<String>().to_lowercase()
     };
     let one = plain(one);
@@ -274,7 +352,10 @@ fn is_slip(one: &str, other: &str) -> bool {
 }
 
 pub(super) fn wrong_size(places: usize) -> Error {
-    Error::invalid(format!("a matrix must have 2 to {} rows, but this one has {places}", super::PLACES_MAX))
+    Error::invalid(format!(
+        "a matrix must have 2 to {} rows, but this one has {places}",
+        super::PLACES_MAX
+    ))
 }
 
 fn not_square(table: &Table<'_>, rows: usize, columns: usize) -> Error {

@@ -41,7 +41,12 @@ pub(super) struct Row {
 impl Row {
     /// A cell without surrounding spaces and quotes. Empty if the cell does not exist.
     pub(super) fn cell(&self, column: usize) -> &str {
-        self.cells.get(column).unwrap_or_default().trim().trim_matches('"').trim()
+        self.cells
+            .get(column)
+            .unwrap_or_default()
+            .trim()
+            .trim_matches('"')
+            .trim()
     }
 
     /// The number of cells, including empty cells.
@@ -51,12 +56,17 @@ impl Row {
 
     /// The cells that are not empty.
     pub(super) fn filled(&self) -> impl Iterator<Item = &str> {
-        (0..self.len()).map(|column| self.cell(column)).filter(|cell| !cell.is_empty())
+        (0..self.len())
+            .map(|column| self.cell(column))
+            .filter(|cell| !cell.is_empty())
     }
 
     /// The number of columns up to the last non-empty cell.
     fn width(&self) -> usize {
-        (0..self.len()).rev().find(|column| !self.cell(*column).is_empty()).map_or(0, |last| last + 1)
+        (0..self.len())
+            .rev()
+            .find(|column| !self.cell(*column).is_empty())
+            .map_or(0, |last| last + 1)
     }
 
     /// Inserts an empty cell at the start of the row.
@@ -78,7 +88,9 @@ impl<'a> Table<'a> {
         let mut cells = StringRecord::new();
         // Errors arise only from invalid UTF-8 or failed I/O, neither of which applies here.
         while reader.read_record(&mut cells).is_ok_and(|is_one| is_one) {
-            let at = cells.position().map_or(0, |position| position.byte() as usize);
+            let at = cells
+                .position()
+                .map_or(0, |position| position.byte() as usize);
             if separator == b' ' {
                 // Columns are padded for alignment, so a run of spaces is one separator.
                 cells = cells.iter().filter(|cell| !cell.is_empty()).collect();
@@ -87,7 +99,10 @@ impl<'a> Table<'a> {
                 first.starts_with(char::is_whitespace) && first.trim_start().starts_with('#')
             });
             if !is_remark {
-                rows.push(Row { at, cells: cells.clone() });
+                rows.push(Row {
+                    at,
+                    cells: cells.clone(),
+                });
             }
         }
         let width = rows.iter().map(Row::width).max().unwrap_or(0);

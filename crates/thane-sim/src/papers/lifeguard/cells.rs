@@ -26,7 +26,10 @@ type Blocks<'a> = (&'a [(u64, u32)], &'a [(u64, u32)]);
 const BLOCKS_SAMPLED: [Blocks<'static>; 3] = [
     (&[(512, 2)], &[(16, 8)]),
     (&[(2048, 1)], &[(1, 1), (4, 1), (16, 6)]),
-    (&[(8192, 1), (16_384, 1), (32_768, 1)], &[(1, 1), (4, 2), (64, 2), (1024, 3)]),
+    (
+        &[(8192, 1), (16_384, 1), (32_768, 1)],
+        &[(1, 1), (4, 2), (64, 2), (1024, 3)],
+    ),
 ];
 
 /// The cells to run.
@@ -51,9 +54,13 @@ impl Grid {
     /// The sampled grid. Threshold runs are short, so they cover every member count, but only the anomalies that last
     /// long enough to be detected.
     pub fn sample() -> Self {
-        let cells =
-            BLOCKS_SAMPLED.iter().flat_map(|(blocks, between)| interval(&MEMBERS_SAMPLED, blocks, between));
-        Self { interval: cells.collect(), threshold: threshold(&MEMBERS, &BLOCKS_MS[3..]) }
+        let cells = BLOCKS_SAMPLED
+            .iter()
+            .flat_map(|(blocks, between)| interval(&MEMBERS_SAMPLED, blocks, between));
+        Self {
+            interval: cells.collect(),
+            threshold: threshold(&MEMBERS, &BLOCKS_MS[3..]),
+        }
     }
 
     /// A smaller sample for Table VII, which has many rows. It uses cells in which Lifeguard has false positives.
@@ -66,7 +73,11 @@ impl Grid {
     }
 }
 
-fn interval(members: &[(u64, u32)], blocks: &[(u64, u32)], between: &[(u64, u32)]) -> Vec<(Fault, u32)> {
+fn interval(
+    members: &[(u64, u32)],
+    blocks: &[(u64, u32)],
+    between: &[(u64, u32)],
+) -> Vec<(Fault, u32)> {
     let mut cells = Vec::new();
     for (members, by_members) in members {
         for (block, by_block) in blocks {
@@ -80,12 +91,19 @@ fn interval(members: &[(u64, u32)], blocks: &[(u64, u32)], between: &[(u64, u32)
 }
 
 fn threshold(members: &[u64], blocks: &[u64]) -> Vec<Fault> {
-    members.iter().flat_map(|members| blocks.iter().map(|block| fault(*members, *block, None))).collect()
+    members
+        .iter()
+        .flat_map(|members| blocks.iter().map(|block| fault(*members, *block, None)))
+        .collect()
 }
 
 fn fault(members: u64, block: u64, between: Option<u64>) -> Fault {
     let ms = Duration::from_millis;
-    Fault { members: members as usize, block: ms(block), between: between.map(ms) }
+    Fault {
+        members: members as usize,
+        block: ms(block),
+        between: between.map(ms),
+    }
 }
 
 #[cfg(test)]
@@ -96,9 +114,32 @@ mod tests {
     fn the_grids_match_the_paper_and_the_sample_represents_them() {
         let full = Grid::full();
         let sample = Grid::sample();
-        assert_eq!((full.interval.len() * REPEATS, full.threshold.len() * REPEATS), (4320, 540));
-        assert_eq!(sample.interval.iter().map(|(_, weight)| weight).sum::<u32>(), 432);
-        assert!(sample.interval.iter().all(|(cell, _)| full.interval.contains(&(*cell, 1))));
-        assert!(sample.threshold.iter().all(|cell| full.threshold.contains(cell)));
+        assert_eq!(
+            (
+                full.interval.len() * REPEATS,
+                full.threshold.len() * REPEATS
+            ),
+            (4320, 540)
+        );
+        assert_eq!(
+            sample
+                .interval
+                .iter()
+                .map(|(_, weight)| weight)
+                .sum::<u32>(),
+            432
+        );
+        assert!(
+            sample
+                .interval
+                .iter()
+                .all(|(cell, _)| full.interval.contains(&(*cell, 1)))
+        );
+        assert!(
+            sample
+                .threshold
+                .iter()
+                .all(|cell| full.threshold.contains(cell))
+        );
     }
 }

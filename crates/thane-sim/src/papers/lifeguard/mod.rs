@@ -91,10 +91,20 @@ pub const ROWS: [Rules; 7] = [
 const MAIN: [usize; 4] = [0, 4, 5, 6];
 
 /// Thane's rules with the most aggressive alpha in Table VII.
-const THANE_BOLD: Rules = Rules { name: "Thane", detector: Detector::thane(), alpha: 2, beta: 6 };
+const THANE_BOLD: Rules = Rules {
+    name: "Thane",
+    detector: Detector::thane(),
+    alpha: 2,
+    beta: 6,
+};
 
 const fn row(name: &'static str, detector: Detector) -> Rules {
-    Rules { name, detector, alpha: 5, beta: 6 }
+    Rules {
+        name,
+        detector,
+        alpha: 5,
+        beta: 6,
+    }
 }
 
 /// An Interval run.
@@ -129,8 +139,10 @@ impl Collected {
     }
 
     fn mean_of(&self, members: Option<usize>, of: impl Fn(&Outcome) -> f64) -> f64 {
-        let runs =
-            self.interval.iter().filter(|run| members.is_none_or(|members| members == run.fault.members));
+        let runs = self
+            .interval
+            .iter()
+            .filter(|run| members.is_none_or(|members| members == run.fault.members));
         let (sum, weights) = runs.fold((0.0, 0.0), |(sum, weights), run| {
             let weight = f64::from(run.weight);
             (sum + weight * of(&run.outcome), weights + weight)
@@ -139,7 +151,10 @@ impl Collected {
     }
 
     fn all(&self, of: impl Fn(&Outcome) -> &Vec<f64>) -> Vec<f64> {
-        self.threshold.iter().flat_map(|outcome| of(outcome).iter().copied()).collect()
+        self.threshold
+            .iter()
+            .flat_map(|outcome| of(outcome).iter().copied())
+            .collect()
     }
 
     /// A quantile of the time until an anomalous member is first detected, in seconds.
@@ -149,8 +164,13 @@ impl Collected {
 
     /// The median, p99 and p99.9 of the time to the first detection, and then of the time until every healthy member knows.
     fn latencies(&self) -> impl Iterator<Item = Option<f64>> {
-        let times = [self.all(|outcome| &outcome.first), self.all(|outcome| &outcome.full)];
-        times.into_iter().flat_map(|times| [0.5, 0.99, 0.999].map(|share| quantile(&times, share)))
+        let times = [
+            self.all(|outcome| &outcome.first),
+            self.all(|outcome| &outcome.full),
+        ];
+        times
+            .into_iter()
+            .flat_map(|times| [0.5, 0.99, 0.999].map(|share| quantile(&times, share)))
     }
 
     /// A quantile of [`Outcome::back`] over all runs, in seconds.
@@ -159,8 +179,11 @@ impl Collected {
     }
 
     fn false_for(&self, share: f64) -> Option<f64> {
-        let all: Vec<f64> =
-            self.interval.iter().flat_map(|run| run.outcome.false_for.iter().copied()).collect();
+        let all: Vec<f64> = self
+            .interval
+            .iter()
+            .flat_map(|run| run.outcome.false_for.iter().copied())
+            .collect();
         quantile(&all, share)
     }
 
@@ -181,7 +204,12 @@ impl Collected {
 }
 
 /// Runs these cells with each rule set. A cell uses the same seeds for all rule sets.
-pub fn collect(rules: &[Rules], grid: &Grid, options: &Options, progress: &Progress<'_>) -> Vec<Collected> {
+pub fn collect(
+    rules: &[Rules],
+    grid: &Grid,
+    options: &Options,
+    progress: &Progress<'_>,
+) -> Vec<Collected> {
     let threshold = grid.threshold.iter().map(|fault| (*fault, 1));
     let cells: Vec<(Fault, u32)> = grid.interval.iter().copied().chain(threshold).collect();
     let repeats = options.repeats.max(1);
@@ -203,7 +231,11 @@ pub fn collect(rules: &[Rules], grid: &Grid, options: &Options, progress: &Progr
     let mut collected = vec![Collected::default(); rules.len()];
     for ((rule, (fault, weight), _), outcome) in runs.into_iter().zip(outcomes) {
         match fault.between {
-            Some(_) => collected[rule].interval.push(Counted { fault, weight, outcome }),
+            Some(_) => collected[rule].interval.push(Counted {
+                fault,
+                weight,
+                outcome,
+            }),
             None => collected[rule].threshold.push(outcome),
         }
     }
@@ -212,22 +244,38 @@ pub fn collect(rules: &[Rules], grid: &Grid, options: &Options, progress: &Progr
 
 fn scaled(options: &Options) -> Options {
     let repeats = options.repeats.max(1) * if options.full { REPEATS } else { 1 };
-    Options { repeats, ..*options }
+    Options {
+        repeats,
+        ..*options
+    }
 }
 
 /// Tables IV, V and VI, Figure 2, and Table VII from a small sample.
 pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let options = scaled(options);
-    let grid = if options.full { Grid::full() } else { Grid::sample() };
+    let grid = if options.full {
+        Grid::full()
+    } else {
+        Grid::sample()
+    };
     let runs = |grid: &Grid, rules: usize| {
         (grid.interval.len() + grid.threshold.len()) * options.repeats.max(1) * rules
     };
-    let tuning_grid = if options.full { Grid::full() } else { Grid::tuning_sample() };
+    let tuning_grid = if options.full {
+        Grid::full()
+    } else {
+        Grid::tuning_sample()
+    };
     let first = runs(&grid, ROWS.len());
     let then = runs(&tuning_grid, tuning_rules().len());
-    let collected = collect(&ROWS, &grid, &options, &|done, _| progress(done, first + then));
+    let collected = collect(&ROWS, &grid, &options, &|done, _| {
+        progress(done, first + then)
+    });
     let runs = if options.full {
-        format!("{} Interval runs per row, as in the paper", grid.interval.len() * options.repeats)
+        format!(
+            "{} Interval runs per row, as in the paper",
+            grid.interval.len() * options.repeats
+        )
     } else {
         format!(
             "{} Interval runs per row, representing the paper's 4320; -full runs them all",
@@ -240,7 +288,9 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
         latency_table(&collected, grid.threshold.len() * options.repeats),
         load_table(&collected, &runs),
     ];
-    tables.extend(tuning_tables(&tuning_grid, &options, &|done, _| progress(first + done, first + then)));
+    tables.extend(tuning_tables(&tuning_grid, &options, &|done, _| {
+        progress(first + done, first + then)
+    }));
     tables
 }
 
@@ -266,15 +316,27 @@ fn percent(part: f64, of: f64) -> Option<f64> {
 }
 
 fn false_positive_table(collected: &[Collected], runs: &str) -> PaperTable {
-    let swim = (collected[0].false_positives(None), collected[0].false_positives_healthy(None));
+    let swim = (
+        collected[0].false_positives(None),
+        collected[0].false_positives_healthy(None),
+    );
     let paper_swim = PUBLISHED[0].false_positives;
     let cells = |results: &Collected, paper: Option<&figures::Published>| {
-        let ours = (results.false_positives(None), results.false_positives_healthy(None));
+        let ours = (
+            results.false_positives(None),
+            results.false_positives_healthy(None),
+        );
         let paper = paper.map(|row| row.false_positives);
         let never = results.mean_of(None, |outcome| outcome.never_back as f64);
         vec![
-            Cell { ours: Some(ours.0), paper: paper.map(|published| published.0 / INTERVAL_RUNS) },
-            Cell { ours: Some(ours.1), paper: paper.map(|published| published.1 / INTERVAL_RUNS) },
+            Cell {
+                ours: Some(ours.0),
+                paper: paper.map(|published| published.0 / INTERVAL_RUNS),
+            },
+            Cell {
+                ours: Some(ours.1),
+                paper: paper.map(|published| published.1 / INTERVAL_RUNS),
+            },
             Cell {
                 ours: percent(ours.0, swim.0),
                 paper: paper.and_then(|published| percent(published.0, paper_swim.0)),
@@ -305,7 +367,11 @@ fn false_positive_table(collected: &[Collected], runs: &str) -> PaperTable {
 }
 
 fn by_members_table(collected: &[Collected], runs: &str) -> PaperTable {
-    let mut members: Vec<usize> = collected[0].interval.iter().map(|run| run.fault.members).collect();
+    let mut members: Vec<usize> = collected[0]
+        .interval
+        .iter()
+        .map(|run| run.fault.members)
+        .collect();
     members.sort_unstable();
     members.dedup();
     let row = |members: usize| {
@@ -321,7 +387,10 @@ fn by_members_table(collected: &[Collected], runs: &str) -> PaperTable {
                 paper: paper.map(|all| all / RUNS_BY_MEMBERS),
             }
         });
-        Row { name: members.to_string(), cells: cells.collect() }
+        Row {
+            name: members.to_string(),
+            cells: cells.collect(),
+        }
     };
     PaperTable {
         title: "Lifeguard: false positives per run, by the number of anomalous members".to_owned(),
@@ -337,8 +406,16 @@ fn latency_table(collected: &[Collected], runs: usize) -> PaperTable {
     let cells = |results: &Collected, paper: Option<&figures::Published>| {
         let paper = paper.map(|row| [row.first, row.full].concat());
         let latencies = results.latencies().enumerate();
-        let cells = latencies.map(|(at, ours)| Cell { ours, paper: paper.as_ref().map(|row| row[at]) });
-        cells.chain([Cell::ours(results.back(0.5)), Cell::ours(results.back(0.99))]).collect()
+        let cells = latencies.map(|(at, ours)| Cell {
+            ours,
+            paper: paper.as_ref().map(|row| row[at]),
+        });
+        cells
+            .chain([
+                Cell::ours(results.back(0.5)),
+                Cell::ours(results.back(0.99)),
+            ])
+            .collect()
     };
     let found = collected[0].all(|outcome| &outcome.first).len();
     PaperTable {
@@ -369,8 +446,14 @@ fn load_table(collected: &[Collected], runs: &str) -> PaperTable {
         let load = paper.map(|row| row.load);
         let gib = f64::from(1 << 30);
         vec![
-            Cell { ours: Some(results.messages()), paper: load.map(|load| load.0 * 1e6 / MEMBER_SECONDS) },
-            Cell { ours: Some(results.bytes()), paper: load.map(|load| load.1 * gib / MEMBER_SECONDS) },
+            Cell {
+                ours: Some(results.messages()),
+                paper: load.map(|load| load.0 * 1e6 / MEMBER_SECONDS),
+            },
+            Cell {
+                ours: Some(results.bytes()),
+                paper: load.map(|load| load.1 * gib / MEMBER_SECONDS),
+            },
             Cell {
                 ours: percent(results.messages(), messages),
                 paper: load.and_then(|published| percent(published.0, paper_swim.0)),
@@ -385,7 +468,9 @@ fn load_table(collected: &[Collected], runs: &str) -> PaperTable {
         title: "Lifeguard: traffic per member per second".to_owned(),
         source: format!("Table VI, alpha 5, beta 6; {runs}"),
         key: "rules",
-        columns: ["messages", "bytes", "messages % SWIM", "bytes % SWIM"].map(str::to_owned).into(),
+        columns: ["messages", "bytes", "messages % SWIM", "bytes % SWIM"]
+            .map(str::to_owned)
+            .into(),
         rows: rows(collected, cells),
         notes: Vec::new(),
     }
@@ -394,15 +479,28 @@ fn load_table(collected: &[Collected], runs: &str) -> PaperTable {
 /// Table VII: Lifeguard with other alphas and betas, and Thane's rules, as percentages of SWIM at alpha 5.
 pub fn tuning(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let options = scaled(options);
-    let grid = if options.full { Grid::full() } else { Grid::sample() };
+    let grid = if options.full {
+        Grid::full()
+    } else {
+        Grid::sample()
+    };
     tuning_tables(&grid, &options, progress)
 }
 
 /// SWIM as the baseline, then the rows of Table VII, then Thane's rules.
 fn tuning_rules() -> Vec<Rules> {
-    let lifeguard = |(alpha, beta)| Rules { name: "Lifeguard", detector: Detector::lifeguard(), alpha, beta };
+    let lifeguard = |(alpha, beta)| Rules {
+        name: "Lifeguard",
+        detector: Detector::lifeguard(),
+        alpha,
+        beta,
+    };
     let mut rules = vec![ROWS[0]];
-    rules.extend(TUNING.iter().map(|(alpha, beta, _)| lifeguard((*alpha, *beta))));
+    rules.extend(
+        TUNING
+            .iter()
+            .map(|(alpha, beta, _)| lifeguard((*alpha, *beta))),
+    );
     rules.extend([ROWS[5], THANE_BOLD, ROWS[6]]);
     rules
 }
@@ -413,19 +511,30 @@ fn tuning_tables(grid: &Grid, options: &Options, progress: &Progress<'_>) -> Vec
     let swim = &collected[0];
     let others = collected.iter().zip(&rules).skip(1);
     let values = |results: &Collected| {
-        let false_positives = [results.false_positives(None), results.false_positives_healthy(None)];
-        results.latencies().chain(false_positives.map(Some)).collect::<Vec<_>>()
+        let false_positives = [
+            results.false_positives(None),
+            results.false_positives_healthy(None),
+        ];
+        results
+            .latencies()
+            .chain(false_positives.map(Some))
+            .collect::<Vec<_>>()
     };
     let of_swim = values(swim);
-    let rows = others.enumerate().map(|(at, (results, rules))| {
-        let paper = TUNING.get(at).map(|row| row.2);
-        let cells =
-            values(results).into_iter().zip(&of_swim).enumerate().map(|(column, (ours, swim))| Cell {
-                ours: ours.zip(*swim).and_then(|(ours, swim)| percent(ours, swim)),
-                paper: paper.map(|row| row[column]),
-            });
-        Row { name: format!("{} {} {}", rules.name, rules.alpha, rules.beta), cells: cells.collect() }
-    });
+    let rows =
+        others.enumerate().map(|(at, (results, rules))| {
+            let paper = TUNING.get(at).map(|row| row.2);
+            let cells = values(results).into_iter().zip(&of_swim).enumerate().map(
+                |(column, (ours, swim))| Cell {
+                    ours: ours.zip(*swim).and_then(|(ours, swim)| percent(ours, swim)),
+                    paper: paper.map(|row| row[column]),
+                },
+            );
+            Row {
+                name: format!("{} {} {}", rules.name, rules.alpha, rules.beta),
+                cells: cells.collect(),
+            }
+        });
     vec![PaperTable {
         title: "Lifeguard with other alphas and betas, in percent of SWIM at alpha 5".to_owned(),
         source: format!(

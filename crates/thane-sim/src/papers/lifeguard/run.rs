@@ -111,15 +111,17 @@ impl Watch {
         }
         self.first[member].get_or_insert(at);
         self.has_detected[member][observer] = true;
-        let everybody =
-            (0..self.anomalous.len()).all(|host| self.anomalous[host] || self.has_detected[member][host]);
+        let everybody = (0..self.anomalous.len())
+            .all(|host| self.anomalous[host] || self.has_detected[member][host]);
         if everybody {
             self.full[member].get_or_insert(at);
         }
     }
 
     fn joined(&mut self, at: Time, observer: usize, member: usize) {
-        let Some(since) = self.failed[observer][member].take() else { return };
+        let Some(since) = self.failed[observer][member].take() else {
+            return;
+        };
         if !self.anomalous[member] {
             self.outcome.false_for.push(at.since(since).as_secs_f64());
         } else if self.failed.iter().all(|by| by[member].is_none()) {
@@ -164,7 +166,10 @@ impl Observer for Watch {
 /// All 128 members on one machine, with 50 to 200 µs of latency and no loss.
 fn loopback() -> Quality {
     Quality {
-        latency: Latency::Uniform { from: Duration::from_micros(50), to: Duration::from_micros(200) },
+        latency: Latency::Uniform {
+            from: Duration::from_micros(50),
+            to: Duration::from_micros(200),
+        },
         stream_splits: 0.0,
         ..Quality::good()
     }
@@ -198,7 +203,10 @@ pub(super) fn run(rules: &Rules, fault: &Fault, seed: u64) -> Outcome {
     }
     for host in &anomalous {
         let core = |host: &HostId| host.index() / MEMBERS_A_CORE;
-        let sharing = anomalous.iter().filter(|other| core(other) == core(host)).count();
+        let sharing = anomalous
+            .iter()
+            .filter(|other| core(other) == core(host))
+            .count();
         world.set_catch_up(*host, CATCH_UP * sharing as u32);
     }
     let began = world.now();
@@ -222,8 +230,10 @@ pub(super) fn run(rules: &Rules, fault: &Fault, seed: u64) -> Outcome {
         }
     }
     for by in &watch.failed {
-        let still =
-            by.iter().enumerate().filter(|(member, since)| since.is_some() && !watch.anomalous[*member]);
+        let still = by
+            .iter()
+            .enumerate()
+            .filter(|(member, since)| since.is_some() && !watch.anomalous[*member]);
         outcome.never_back += still.count() as u64;
     }
     outcome
@@ -240,7 +250,11 @@ fn single(world: &mut World<Watch>, anomalous: &[HostId], block: Duration) {
     let rest = WATCHED.saturating_sub(block);
     world.run_until(rest, |world| {
         world.observer().everybody_back()
-            && world.hosts().all(|host| world.node(host).is_some_and(|node| node.stats().suspect == 0))
+            && world.hosts().all(|host| {
+                world
+                    .node(host)
+                    .is_some_and(|node| node.stats().suspect == 0)
+            })
     });
 }
 

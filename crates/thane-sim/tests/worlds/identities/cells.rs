@@ -27,14 +27,21 @@ fn fleet(members: &[(&str, (Mode, Role))]) -> Cluster {
 }
 
 fn request() -> Request {
-    Request { cell: "eu".into(), service: 32, body: "x".into(), retry_for: Duration::ZERO }
+    Request {
+        cell: "eu".into(),
+        service: 32,
+        body: "x".into(),
+        retry_for: Duration::ZERO,
+    }
 }
 
 fn send(cluster: &mut Cluster, caller: usize, command: &Command) {
     let command = command.encode();
     cluster
         .world
-        .command(host(caller), |node, now| node.command_layer(now, cells::NUMBER, &command))
+        .command(host(caller), |node, now| {
+            node.command_layer(now, cells::NUMBER, &command)
+        })
         .unwrap()
         .unwrap();
     cluster.world.run_for(5 * SECOND);
@@ -53,18 +60,34 @@ fn role_across(caller: (Mode, Role), gateway: (Mode, Role)) -> Option<Role> {
         ("us-gateway", gateway),
         ("us-caller", caller),
     ]);
-    send(&mut cluster, 2, &Command::Call { id: 1, request: Request { retry_for: SECOND, ..request() } });
-    cluster.told(0, cells::NUMBER).find_map(|told| match Notification::decode_with_role(told) {
-        Ok((Notification::Called { .. }, role)) => Some(role.expect("the cell requires identities")),
-        _ => None,
-    })
+    send(
+        &mut cluster,
+        2,
+        &Command::Call {
+            id: 1,
+            request: Request {
+                retry_for: SECOND,
+                ..request()
+            },
+        },
+    );
+    cluster
+        .told(0, cells::NUMBER)
+        .find_map(|told| match Notification::decode_with_role(told) {
+            Ok((Notification::Called { .. }, role)) => {
+                Some(role.expect("the cell requires identities"))
+            }
+            _ => None,
+        })
 }
 
 #[test]
 fn a_call_has_the_lower_role_of_its_caller_and_its_gateway() {
-    for (caller, gateway) in
-        [(Role::Member, Role::Voter), (Role::Voter, Role::Member), (Role::Voter, Role::Locks)]
-    {
+    for (caller, gateway) in [
+        (Role::Member, Role::Voter),
+        (Role::Voter, Role::Member),
+        (Role::Voter, Role::Locks),
+    ] {
         assert_eq!(
             role_across((Mode::Required, caller), (Mode::Required, gateway)),
             Some(caller.min(gateway))
@@ -75,27 +98,51 @@ fn a_call_has_the_lower_role_of_its_caller_and_its_gateway() {
 #[test]
 fn a_cell_that_stays_optional_reaches_the_others_with_the_roles_that_it_can_prove() {
     let gateway = (Mode::Optional, Role::Locks);
-    assert_eq!(role_across((Mode::Optional, Role::Locks), gateway), Some(Role::Locks));
-    assert_eq!(role_across((Mode::Off, Role::Locks), gateway), Some(Role::Member));
+    assert_eq!(
+        role_across((Mode::Optional, Role::Locks), gateway),
+        Some(Role::Locks)
+    );
+    assert_eq!(
+        role_across((Mode::Off, Role::Locks), gateway),
+        Some(Role::Member)
+    );
 }
 
 #[test]
 fn a_cell_without_identities_cannot_call_one_that_requires_them() {
-    assert_eq!(role_across((Mode::Off, Role::Locks), (Mode::Off, Role::Locks)), None);
+    assert_eq!(
+        role_across((Mode::Off, Role::Locks), (Mode::Off, Role::Locks)),
+        None
+    );
 }
 
 const MEMBER: (Mode, Role) = (Mode::Required, Role::Member);
 const LOCKS: (Mode, Role) = (Mode::Required, Role::Locks);
 
 fn for_locks(id: u64) -> Command {
-    Command::StreamForLocks { id, request: request(), is_repeatable: id.is_multiple_of(2) }
+    Command::StreamForLocks {
+        id,
+        request: request(),
+        is_repeatable: id.is_multiple_of(2),
+    }
 }
 
 #[test]
 fn a_call_about_locks_skips_contacts_with_the_role_member() {
-    for caller in [&[("us-caller", LOCKS)][..], &[("us-gateway", LOCKS), ("us-caller", LOCKS)]] {
-        let members =
-            [&[("eu-a", MEMBER), ("eu-b", MEMBER), ("eu-c", MEMBER), ("eu-d", LOCKS)], caller].concat();
+    for caller in [
+        &[("us-caller", LOCKS)][..],
+        &[("us-gateway", LOCKS), ("us-caller", LOCKS)],
+    ] {
+        let members = [
+            &[
+                ("eu-a", MEMBER),
+                ("eu-b", MEMBER),
+                ("eu-c", MEMBER),
+                ("eu-d", LOCKS),
+            ],
+            caller,
+        ]
+        .concat();
         let mut cluster = fleet(&members);
         for id in 1..=6 {
             send(&mut cluster, members.len() - 1, &for_locks(id));
@@ -107,9 +154,21 @@ fn a_call_about_locks_skips_contacts_with_the_role_member() {
 #[test]
 fn a_call_about_locks_fails_rather_than_pass_through_a_member() {
     for (contact, gateway) in [(MEMBER, LOCKS), (LOCKS, MEMBER)] {
-        let mut cluster = fleet(&[("eu-contact", contact), ("us-gateway", gateway), ("us-caller", LOCKS)]);
+        let mut cluster = fleet(&[
+            ("eu-contact", contact),
+            ("us-gateway", gateway),
+            ("us-caller", LOCKS),
+        ]);
         // Any other call takes this path, and leaves its links open.
-        send(&mut cluster, 2, &Command::Stream { id: 9, request: request(), is_repeatable: true });
+        send(
+            &mut cluster,
+            2,
+            &Command::Stream {
+                id: 9,
+                request: request(),
+                is_repeatable: true,
+            },
+        );
         assert_eq!(calls_at(&cluster, 0), 1);
         send(&mut cluster, 2, &for_locks(1));
         send(&mut cluster, 2, &for_locks(2));

@@ -42,12 +42,19 @@ fn members_complete_their_lists_with_few_handshakes_and_packets() {
     // Both ends count a handshake.
     let handshakes = |cluster: &Cluster| mean(MEMBERS, |at| cluster.counters(at).handshakes);
     let packets = mean(MEMBERS, |at| cluster.node(at).counters().packets_sent);
-    assert!(handshakes(&cluster) < 55 && packets < 60, "{} and {packets}", handshakes(&cluster));
+    assert!(
+        handshakes(&cluster) < 55 && packets < 60,
+        "{} and {packets}",
+        handshakes(&cluster)
+    );
 
     cluster.world.run_for(15 * SECOND);
     let settled = handshakes(&cluster);
     expect_datagrams(&mut cluster);
-    assert!(handshakes(&cluster) <= settled + 1, "every pair has keys by now");
+    assert!(
+        handshakes(&cluster) <= settled + 1,
+        "every pair has keys by now"
+    );
     assert!(!has_failures(&cluster));
 }
 
@@ -73,7 +80,13 @@ fn events_and_failures_spread_while_a_crowd_joins() {
     cluster.world.run_for(5 * SECOND);
     for at in (0..40).filter(|at| *at != CRASHED) {
         assert!(cluster.has_event(at, "deploy"), "m{at} missed the event");
-        assert!(matches!(cluster.status(at, &name(CRASHED)), None | Some(Status::Failed)), "m{at}");
+        assert!(
+            matches!(
+                cluster.status(at, &name(CRASHED)),
+                None | Some(Status::Failed)
+            ),
+            "m{at}"
+        );
     }
 }
 
@@ -96,7 +109,10 @@ fn a_single_new_member_is_announced_by_gossip_and_stops_exchanging_state() {
     rush_in(&mut cluster, &token, MEMBERS..MEMBERS + 1, 0);
     cluster.expect_whole(SECOND / 10);
     cluster.world.run_for(2 * SECOND);
-    assert!(cluster.counters(MEMBERS).handshakes >= MEMBERS as u64, "it has keys for every member");
+    assert!(
+        cluster.counters(MEMBERS).handshakes >= MEMBERS as u64,
+        "it has keys for every member"
+    );
     cluster.world.run_for(10 * SECOND);
     assert!(cluster.node(MEMBERS).counters().extra_push_pulls <= 3);
 }

@@ -15,8 +15,12 @@ const LARGE_MESSAGES: u64 = 12;
 
 /// Returns the payloads of the messages, and the number of messages in gaps by the revoked publisher.
 fn read(cluster: &mut Cluster, at: usize) -> (Vec<Bytes>, u64) {
-    let read =
-        TopicCommand::Read { topic: TOPIC.to_owned(), from: StartAt::Oldest, count: 1000, bytes: 8 << 20 };
+    let read = TopicCommand::Read {
+        topic: TOPIC.to_owned(),
+        from: StartAt::Oldest,
+        count: 1000,
+        bytes: 8 << 20,
+    };
     let TopicAnswer::Read { items, .. } = cluster.topics(at, read) else {
         panic!("a read has another result")
     };
@@ -25,9 +29,11 @@ fn read(cluster: &mut Cluster, at: usize) -> (Vec<Bytes>, u64) {
     for item in items {
         match item {
             Delivery::Message { payload, .. } => payloads.push(payload),
-            Delivery::Gap { sender: Some(sender), count, why: GapReason::Lost }
-                if *sender.member == name(REVOKED) =>
-            {
+            Delivery::Gap {
+                sender: Some(sender),
+                count,
+                why: GapReason::Lost,
+            } if *sender.member == name(REVOKED) => {
                 lost += count;
             }
             other @ Delivery::Gap { .. } => panic!("unexpected: {other:?}"),
@@ -49,7 +55,13 @@ fn a_new_member_reports_them_as_a_gap_and_gets_all_later_messages() {
         let mut cluster = Cluster::new(&[Mode::Required; 3], with_topics);
         let settings =
             [("token", "ed25519"), ("order", order)].map(|(key, value)| (key.into(), value.into()));
-        cluster.topics(0, TopicCommand::Create { name: TOPIC.to_owned(), settings: settings.into() });
+        cluster.topics(
+            0,
+            TopicCommand::Create {
+                name: TOPIC.to_owned(),
+                settings: settings.into(),
+            },
+        );
         cluster.world.run_for(5 * SECOND);
         for _ in 0..LARGE_MESSAGES {
             cluster.publish(REVOKED, vec![7; TURN_BYTES_MAX / 4]);
@@ -63,14 +75,22 @@ fn a_new_member_reports_them_as_a_gap_and_gets_all_later_messages() {
         cluster.world.run_for(20 * SECOND);
         let expected = (vec![Bytes::from("later")], LARGE_MESSAGES);
         assert_eq!(read(&mut cluster, late), expected, "{order}");
-        assert_eq!(read(&mut cluster, 0).0.len() as u64, LARGE_MESSAGES + 1, "the others keep their copies");
+        assert_eq!(
+            read(&mut cluster, 0).0.len() as u64,
+            LARGE_MESSAGES + 1,
+            "the others keep their copies"
+        );
 
         // The difference is settled, even across a restart.
         cluster.world.crash(host(late), Crash::Process);
         cluster.start(late, Mode::Required);
         cluster.join(late, 0);
         cluster.world.run_for(120 * SECOND);
-        assert_eq!(cluster.node(late).counters().topic_posts_doubted, 0, "{order}");
+        assert_eq!(
+            cluster.node(late).counters().topic_posts_doubted,
+            0,
+            "{order}"
+        );
         assert_eq!(read(&mut cluster, late), expected, "{order}");
     }
 }
@@ -130,7 +150,10 @@ fn publishers_that_are_merely_down_are_not_skipped() {
 
     let late = join_late(&mut cluster);
     cluster.world.run_for(20 * SECOND);
-    assert_eq!(read(&mut cluster, late), (vec![Bytes::from("hello"); PUBLISHERS], 0));
+    assert_eq!(
+        read(&mut cluster, late),
+        (vec![Bytes::from("hello"); PUBLISHERS], 0)
+    );
 }
 
 #[test]
@@ -142,9 +165,12 @@ fn a_closed_token_keeps_only_the_messages_of_its_listed_publishers_that_are_not_
         cluster.world.run_for(2 * SECOND);
         cluster.world.crash(host(REVOKED), Crash::Process);
         let publishers = cluster.node(0).publisher_identities();
-        let [publisher] = &publishers[..] else { panic!("{publishers:?}") };
+        let [publisher] = &publishers[..] else {
+            panic!("{publishers:?}")
+        };
         let listed = is_listed.then_some((publisher.name.as_str(), &publisher.key));
-        let closing = close_token_keeping_messages(&cluster.operator, &publisher.token, [], listed, 1);
+        let closing =
+            close_token_keeping_messages(&cluster.operator, &publisher.token, [], listed, 1);
         cluster.submit(0, vec![closing.unwrap()]);
         if is_revoked {
             cluster.revoke(REVOKED);
@@ -152,14 +178,28 @@ fn a_closed_token_keeps_only_the_messages_of_its_listed_publishers_that_are_not_
 
         let late = join_late(&mut cluster);
         cluster.world.run_for(20 * SECOND);
-        let expected =
-            if is_listed && !is_revoked { (vec![Bytes::from("before")], 0) } else { (Vec::new(), 1) };
-        assert_eq!(read(&mut cluster, late), expected, "listed: {is_listed}, revoked: {is_revoked}");
+        let expected = if is_listed && !is_revoked {
+            (vec![Bytes::from("before")], 0)
+        } else {
+            (Vec::new(), 1)
+        };
+        assert_eq!(
+            read(&mut cluster, late),
+            expected,
+            "listed: {is_listed}, revoked: {is_revoked}"
+        );
 
         cluster.start(REVOKED, Mode::Required);
         cluster.join(REVOKED, 0);
         cluster.world.run_for(SECOND);
-        let reason = if is_revoked { Refusal::Revoked } else { Refusal::TokenClosed };
-        assert_eq!(cluster.node(REVOKED).exclusion().map(|it| it.reason), Some(reason));
+        let reason = if is_revoked {
+            Refusal::Revoked
+        } else {
+            Refusal::TokenClosed
+        };
+        assert_eq!(
+            cluster.node(REVOKED).exclusion().map(|it| it.reason),
+            Some(reason)
+        );
     }
 }

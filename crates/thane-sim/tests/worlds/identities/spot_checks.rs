@@ -15,9 +15,16 @@ type Change = (fn(&mut Cluster), fn(&mut Cluster) -> bool);
 
 /// The handshakes of all members, and their exchanges that found no difference.
 fn totals(cluster: &Cluster) -> (u64, u64) {
-    let nodes = || cluster.world.hosts().filter_map(|host| cluster.world.node(host));
+    let nodes = || {
+        cluster
+            .world
+            .hosts()
+            .filter_map(|host| cluster.world.node(host))
+    };
     (
-        nodes().map(|node| node.identity_counters().handshakes).sum(),
+        nodes()
+            .map(|node| node.identity_counters().handshakes)
+            .sum(),
         nodes().map(|node| node.counters().push_pulls_same).sum(),
     )
 }
@@ -40,9 +47,18 @@ fn a_difference_in_members_layers_or_records_is_repaired_on_a_stream() {
     let mut cluster = Cluster::new(&[Mode::Required; 4], with_topics);
     cluster.create_topic("token", "ed25519");
     let changes: [Change; 3] = [
-        (|cluster| cluster.send_event(0, "deploy"), |cluster| cluster.has_event(2, "deploy")),
-        (|cluster| cluster.publish(0, "hello"), |cluster| cluster.has_message(2, "hello")),
-        (|cluster| cluster.revoke(3), |cluster| cluster.status(2, "m3") == Some(Status::Left)),
+        (
+            |cluster| cluster.send_event(0, "deploy"),
+            |cluster| cluster.has_event(2, "deploy"),
+        ),
+        (
+            |cluster| cluster.publish(0, "hello"),
+            |cluster| cluster.has_message(2, "hello"),
+        ),
+        (
+            |cluster| cluster.revoke(3),
+            |cluster| cluster.status(2, "m3") == Some(Status::Left),
+        ),
     ];
     for (change, has_arrived) in changes {
         cluster.world.run_for(MINUTE);
@@ -62,9 +78,14 @@ fn a_stream_takes_over_if_the_packet_is_lost() {
     let mut cluster = Cluster::new(&[Mode::Required; 3], with_topics);
     cluster.world.run_for(2 * MINUTE);
     // Probes fit, but digests do not.
-    cluster.world.begin_fault(LinkFault::between(Hosts::All, Hosts::All, Effect::Mtu(160)));
+    cluster
+        .world
+        .begin_fault(LinkFault::between(Hosts::All, Hosts::All, Effect::Mtu(160)));
     let (handshakes, comparisons) = totals(&cluster);
     cluster.world.run_for(10 * MINUTE);
     let after = totals(&cluster);
-    assert!(after.0 >= handshakes + 2 * 3 * 19 && after.1 >= comparisons + 3 * 19, "{after:?}");
+    assert!(
+        after.0 >= handshakes + 2 * 3 * 19 && after.1 >= comparisons + 3 * 19,
+        "{after:?}"
+    );
 }

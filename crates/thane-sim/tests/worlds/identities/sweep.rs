@@ -38,8 +38,11 @@ impl Run {
         };
         // Some runs start further along, so that more of their faults hit members that require identities.
         let mode = [Mode::Off, Mode::Off, Mode::Optional, Mode::Required][rng.below(4)];
-        let mut run =
-            Self { cluster: Cluster::empty(seed, quality, with_gossip_key), rng, modes: [mode; MEMBERS] };
+        let mut run = Self {
+            cluster: Cluster::empty(seed, quality, with_gossip_key),
+            rng,
+            modes: [mode; MEMBERS],
+        };
         for at in 0..MEMBERS {
             run.cluster.add(&name(at), Role::Member);
             run.cluster.start(at, mode);
@@ -84,15 +87,28 @@ impl Run {
             0..4 => self.migrate(at, true),
             4 => self.migrate(at, false),
             5 => self.restart(at),
-            6 => self
+            6 => self.cluster.world.crash(
+                host(at),
+                if self.rng.chance(0.5) {
+                    Crash::Process
+                } else {
+                    Crash::Machine
+                },
+            ),
+            7 => self
                 .cluster
                 .world
-                .crash(host(at), if self.rng.chance(0.5) { Crash::Process } else { Crash::Machine }),
-            7 => self.cluster.world.partition(&[host(at), host((at + self.rng.below(2)) % MEMBERS)]),
+                .partition(&[host(at), host((at + self.rng.below(2)) % MEMBERS)]),
             _ => self.cluster.world.network_mut().heal(),
         }
-        let longest = if self.rng.chance(0.1) { 45 * SECOND } else { 3 * SECOND };
-        self.cluster.world.run_for(self.rng.span(Duration::ZERO, longest));
+        let longest = if self.rng.chance(0.1) {
+            45 * SECOND
+        } else {
+            3 * SECOND
+        };
+        self.cluster
+            .world
+            .run_for(self.rng.span(Duration::ZERO, longest));
     }
 
     /// Ends the faults and the migration, and demands that every member works with every other.
@@ -113,7 +129,12 @@ impl Run {
                 self.cluster.describe()
             );
             for at in 0..MEMBERS {
-                if self.cluster.world.node(host(at)).is_some_and(|node| node.stats().live < MEMBERS) {
+                if self
+                    .cluster
+                    .world
+                    .node(host(at))
+                    .is_some_and(|node| node.stats().live < MEMBERS)
+                {
                     self.cluster.join(at, self.rng.below(MEMBERS));
                 }
             }
@@ -130,22 +151,30 @@ impl Run {
             );
         }
         for (at, output) in &self.cluster.world.observer().0 {
-            let is_refusal =
-                matches!(output, Output::Notice(it) if ["peer_refused", "impersonation"].contains(&it.kind));
-            assert!(!is_refusal && !matches!(output, Output::Stop(_)), "m{at} was refused: {output:?}");
+            let is_refusal = matches!(output, Output::Notice(it) if ["peer_refused", "impersonation"].contains(&it.kind));
+            assert!(
+                !is_refusal && !matches!(output, Output::Stop(_)),
+                "m{at} was refused: {output:?}"
+            );
         }
     }
 
     /// Returns whether each member lists all others as alive, with their current keys.
     fn is_settled(&self) -> bool {
         let knows_keys = |node: &Node| {
-            let members = node.identity_report().map(|report| report.members).unwrap_or_default();
+            let members = node
+                .identity_report()
+                .map(|report| report.members)
+                .unwrap_or_default();
             members.iter().zip(&self.cluster.identities).all(|(member, identity)| {
                 matches!(member.standing, Standing::Valid { key, .. } if key == identity.credential().key())
             })
         };
         let world = &self.cluster.world;
-        Cluster::is_whole(world) && world.hosts().all(|host| world.node(host).is_some_and(knows_keys))
+        Cluster::is_whole(world)
+            && world
+                .hosts()
+                .all(|host| world.node(host).is_some_and(knows_keys))
     }
 }
 
@@ -157,9 +186,14 @@ fn survive(seed: u64, plant: fn(&mut Run)) {
 }
 
 fn sweep(count: u64) {
-    let failed: Vec<_> =
-        seeds(count).filter(|seed| panic::catch_unwind(|| survive(*seed, |_| ())).is_err()).take(5).collect();
-    assert!(failed.is_empty(), "the seeds {failed:?} failed; repeat one with THANE_SEEDS=1@SEED");
+    let failed: Vec<_> = seeds(count)
+        .filter(|seed| panic::catch_unwind(|| survive(*seed, |_| ())).is_err())
+        .take(5)
+        .collect();
+    assert!(
+        failed.is_empty(),
+        "the seeds {failed:?} failed; repeat one with THANE_SEEDS=1@SEED"
+    );
 }
 
 #[test]
@@ -189,5 +223,11 @@ fn the_sweep_notices_a_member_that_is_locked_out() {
             run.restart(0);
         });
     }));
-    assert!(failure.unwrap_err().downcast::<String>().unwrap().contains("a member is locked out"));
+    assert!(
+        failure
+            .unwrap_err()
+            .downcast::<String>()
+            .unwrap()
+            .contains("a member is locked out")
+    );
 }

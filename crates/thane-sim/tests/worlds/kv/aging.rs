@@ -43,7 +43,9 @@ impl Aging {
     }
 
     fn count(&mut self, at: usize, by: i64) {
-        self.cluster.write(at, vec![edit(COUNTER, Action::Count(by))]).unwrap();
+        self.cluster
+            .write(at, vec![edit(COUNTER, Action::Count(by))])
+            .unwrap();
         self.sum += by;
     }
 
@@ -90,7 +92,9 @@ impl Aging {
     /// The number of resets on a member's disk.
     fn resets(&mut self, at: usize) -> usize {
         let rows = self.cluster.world.rows(self.cluster.hosts[at]).of(NUMBER);
-        rows.keys().filter(|key| key.starts_with(b"w.thane/resets/")).count()
+        rows.keys()
+            .filter(|key| key.starts_with(b"w.thane/resets/"))
+            .count()
     }
 
     /// Waits for the members to agree, and returns the violations.
@@ -101,7 +105,11 @@ impl Aging {
             keys.remove(COUNTER);
         }
         let mut wrong = self.cluster.history.judge(&all);
-        let counted = self.cluster.view(0).get(COUNTER).map_or(Value::Counter(0), |entry| entry.value);
+        let counted = self
+            .cluster
+            .view(0)
+            .get(COUNTER)
+            .map_or(Value::Counter(0), |entry| entry.value);
         if counted != Value::Counter(self.sum) {
             wrong.push(format!("counted {counted:?} instead of {}", self.sum));
         }
@@ -110,14 +118,25 @@ impl Aging {
 
     fn judge(&mut self) {
         let wrong = self.violations();
-        assert!(wrong.is_empty(), "seed {}: {wrong:#?}", self.cluster.world.seed());
+        assert!(
+            wrong.is_empty(),
+            "seed {}: {wrong:#?}",
+            self.cluster.world.seed()
+        );
     }
 }
 
 /// Makes the last of four members behave like a release that knows nothing of lineages and resets.
 fn last_is_old(at: usize, config: Config) -> Config {
     let old = Capabilities::SHORT_PINGS | Capabilities::DIGESTS | Capabilities::REACH_CHECK;
-    if at == 3 { Config { abilities: old, ..config } } else { config }
+    if at == 3 {
+        Config {
+            abilities: old,
+            ..config
+        }
+    } else {
+        config
+    }
 }
 
 /// Member 3 leaves with values that are then deleted, and with writes that no other member has received.
@@ -148,7 +167,10 @@ fn leave_for_weeks(seed: u64) -> Aging {
 fn a_member_that_returns_with_any_clock_brings_only_its_unseen_writes() {
     for (seed, ahead) in [(1, 0), (2, 200 * YEAR_MS), (3, -100 * YEAR_MS)] {
         let mut aging = leave_for_weeks(seed);
-        aging.cluster.world.set_wall_clock(aging.cluster.hosts[3], ahead);
+        aging
+            .cluster
+            .world
+            .set_wall_clock(aging.cluster.hosts[3], ahead);
         aging.reunite();
         aging.churn(3);
         aging.judge();
@@ -207,30 +229,43 @@ fn a_laptop_that_visits_both_sites_costs_neither_a_write() {
     aging.cluster.cut(&[2, 3, 4]);
     let world = &mut aging.cluster.world;
     let other_site = world.addr(aging.cluster.hosts[3]);
-    world.command(aging.cluster.hosts[2], |node, now| node.join(now, &[other_site], Replay::Ignore));
+    world.command(aging.cluster.hosts[2], |node, now| {
+        node.join(now, &[other_site], Replay::Ignore)
+    });
     aging.age(4, &[]);
     aging.reunite();
     aging.judge();
 }
 
 #[test]
-fn a_deleted_counter_keeps_only_concurrent_increments_and_needs_resets_only_for_processes_that_are_gone() {
+fn a_deleted_counter_keeps_only_concurrent_increments_and_needs_resets_only_for_processes_that_are_gone()
+ {
     let mut aging = Aging::new(6, Quality::good(), 4);
     aging.churn(1);
     aging.count(2, 100);
     aging.count(3, 100_000);
     aging.run(3);
     aging.cluster.cut(&[3]);
-    aging.cluster.write(0, vec![edit(COUNTER, Action::Delete)]).unwrap();
+    aging
+        .cluster
+        .write(0, vec![edit(COUNTER, Action::Delete)])
+        .unwrap();
     aging.sum = 0;
     aging.count(3, 7);
     aging.age(20, &[]);
     aging.reunite();
     aging.judge();
-    assert_eq!(aging.resets(0), 2, "one for the process that is gone, and one for the continued part");
+    assert_eq!(
+        aging.resets(0),
+        2,
+        "one for the process that is gone, and one for the continued part"
+    );
 
     aging.count(3, 1);
-    aging.cluster.write(3, vec![edit(COUNTER, Action::Delete)]).unwrap();
+    aging
+        .cluster
+        .write(3, vec![edit(COUNTER, Action::Delete)])
+        .unwrap();
     aging.sum = 0;
     aging.count(3, 20);
     aging.run(10);
@@ -241,9 +276,15 @@ fn a_deleted_counter_keeps_only_concurrent_increments_and_needs_resets_only_for_
 #[test]
 fn a_clock_that_was_a_year_ahead_does_not_make_older_writes_win() {
     let mut aging = Aging::new(3, Quality::good(), 3);
-    aging.cluster.world.set_wall_clock(aging.cluster.hosts[1], YEAR_MS);
+    aging
+        .cluster
+        .world
+        .set_wall_clock(aging.cluster.hosts[1], YEAR_MS);
     aging.cluster.change(1, "from the future", false);
-    aging.cluster.world.set_wall_clock(aging.cluster.hosts[1], 0);
+    aging
+        .cluster
+        .world
+        .set_wall_clock(aging.cluster.hosts[1], 0);
     aging.run(3);
     aging.cluster.crash(0, Crash::Process);
     aging.reunite();
@@ -259,7 +300,10 @@ fn a_clock_that_was_a_year_ahead_does_not_make_older_writes_win() {
     aging.reunite();
     aging.judge();
     for entry in aging.cluster.view(0).all("key/") {
-        assert!(entry.value.bytes().unwrap().ends_with(b"by n2"), "{entry:?}");
+        assert!(
+            entry.value.bytes().unwrap().ends_with(b"by n2"),
+            "{entry:?}"
+        );
     }
 }
 
@@ -283,7 +327,12 @@ fn a_cluster_that_was_switched_off_and_a_lonely_member_lose_nothing() {
 
 #[test]
 fn an_earlier_release_can_return_after_weeks() {
-    let mut aging = Aging::of(Cluster::configured(8, Quality::good(), &[true; 4], last_is_old));
+    let mut aging = Aging::of(Cluster::configured(
+        8,
+        Quality::good(),
+        &[true; 4],
+        last_is_old,
+    ));
     aging.count(3, 1000);
     aging.age(4, &[2]);
     aging.cluster.crash(3, Crash::Machine);
@@ -297,10 +346,21 @@ fn an_earlier_release_can_return_after_weeks() {
 /// Members leave and return at random for months, with wrong clocks, packet loss and partitions.
 fn months_of_trouble(seed: u64) {
     let mut rng = SimRng::new(seed, "aging", 0);
-    let mut aging = Aging::new(seed, if rng.chance(0.3) { lossy() } else { Quality::good() }, 6);
+    let mut aging = Aging::new(
+        seed,
+        if rng.chance(0.3) {
+            lossy()
+        } else {
+            Quality::good()
+        },
+        6,
+    );
     for at in 0..6 {
         let ahead = [0, 0, 200 * YEAR_MS, -100 * YEAR_MS][rng.below(4)];
-        aging.cluster.world.set_wall_clock(aging.cluster.hosts[at], ahead);
+        aging
+            .cluster
+            .world
+            .set_wall_clock(aging.cluster.hosts[at], ahead);
     }
     aging.run(40);
     for _ in 0..40 {
@@ -308,7 +368,9 @@ fn months_of_trouble(seed: u64) {
             let at = rng.below(6);
             if aging.cluster.is_up(at) {
                 aging.count(at, rng.below(100) as i64);
-                aging.cluster.change(at, &format!("key/{}", rng.below(30)), rng.chance(0.4));
+                aging
+                    .cluster
+                    .change(at, &format!("key/{}", rng.below(30)), rng.chance(0.4));
                 aging.run(10);
                 if rng.chance(0.5) {
                     aging.cluster.crash(at, Crash::Process);

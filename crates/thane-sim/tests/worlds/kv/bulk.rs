@@ -29,7 +29,9 @@ fn copying() -> Cluster {
     cluster.world.run_for(MINUTE);
     cluster.world.restart(cluster.hosts[1]);
     let seed = cluster.world.addr(cluster.hosts[0]);
-    cluster.world.command(cluster.hosts[1], |node, now| node.join(now, &[seed], Replay::Ignore).unwrap());
+    cluster.world.command(cluster.hosts[1], |node, now| {
+        node.join(now, &[seed], Replay::Ignore).unwrap()
+    });
     step_until(&mut cluster, |cluster| cluster.view(1).len() > KEYS / 3);
     cluster
 }
@@ -70,15 +72,27 @@ fn a_crash_during_a_copy_deletes_nothing() {
     cluster.heal();
     cluster.join(1);
     cluster.world.run_for(MINUTE);
-    assert_eq!([cluster.view(0).len(), persisted_keys(&mut cluster)], [KEYS; 2]);
+    assert_eq!(
+        [cluster.view(0).len(), persisted_keys(&mut cluster)],
+        [KEYS; 2]
+    );
 }
 
 #[test]
 fn a_copy_includes_large_values_and_concurrent_changes() {
     let mut cluster = copying();
-    let changes = [put("key/9999", &"v".repeat(100_000)), put("a", "behind"), edit("key/0", Action::Delete)];
+    let changes = [
+        put("key/9999", &"v".repeat(100_000)),
+        put("a", "behind"),
+        edit("key/0", Action::Delete),
+    ];
     cluster.write(0, changes.into()).unwrap();
-    cluster.write(1, vec![put("key/9998", "early"), edit("key/1", Action::Delete)]).unwrap();
+    cluster
+        .write(
+            1,
+            vec![put("key/9998", "early"), edit("key/1", Action::Delete)],
+        )
+        .unwrap();
     cluster.settle(MINUTE);
     assert_eq!(cluster.view(0).len(), KEYS - 1);
 }
@@ -89,7 +103,8 @@ fn keys_that_were_deleted_during_a_partition_are_not_copied_back() {
     cluster.settle(MINUTE);
     cluster.cut(&[1]);
     for start in (0..KEYS).step_by(1000) {
-        let edits = (start..start + 1000).map(|number| edit(&format!("key/{number}"), Action::Delete));
+        let edits =
+            (start..start + 1000).map(|number| edit(&format!("key/{number}"), Action::Delete));
         cluster.write(0, edits.collect()).unwrap();
     }
     cluster.world.run_for(MINUTE);
@@ -103,7 +118,10 @@ fn keys_that_were_deleted_during_a_partition_are_not_copied_back() {
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_burst_does_not_wait_for_the_periodic_comparisons() {
     let times: Vec<_> = (1..=6).map(time_to_spread_a_burst).collect();
-    assert!(times.iter().all(|took| *took < Duration::from_secs(1)), "{times:?}");
+    assert!(
+        times.iter().all(|took| *took < Duration::from_secs(1)),
+        "{times:?}"
+    );
 }
 
 fn time_to_spread_a_burst(seed: u64) -> Duration {
@@ -111,7 +129,9 @@ fn time_to_spread_a_burst(seed: u64) -> Duration {
     cluster.world.run_for(MINUTE);
     fill(&mut cluster, 2 * KEYS, "v");
     let start = cluster.world.now();
-    step_until(&mut cluster, |cluster| (0..8).all(|at| cluster.view(at).len() == 2 * KEYS));
+    step_until(&mut cluster, |cluster| {
+        (0..8).all(|at| cluster.view(at).len() == 2 * KEYS)
+    });
     cluster.world.now().since(start)
 }
 
@@ -127,16 +147,29 @@ fn delete_a_scattered_copy(cluster: &mut Cluster) -> usize {
     cluster.world.run_for(MINUTE);
     cluster.heal();
     let seed = cluster.world.addr(cluster.hosts[1]);
-    cluster.world.command(cluster.hosts[0], |node, now| node.join(now, &[seed], Replay::Ignore).unwrap());
+    cluster.world.command(cluster.hosts[0], |node, now| {
+        node.join(now, &[seed], Replay::Ignore).unwrap()
+    });
     step_until(cluster, |cluster| cluster.view(1).len() > KEYS);
     cluster.world.crash(cluster.hosts[0], Crash::Process);
     cluster.world.run_for(MINUTE);
     let copied = cluster.view(1).list("", None, 2 * KEYS);
     for entries in copied.chunks(1000) {
-        cluster.write(1, entries.iter().map(|entry| edit(&entry.key, Action::Delete)).collect()).unwrap();
+        cluster
+            .write(
+                1,
+                entries
+                    .iter()
+                    .map(|entry| edit(&entry.key, Action::Delete))
+                    .collect(),
+            )
+            .unwrap();
     }
     cluster.world.run_for(MINUTE);
-    let deleted = copied.iter().filter(|entry| values(entry).iter().any(|value| value != "old")).count();
+    let deleted = copied
+        .iter()
+        .filter(|entry| values(entry).iter().any(|value| value != "old"))
+        .count();
     assert!((KEYS / 2..3 * KEYS / 2).contains(&deleted), "{deleted}");
     2 * KEYS - deleted
 }
@@ -161,7 +194,10 @@ fn a_new_member_learns_of_scattered_deletions() {
     cluster.world.crash(cluster.hosts[1], Crash::Process);
     cluster.restart(0);
     cluster.world.run_for(MINUTE);
-    assert_eq!([cluster.view(0).len(), cluster.view(2).len()], [remaining; 2]);
+    assert_eq!(
+        [cluster.view(0).len(), cluster.view(2).len()],
+        [remaining; 2]
+    );
 }
 
 #[test]
@@ -176,7 +212,9 @@ fn deleting_a_partial_copy_does_not_bring_back_the_values_that_it_had_replaced()
 
     cluster.world.restart(cluster.hosts[1]);
     let seed = cluster.world.addr(cluster.hosts[0]);
-    cluster.world.command(cluster.hosts[1], |node, now| node.join(now, &[seed], Replay::Ignore).unwrap());
+    cluster.world.command(cluster.hosts[1], |node, now| {
+        node.join(now, &[seed], Replay::Ignore).unwrap()
+    });
     step_until(&mut cluster, |cluster| cluster.view(1).len() > KEYS / 10);
     cluster.world.crash(cluster.hosts[0], Crash::Process);
     cluster.world.run_for(MINUTE);
@@ -186,10 +224,21 @@ fn deleting_a_partial_copy_does_not_bring_back_the_values_that_it_had_replaced()
     let copied = cluster.view(1).list("", None, KEYS);
     assert!(copied.len() < KEYS);
     for entries in copied.chunks(1000) {
-        cluster.write(1, entries.iter().map(|entry| edit(&entry.key, Action::Delete)).collect()).unwrap();
+        cluster
+            .write(
+                1,
+                entries
+                    .iter()
+                    .map(|entry| edit(&entry.key, Action::Delete))
+                    .collect(),
+            )
+            .unwrap();
     }
 
     cluster.restart(2);
     cluster.world.run_for(MINUTE);
-    assert_eq!([cluster.view(1).len(), cluster.view(2).len()], [KEYS - copied.len(); 2]);
+    assert_eq!(
+        [cluster.view(1).len(), cluster.view(2).len()],
+        [KEYS - copied.len(); 2]
+    );
 }

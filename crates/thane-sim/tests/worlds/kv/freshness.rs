@@ -15,11 +15,16 @@ const KEYS: usize = 400;
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn freshness(world: &World, host: HostId) -> Freshness {
-    world.store(host).unwrap().freshness(world.node(host).unwrap().now())
+    world
+        .store(host)
+        .unwrap()
+        .freshness(world.node(host).unwrap().now())
 }
 
 fn all_current(world: &World, hosts: &[HostId]) -> bool {
-    hosts.iter().all(|host| freshness(world, *host) == Freshness::Current)
+    hosts
+        .iter()
+        .all(|host| freshness(world, *host) == Freshness::Current)
 }
 
 /// Starts a member as the agent does with `-join`, without joining yet.
@@ -33,20 +38,30 @@ fn newcomer(world: &mut World, name: &str) -> HostId {
 
 fn expect_join(world: &mut World, host: HostId) {
     let command = thane_core::kv::expect_join(Duration::from_secs(15));
-    world.command(host, |node, now| node.command_layer(now, thane_core::kv::NUMBER, &command).unwrap());
+    world.command(host, |node, now| {
+        node.command_layer(now, thane_core::kv::NUMBER, &command)
+            .unwrap()
+    });
 }
 
 fn join(world: &mut World, host: HostId, seeds: &[HostId]) {
     let seeds: Vec<_> = seeds.iter().map(|seed| world.addr(*seed)).collect();
-    world.command(host, |node, now| node.join(now, &seeds, Replay::Ignore).unwrap());
+    world.command(host, |node, now| {
+        node.join(now, &seeds, Replay::Ignore).unwrap()
+    });
 }
 
 /// One member with enough data that a copy takes several round trips.
 fn founder(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(seed, Quality::good(), &[false]);
-    assert_eq!(freshness(&cluster.world, cluster.hosts[0]), Freshness::Current);
+    assert_eq!(
+        freshness(&cluster.world, cluster.hosts[0]),
+        Freshness::Current
+    );
     for key in 0..KEYS {
-        cluster.write(0, vec![put(&format!("key/{key}"), &"v".repeat(4000))]).unwrap();
+        cluster
+            .write(0, vec![put(&format!("key/{key}"), &"v".repeat(4000))])
+            .unwrap();
     }
     cluster.world.run_for(MINUTE);
     cluster
@@ -55,8 +70,12 @@ fn founder(seed: u64) -> Cluster {
 #[test]
 fn members_that_join_together_never_serve_a_partial_copy() {
     for seed in 0..4 {
-        let Cluster { mut world, hosts, .. } = founder(seed);
-        let newcomers: Vec<_> = (0..5).map(|at| newcomer(&mut world, &format!("new{at}"))).collect();
+        let Cluster {
+            mut world, hosts, ..
+        } = founder(seed);
+        let newcomers: Vec<_> = (0..5)
+            .map(|at| newcomer(&mut world, &format!("new{at}")))
+            .collect();
         for host in &newcomers {
             // The newcomers learn of each other in the same join that finds the member with the keys.
             join(&mut world, *host, &[&newcomers[..], &hosts[..]].concat());
@@ -76,8 +95,16 @@ fn members_that_join_together_never_serve_a_partial_copy() {
             assert!(world.now() < deadline, "seed {seed}: still loading");
             world.run_for(Duration::from_micros(200));
         }
-        assert!(has_seen_partial_copy, "seed {seed}: the copy was too fast to observe");
-        assert!(newcomers.iter().all(|host| world.store(*host).unwrap().len() == KEYS), "seed {seed}");
+        assert!(
+            has_seen_partial_copy,
+            "seed {seed}: the copy was too fast to observe"
+        );
+        assert!(
+            newcomers
+                .iter()
+                .all(|host| world.store(*host).unwrap().len() == KEYS),
+            "seed {seed}"
+        );
     }
 }
 
@@ -88,13 +115,17 @@ fn returns_with_every_change(keys: usize, change: impl Fn(&str) -> Edit) {
     let stayer = cluster.hosts[0];
     let returner = cluster.hosts[1];
     for batch in keys.chunks(100) {
-        cluster.write(0, batch.iter().map(|key| put(key, "old")).collect()).unwrap();
+        cluster
+            .write(0, batch.iter().map(|key| put(key, "old")).collect())
+            .unwrap();
     }
     cluster.settle(MINUTE);
     cluster.world.run_for(Duration::from_secs(5));
     cluster.world.crash(returner, Crash::Process);
     for batch in keys.chunks(100) {
-        cluster.write(0, batch.iter().map(|key| change(key)).collect()).unwrap();
+        cluster
+            .write(0, batch.iter().map(|key| change(key)).collect())
+            .unwrap();
     }
     // Gossip about the changes ends, so only a comparison can deliver them.
     cluster.world.run_for(2 * MINUTE);
@@ -110,7 +141,10 @@ fn returns_with_every_change(keys: usize, change: impl Fn(&str) -> Edit) {
     assert_eq!(freshness(&cluster.world, returner), Freshness::Current);
     let expected = contents(cluster.view(0));
     let actual = contents(cluster.view(1));
-    let outdated = keys.iter().filter(|key| actual.get(*key) != expected.get(*key)).count();
+    let outdated = keys
+        .iter()
+        .filter(|key| actual.get(*key) != expected.get(*key))
+        .count();
     assert_eq!(outdated, 0);
 }
 
@@ -127,7 +161,9 @@ fn a_member_that_missed_more_updates_than_fit_in_a_message_keeps_no_old_values()
 
 #[test]
 fn a_seed_does_not_wait_for_the_copy_of_a_newcomer() {
-    let Cluster { mut world, hosts, .. } = founder(0);
+    let Cluster {
+        mut world, hosts, ..
+    } = founder(0);
     let host = newcomer(&mut world, "new");
     join(&mut world, host, &hosts);
     while world.store(host).unwrap().is_empty() {
@@ -143,7 +179,9 @@ fn a_seed_does_not_wait_for_the_copy_of_a_newcomer() {
 fn a_cluster_that_starts_from_nothing_is_current_within_a_second() {
     for seed in 0..10 {
         let mut world: World = World::new(seed, Quality::good());
-        let hosts: Vec<_> = (0..8).map(|at| newcomer(&mut world, &format!("n{at}"))).collect();
+        let hosts: Vec<_> = (0..8)
+            .map(|at| newcomer(&mut world, &format!("n{at}")))
+            .collect();
         for host in &hosts {
             join(&mut world, *host, &hosts[..3]);
         }
@@ -154,7 +192,9 @@ fn a_cluster_that_starts_from_nothing_is_current_within_a_second() {
 
 #[test]
 fn a_member_that_reaches_no_seed_serves_what_it_has() {
-    let Cluster { mut world, hosts, .. } = founder(0);
+    let Cluster {
+        mut world, hosts, ..
+    } = founder(0);
     let host = newcomer(&mut world, "new");
     world.partition(&[host]);
     join(&mut world, host, &hosts);
@@ -165,7 +205,10 @@ fn a_member_that_reaches_no_seed_serves_what_it_has() {
     world.network_mut().heal();
     join(&mut world, host, &hosts);
     world.run_until(MINUTE, |world: &World| all_current(world, &[host]));
-    assert_eq!((freshness(&world, host), world.store(host).unwrap().len()), (Freshness::Current, KEYS));
+    assert_eq!(
+        (freshness(&world, host), world.store(host).unwrap().len()),
+        (Freshness::Current, KEYS)
+    );
 }
 
 #[test]
@@ -186,7 +229,10 @@ fn the_minority_of_a_partition_is_stale_until_it_has_caught_up() {
         cluster.heal();
         let has_healed = |world: &World| {
             for host in hosts.iter().filter(|host| all_current(world, &[**host])) {
-                assert!(world.store(*host).unwrap().get("missed").is_some(), "seed {seed}");
+                assert!(
+                    world.store(*host).unwrap().get("missed").is_some(),
+                    "seed {seed}"
+                );
             }
             all_current(world, &hosts)
         };
@@ -197,12 +243,20 @@ fn the_minority_of_a_partition_is_stale_until_it_has_caught_up() {
 
 #[test]
 fn a_survivor_is_current_again_once_its_failed_peer_is_removed() {
-    let Cluster { mut world, hosts, .. } = Cluster::new(0, Quality::good(), &[false; 2]);
+    let Cluster {
+        mut world, hosts, ..
+    } = Cluster::new(0, Quality::good(), &[false; 2]);
     world.run_for(Duration::from_secs(5));
     world.crash(hosts[1], Crash::Machine);
     world.run_for(MINUTE);
-    assert!(matches!(freshness(&world, hosts[0]), Freshness::Stale { .. }));
-    world.command(hosts[0], |node, now| node.force_leave(now, "n1", thane_core::Prune::Keep).unwrap());
+    assert!(matches!(
+        freshness(&world, hosts[0]),
+        Freshness::Stale { .. }
+    ));
+    world.command(hosts[0], |node, now| {
+        node.force_leave(now, "n1", thane_core::Prune::Keep)
+            .unwrap()
+    });
     assert_eq!(freshness(&world, hosts[0]), Freshness::Current);
 }
 
@@ -212,10 +266,15 @@ fn with_voters(members: usize, voters: usize) -> (World, Vec<HostId>) {
     let mut hosts = Vec::new();
     for at in 0..members {
         let config = Config::lan(format!("n{at}"), world.next_addr());
-        let host = world.add_host(Config { kv: true, topics: true, ..config });
+        let host = world.add_host(Config {
+            kv: true,
+            topics: true,
+            ..config
+        });
         world.start(host);
         world.command(host, |node, now| {
-            node.command_layer(now, calls::NUMBER, calls::DEFER_TO_VOTERS).unwrap()
+            node.command_layer(now, calls::NUMBER, calls::DEFER_TO_VOTERS)
+                .unwrap()
         });
         if at > 0 {
             join(&mut world, host, &hosts);
@@ -228,7 +287,10 @@ fn with_voters(members: usize, voters: usize) -> (World, Vec<HostId>) {
 }
 
 fn announce_voters(world: &mut World, host: HostId, voters: usize) {
-    let card = Card { voters: (0..voters).map(|at| format!("n{at}")).collect(), groups: 1 };
+    let card = Card {
+        voters: (0..voters).map(|at| format!("n{at}")).collect(),
+        groups: 1,
+    };
     let command = TopicCommand::Authority(Request::Announce(card));
     world.command(host, |node, now| node.command_topics(now, command).unwrap());
     world.run_for(Duration::from_secs(10));
@@ -242,7 +304,10 @@ fn a_cluster_that_shrinks_is_current_while_it_has_a_quorum() {
             world.crash(*host, Crash::Process);
         }
         world.run_for(MINUTE);
-        assert!(all_current(&world, &hosts[..survivors]), "{survivors} of {voters} voters");
+        assert!(
+            all_current(&world, &hosts[..survivors]),
+            "{survivors} of {voters} voters"
+        );
     }
 }
 
@@ -254,7 +319,11 @@ fn the_side_without_a_quorum_is_stale_however_large_it_is() {
     world.partition(quorum);
     world.run_for(MINUTE);
     assert!(all_current(&world, quorum));
-    assert!(others.iter().all(|host| matches!(freshness(&world, *host), Freshness::Stale { .. })));
+    assert!(
+        others
+            .iter()
+            .all(|host| matches!(freshness(&world, *host), Freshness::Stale { .. }))
+    );
 
     // Disaster recovery makes the remaining voter a quorum, without any change to the member list.
     announce_voters(&mut world, hosts[0], 1);

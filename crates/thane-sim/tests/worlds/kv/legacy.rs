@@ -22,13 +22,22 @@ fn stopped() -> Cluster {
 fn put_row(cluster: &mut Cluster, at: usize, key: Vec<u8>, write: impl FnOnce(&mut Writer<'_>)) {
     let mut value = Vec::new();
     write(&mut Writer::rpc(&mut value));
-    cluster.world.rows(cluster.hosts[at]).of(NUMBER).insert(key.into(), value.into());
+    cluster
+        .world
+        .rows(cluster.hosts[at])
+        .of(NUMBER)
+        .insert(key.into(), value.into());
 }
 
 /// Records that a member has followed the branch for 30 days, so its horizon is on day 16.
 fn put_horizon(cluster: &mut Cluster, at: usize) {
     put_row(cluster, at, b"b".to_vec(), |w| {
-        _ = w.array(2).uint(BRANCH).array(2).uint(30 * DAY).uint(30 * DAY);
+        _ = w
+            .array(2)
+            .uint(BRANCH)
+            .array(2)
+            .uint(30 * DAY)
+            .uint(30 * DAY);
     });
 }
 
@@ -41,13 +50,33 @@ fn put_write(
     payload: &[u8],
     ending: impl FnOnce(&mut Writer<'_>),
 ) {
-    let row = [b"w", key.as_bytes(), b"\0", &writer.to_be_bytes(), &number.to_be_bytes()].concat();
+    let row = [
+        b"w",
+        key.as_bytes(),
+        b"\0",
+        &writer.to_be_bytes(),
+        &number.to_be_bytes(),
+    ]
+    .concat();
     put_row(cluster, at, row, |w| {
-        ending(w.array(5).uint(writer).uint(number).uint(1_u8).uint(0_u8).bytes(payload).uint(0_u8));
+        ending(
+            w.array(5)
+                .uint(writer)
+                .uint(number)
+                .uint(1_u8)
+                .uint(0_u8)
+                .bytes(payload)
+                .uint(0_u8),
+        );
     });
-    put_row(cluster, at, [&b"s"[..], &writer.to_be_bytes()].concat(), |w| {
-        _ = w.array(2).uint(1_u8).uint(number + 1);
-    });
+    put_row(
+        cluster,
+        at,
+        [&b"s"[..], &writer.to_be_bytes()].concat(),
+        |w| {
+            _ = w.array(2).uint(1_u8).uint(number + 1);
+        },
+    );
 }
 
 fn stamped(day: u64) -> impl FnOnce(&mut Writer<'_>) {
@@ -66,7 +95,11 @@ fn start(cluster: &mut Cluster, members: &[usize]) {
 }
 
 fn keys(cluster: &Cluster, at: usize) -> Vec<(String, Value)> {
-    cluster.view(at).all("").map(|entry| (entry.key.to_string(), entry.value)).collect()
+    cluster
+        .view(at)
+        .all("")
+        .map(|entry| (entry.key.to_string(), entry.value))
+        .collect()
 }
 
 #[test]
@@ -85,19 +118,42 @@ fn an_unseen_write_from_behind_a_horizon_is_set_aside_once() {
     let aside = format!("{SET_ASIDE_PREFIX}ambiguous");
     let expected = [(aside.as_str(), "old"), ("kept", "old"), ("recent", "new")];
     let expected = expected.map(|(key, value)| (key.to_owned(), Value::Register(value.into())));
-    assert_eq!([keys(&cluster, 1), keys(&cluster, 2)], [expected.clone(), expected.clone()]);
+    assert_eq!(
+        [keys(&cluster, 1), keys(&cluster, 2)],
+        [expected.clone(), expected.clone()]
+    );
 
-    cluster.write(2, vec![edit(&aside, Action::Delete)]).unwrap();
+    cluster
+        .write(2, vec![edit(&aside, Action::Delete)])
+        .unwrap();
     start(&mut cluster, &[0]);
-    assert!((0..3).all(|at| keys(&cluster, at) == expected[1..]), "{:?}", cluster.all());
+    assert!(
+        (0..3).all(|at| keys(&cluster, at) == expected[1..]),
+        "{:?}",
+        cluster.all()
+    );
 }
 
 #[test]
 fn only_the_largest_fold_counts() {
     let mut cluster = stopped();
     let fold = |writer: u64, parts: u64| [0xffff << 48 | writer, parts << 32 | 1 << 18];
-    put_write(&mut cluster, 0, "hits", fold(1, 16), &subtotal(16), stamped(20));
-    put_write(&mut cluster, 1, "hits", fold(2, 20), &subtotal(20), stamped(21));
+    put_write(
+        &mut cluster,
+        0,
+        "hits",
+        fold(1, 16),
+        &subtotal(16),
+        stamped(20),
+    );
+    put_write(
+        &mut cluster,
+        1,
+        "hits",
+        fold(2, 20),
+        &subtotal(20),
+        stamped(21),
+    );
     start(&mut cluster, &[0, 1, 2]);
     assert!((0..3).all(|at| keys(&cluster, at) == [("hits".to_owned(), Value::Counter(20))]));
 }
@@ -106,14 +162,29 @@ fn only_the_largest_fold_counts() {
 fn a_pending_subtotal_does_not_repeat_its_folded_base() {
     let mut cluster = stopped();
     put_horizon(&mut cluster, 0);
-    put_write(&mut cluster, 0, "hits", [0xffff << 48, 16 << 32 | 1 << 18], &subtotal(1015), stamped(20));
+    put_write(
+        &mut cluster,
+        0,
+        "hits",
+        [0xffff << 48, 16 << 32 | 1 << 18],
+        &subtotal(1015),
+        stamped(20),
+    );
     // The subtotal of 1,007 continues the subtotal of 1,000 from day 2, which is in the fold.
     put_write(&mut cluster, 1, "hits", [9, 2], &subtotal(1007), |w| {
         w.array(2).uint(0_u8).uint(1_u8).uint(0_u8);
-        w.array(3).uint(1_u8).uint(1000_u16).array(2).uint(BRANCH).uint(2 * DAY);
+        w.array(3)
+            .uint(1_u8)
+            .uint(1000_u16)
+            .array(2)
+            .uint(BRANCH)
+            .uint(2 * DAY);
     });
     start(&mut cluster, &[0, 1, 2]);
     for at in 0..3 {
-        assert_eq!(keys(&cluster, at), [("hits".to_owned(), Value::Counter(1022))]);
+        assert_eq!(
+            keys(&cluster, at),
+            [("hits".to_owned(), Value::Counter(1022))]
+        );
     }
 }

@@ -74,23 +74,42 @@ struct Run {
 
 fn tokens_of(key: &'static str, entry: &Entry) -> Result<BTreeSet<Token>, String> {
     let Value::Counter(total) = entry.value else {
-        return Ok(values(entry).iter().map(|value| (key, value.parse().unwrap())).collect());
+        return Ok(values(entry)
+            .iter()
+            .map(|value| (key, value.parse().unwrap()))
+            .collect());
     };
-    let tokens: BTreeSet<_> =
-        (0..INCREMENTS_MAX).filter(|n| total / 3_i64.pow(*n) % 3 == 1).map(|n| (key, n)).collect();
+    let tokens: BTreeSet<_> = (0..INCREMENTS_MAX)
+        .filter(|n| total / 3_i64.pow(*n) % 3 == 1)
+        .map(|n| (key, n))
+        .collect();
     let is_exact = tokens.iter().map(|(_, n)| 3_i64.pow(*n)).sum::<i64>() == total;
-    if is_exact { Ok(tokens) } else { Err(format!("an increment of {key:?} counts twice, or negatively")) }
+    if is_exact {
+        Ok(tokens)
+    } else {
+        Err(format!(
+            "an increment of {key:?} counts twice, or negatively"
+        ))
+    }
 }
 
 fn forget_writers(rows: &mut Rows) {
     let rows = rows.of(NUMBER);
     let writes = rows.keys().filter(|key| key[0] == b'w');
-    let live: BTreeSet<_> = writes.map(|key| key[key.len() - 16..key.len() - 8].to_vec()).collect();
+    let live: BTreeSet<_> = writes
+        .map(|key| key[key.len() - 16..key.len() - 8].to_vec())
+        .collect();
     rows.retain(|key, _| key[0] != b's' || live.contains(&key[1..]));
 }
 
 fn slow_network() -> Quality {
-    Quality { latency: Latency::Uniform { from: STEP / 2, to: STEP }, ..Quality::good() }
+    Quality {
+        latency: Latency::Uniform {
+            from: STEP / 2,
+            to: STEP,
+        },
+        ..Quality::good()
+    }
 }
 
 impl Run {
@@ -127,12 +146,17 @@ impl Run {
 
     fn plant(&mut self, at: usize) {
         if let Variant::Faulty(Bug::InStore(bug)) = self.variant {
-            self.cluster.world.plant_store_bug(self.cluster.hosts[at], bug);
+            self.cluster
+                .world
+                .plant_store_bug(self.cluster.hosts[at], bug);
         }
     }
 
     fn read(&self, at: usize, key: &'static str) -> Result<BTreeSet<Token>, String> {
-        self.cluster.view(at).get(key).map_or(Ok(BTreeSet::new()), |entry| tokens_of(key, &entry))
+        self.cluster
+            .view(at)
+            .get(key)
+            .map_or(Ok(BTreeSet::new()), |entry| tokens_of(key, &entry))
     }
 
     fn read_all(&self, at: usize) -> Result<BTreeSet<Token>, String> {
@@ -144,7 +168,10 @@ impl Run {
     }
 
     fn next_token(&self, key: &'static str) -> Token {
-        (key, self.made.iter().filter(|(other, _)| *other == key).count() as u32)
+        (
+            key,
+            self.made.iter().filter(|(other, _)| *other == key).count() as u32,
+        )
     }
 
     /// Checks what must hold at every moment.
@@ -155,18 +182,30 @@ impl Run {
                 now => now?,
             };
             let before = self.shown.insert(at, now.clone()).unwrap_or_default();
-            if let Some(token) = before.difference(&now).find(|token| !self.ended.contains(token)) {
+            if let Some(token) = before
+                .difference(&now)
+                .find(|token| !self.ended.contains(token))
+            {
                 return Err(format!("{token:?} has vanished on n{at}"));
             }
-            let has_value = |tokens: &BTreeSet<Token>| tokens.iter().any(|(key, _)| *key == REGISTERS[1]);
+            let has_value =
+                |tokens: &BTreeSet<Token>| tokens.iter().any(|(key, _)| *key == REGISTERS[1]);
             if has_value(&before) && !has_value(&now) {
                 return Err(format!("an overwritten key has vanished on n{at}"));
             }
             let dropped = self.dropped.entry(at).or_default();
-            dropped.extend(before.difference(&now).filter(|(key, _)| REGISTERS.contains(key)));
+            dropped.extend(
+                before
+                    .difference(&now)
+                    .filter(|(key, _)| REGISTERS.contains(key)),
+            );
             if self.variant != Variant::OlderAgent {
                 let ancestors = now.iter().filter_map(|token| self.ancestors.get(token));
-                dropped.extend(ancestors.filter(|ancestors| ancestors.len() <= ANCESTORS_MAX).flatten());
+                dropped.extend(
+                    ancestors
+                        .filter(|ancestors| ancestors.len() <= ANCESTORS_MAX)
+                        .flatten(),
+                );
             }
             if let Some(token) = now.intersection(dropped).next() {
                 return Err(format!("{token:?} has returned on n{at}"));
@@ -228,8 +267,12 @@ impl Run {
         let answer = self
             .cluster
             .world
-            .command(self.cluster.hosts[at], |node, now| node.command_layer(now, NUMBER, &command));
-        wire::decode::<BackupAnswer>(&answer.unwrap().unwrap()).unwrap().history
+            .command(self.cluster.hosts[at], |node, now| {
+                node.command_layer(now, NUMBER, &command)
+            });
+        wire::decode::<BackupAnswer>(&answer.unwrap().unwrap())
+            .unwrap()
+            .history
     }
 
     /// Wipes three servers and restores their last backup, while two devices keep their disks.
@@ -240,8 +283,20 @@ impl Run {
             let at = [0, 3, 4][self.rng.below(3)];
             self.write(at)?;
         }
-        let now = self.cluster.view(0).all("").map(|entry| entry.time).max().unwrap_or_default();
-        let history = self.command_backup(0, &BackupCommand::Save { now, prefix: String::new() });
+        let now = self
+            .cluster
+            .view(0)
+            .all("")
+            .map(|entry| entry.time)
+            .max()
+            .unwrap_or_default();
+        let history = self.command_backup(
+            0,
+            &BackupCommand::Save {
+                now,
+                prefix: String::new(),
+            },
+        );
         let view = self.cluster.view(0).clone();
         let entries: Vec<_> = view.all("").collect();
         let saved = entries.iter().map(|Entry { key, value, .. }| SavedKey {
@@ -263,9 +318,11 @@ impl Run {
                 self.cluster.write(0, vec![edit(&key, action)]).unwrap();
             }
         } else {
-            for command in
-                [BackupCommand::Begin { history }, BackupCommand::Merge { now, keys }, BackupCommand::Finish]
-            {
+            for command in [
+                BackupCommand::Begin { history },
+                BackupCommand::Merge { now, keys },
+                BackupCommand::Finish,
+            ] {
                 self.command_backup(0, &command);
             }
         }
@@ -277,7 +334,11 @@ impl Run {
         let change = match self.rng.below(6) {
             0 => {
                 let is_counter = which == 1 && self.variant != Variant::OlderAgent;
-                let key = if is_counter { COUNTERS[0] } else { REGISTERS[0] };
+                let key = if is_counter {
+                    COUNTERS[0]
+                } else {
+                    REGISTERS[0]
+                };
                 self.ended.extend(self.read(at, key)?);
                 edit(key, Action::Delete)
             }
@@ -285,7 +346,12 @@ impl Run {
                 let token = self.next_token(REGISTERS[which]);
                 let mut replaced = self.read(at, token.0)?;
                 self.ended.extend(&replaced);
-                replaced.extend(replaced.clone().iter().flat_map(|parent| &self.ancestors[parent]));
+                replaced.extend(
+                    replaced
+                        .clone()
+                        .iter()
+                        .flat_map(|parent| &self.ancestors[parent]),
+                );
                 self.ancestors.insert(token, replaced);
                 self.made.insert(token);
                 put(token.0, &token.1.to_string())
@@ -304,10 +370,17 @@ impl Run {
     }
 
     fn fold(&mut self, at: usize) {
-        if let Some(Entry { key, value: Value::Counter(total), .. }) = self.cluster.view(at).get(COUNTERS[1])
+        if let Some(Entry {
+            key,
+            value: Value::Counter(total),
+            ..
+        }) = self.cluster.view(at).get(COUNTERS[1])
         {
             self.cluster
-                .write(at, vec![edit(&key, Action::Delete), edit(&key, Action::Count(total))])
+                .write(
+                    at,
+                    vec![edit(&key, Action::Delete), edit(&key, Action::Count(total))],
+                )
                 .unwrap();
         }
     }
@@ -332,7 +405,9 @@ impl Run {
                 self.restart(at, |_| ());
                 self.join_all();
             }
-            74..76 => self.images.push(self.cluster.world.rows(self.cluster.hosts[at]).clone()),
+            74..76 => self
+                .images
+                .push(self.cluster.world.rows(self.cluster.hosts[at]).clone()),
             // The image can be another member's, or a wiped disk. Other members must have what this disk loses.
             76 => {
                 self.converge()?;
@@ -363,7 +438,11 @@ impl Run {
         for at in 0..MEMBERS {
             let found = self.read_all(at)?;
             if let Some(token) = found.symmetric_difference(&expected).next() {
-                let fault = if found.contains(token) { "is back" } else { "is missing" };
+                let fault = if found.contains(token) {
+                    "is back"
+                } else {
+                    "is missing"
+                };
                 return Err(format!("in the end, {token:?} {fault} on n{at}"));
             }
         }
@@ -372,8 +451,12 @@ impl Run {
 }
 
 fn check(variant: Variant, count: u64) {
-    let faults = seeds(count)
-        .filter_map(|seed| Some(format!("seed {seed}: {}", Run::new(seed, variant).finish().err()?)));
+    let faults = seeds(count).filter_map(|seed| {
+        Some(format!(
+            "seed {seed}: {}",
+            Run::new(seed, variant).finish().err()?
+        ))
+    });
     assert_eq!(faults.collect::<Vec<_>>(), [""; 0]);
 }
 
@@ -400,15 +483,33 @@ fn an_older_agent_loses_nothing_and_brings_nothing_back() {
 fn the_oracle_catches_planted_bugs() {
     use PlantedBug::{EarlyCleanup, NoLineage, NoResets, RemoveFirst, Retention, VectorFirst};
 
-    let in_store = [Retention, NoResets, EarlyCleanup, NoLineage, RemoveFirst, VectorFirst].map(Bug::InStore);
+    let in_store = [
+        Retention,
+        NoResets,
+        EarlyCleanup,
+        NoLineage,
+        RemoveFirst,
+        VectorFirst,
+    ]
+    .map(Bug::InStore);
     let mut missed = Vec::new();
-    for bug in
-        [Bug::ForgetsWriters, Bug::SameWriter, Bug::Folds, Bug::PlainBackup].into_iter().chain(in_store)
+    for bug in [
+        Bug::ForgetsWriters,
+        Bug::SameWriter,
+        Bug::Folds,
+        Bug::PlainBackup,
+    ]
+    .into_iter()
+    .chain(in_store)
     {
         // Fewer than one run in a hundred exposes the first bug, so its search starts near such a run.
-        let first = if matches!(bug, Bug::ForgetsWriters) { 170 } else { 0 };
-        let fault =
-            (first..600).find_map(|seed| Some((seed, Run::new(seed, Variant::Faulty(bug)).finish().err()?)));
+        let first = if matches!(bug, Bug::ForgetsWriters) {
+            170
+        } else {
+            0
+        };
+        let fault = (first..600)
+            .find_map(|seed| Some((seed, Run::new(seed, Variant::Faulty(bug)).finish().err()?)));
         println!("{bug:?}: {fault:?}");
         missed.extend(fault.is_none().then_some(bug));
     }

@@ -27,10 +27,26 @@ pub(super) fn add_history(rows: &mut Rows, key: &str, writers: u64, amount: i64)
         let payload = [&[1][..], &amount.to_be_bytes()].concat();
 
         let mut write = Vec::new();
-        Writer::rpc(&mut write).array(5).uint(writer).uint(1_u8).uint(time).uint(0_u8).bytes(&payload);
-        let row = [b"w", key.as_bytes(), b"\0", &writer.to_be_bytes(), &1_u64.to_be_bytes()].concat();
+        Writer::rpc(&mut write)
+            .array(5)
+            .uint(writer)
+            .uint(1_u8)
+            .uint(time)
+            .uint(0_u8)
+            .bytes(&payload);
+        let row = [
+            b"w",
+            key.as_bytes(),
+            b"\0",
+            &writer.to_be_bytes(),
+            &1_u64.to_be_bytes(),
+        ]
+        .concat();
         rows.insert(row.into(), write.into());
-        rows.insert([&b"s"[..], &writer.to_be_bytes()].concat().into(), Bytes::from_static(&[0x92, 1, 2]));
+        rows.insert(
+            [&b"s"[..], &writer.to_be_bytes()].concat().into(),
+            Bytes::from_static(&[0x92, 1, 2]),
+        );
     }
 }
 
@@ -44,7 +60,10 @@ fn with_history(writers: u64, adjust: fn(usize, Config) -> Config) -> Cluster {
 }
 
 fn uncompressed(_: usize, config: Config) -> Config {
-    Config { compression: false, ..config }
+    Config {
+        compression: false,
+        ..config
+    }
 }
 
 fn start_all(cluster: &mut Cluster) {
@@ -54,7 +73,9 @@ fn start_all(cluster: &mut Cluster) {
 }
 
 fn count(cluster: &mut Cluster, at: usize) -> Result<(), String> {
-    cluster.write(at, vec![edit(COUNTER, Action::Count(1))]).map(drop)
+    cluster
+        .write(at, vec![edit(COUNTER, Action::Count(1))])
+        .map(drop)
 }
 
 fn assert_total(cluster: &Cluster, total: u64) {
@@ -68,7 +89,12 @@ fn format_version(cluster: &mut Cluster, at: usize) -> u8 {
 }
 
 fn received_bytes(cluster: &Cluster, at: usize) -> u64 {
-    cluster.world.node(cluster.hosts[at]).unwrap().counters().stream_bytes_received
+    cluster
+        .world
+        .node(cluster.hosts[at])
+        .unwrap()
+        .counters()
+        .stream_bytes_received
 }
 
 #[test]
@@ -78,7 +104,11 @@ fn a_writer_with_a_part_takes_23_bytes_on_disk_and_in_a_join() {
     cluster.restart(1);
     cluster.world.run_for(MINUTE);
     assert_eq!(cluster.view(1).parts(COUNTER) as u64, WRITERS);
-    assert!(received_bytes(&cluster, 1) < 23 * WRITERS, "{}", received_bytes(&cluster, 1));
+    assert!(
+        received_bytes(&cluster, 1) < 23 * WRITERS,
+        "{}",
+        received_bytes(&cluster, 1)
+    );
 
     start_all(&mut cluster);
     for at in 0..3 {
@@ -106,7 +136,11 @@ fn a_missed_writer_costs_a_few_kilobytes() {
     cluster.restart(2);
     cluster.settle(MINUTE);
     assert_total(&cluster, WRITERS + 1);
-    assert!(received_bytes(&cluster, 2) < 10_000, "{}", received_bytes(&cluster, 2));
+    assert!(
+        received_bytes(&cluster, 2) < 10_000,
+        "{}",
+        received_bytes(&cluster, 2)
+    );
 }
 
 #[test]
@@ -117,7 +151,9 @@ fn a_large_counter_stays_deleted_when_a_member_returns_with_it() {
     count(&mut cluster, 2).unwrap();
     cluster.settle(MINUTE);
     cluster.cut(&[2]);
-    cluster.write(0, vec![edit(COUNTER, Action::Delete)]).unwrap();
+    cluster
+        .write(0, vec![edit(COUNTER, Action::Delete)])
+        .unwrap();
     count(&mut cluster, 2).unwrap();
     cluster.world.run_for(MINUTE);
     cluster.heal();
@@ -144,8 +180,15 @@ fn a_damaged_block_is_fetched_again_instead_of_deleted() {
 
 /// Makes the third member behave like a release without ancestors, resets and slices.
 pub(super) fn last_is_old(at: usize, config: Config) -> Config {
-    let missing = if at == 2 { Capabilities::KEEPS_WRITERS } else { Capabilities::default() };
-    Config { abilities: config.abilities.without(missing), ..config }
+    let missing = if at == 2 {
+        Capabilities::KEEPS_WRITERS
+    } else {
+        Capabilities::default()
+    };
+    Config {
+        abilities: config.abilities.without(missing),
+        ..config
+    }
 }
 
 #[test]

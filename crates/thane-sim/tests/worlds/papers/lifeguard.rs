@@ -19,24 +19,46 @@ fn cells(members: usize) -> Vec<(Fault, u32)> {
         (32_768, 4, 2),
         (32_768, 64, 3),
     ] {
-        cells.push((Fault { members, block: ms(block), between: Some(ms(between)) }, weight));
+        cells.push((
+            Fault {
+                members,
+                block: ms(block),
+                between: Some(ms(between)),
+            },
+            weight,
+        ));
     }
     cells
 }
 
 /// Estimates the false positives in all 48 Interval cells. The cells that were not run have almost none.
 fn in_all_cells(it: &Collected) -> f64 {
-    it.interval.iter().map(|run| f64::from(run.weight) * run.outcome.false_positives as f64).sum()
+    it.interval
+        .iter()
+        .map(|run| f64::from(run.weight) * run.outcome.false_positives as f64)
+        .sum()
 }
 
 /// Section 5, Table V and Figure 2. Unless the plain rules match the paper, no other result can be trusted.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn swim_and_lifeguard_come_out_as_published_and_our_rules_accuse_nobody_falsely() {
-    let options = Options { repeats: 1, full: false, threads: 2, base: 1 };
+    let options = Options {
+        repeats: 1,
+        full: false,
+        threads: 2,
+        base: 1,
+    };
     let block = Duration::from_millis(16_384);
-    let threshold = vec![Fault { members: 32, block, between: None }];
-    let grid = Grid { interval: cells(8), threshold };
+    let threshold = vec![Fault {
+        members: 32,
+        block,
+        between: None,
+    }];
+    let grid = Grid {
+        interval: cells(8),
+        threshold,
+    };
     let collected = collect(&[ROWS[0], ROWS[4]], &grid, &options, &|_, _| {});
     let swim = &collected[0];
     let lifeguard = &collected[1];
@@ -61,11 +83,18 @@ fn swim_and_lifeguard_come_out_as_published_and_our_rules_accuse_nobody_falsely(
         all_lifeguard / all_swim
     );
 
-    let grid = Grid { interval: cells(32).split_off(4), ..grid };
+    let grid = Grid {
+        interval: cells(32).split_off(4),
+        ..grid
+    };
     let collected = collect(&[ROWS[5], ROWS[6]], &grid, &options, &|_, _| {});
     // The kernels of stalled members still respond, so `eager` has no reason to fail them any sooner.
     for (name, it) in [("Thane", &collected[0]), ("eager", &collected[1])] {
-        assert!(in_all_cells(it) < 0.5, "{name}: {} false positives", in_all_cells(it));
+        assert!(
+            in_all_cells(it) < 0.5,
+            "{name}: {} false positives",
+            in_all_cells(it)
+        );
         let first = it.first(0.5).unwrap();
         let last = it.first(1.0).unwrap();
         assert!(

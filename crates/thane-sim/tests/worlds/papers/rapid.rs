@@ -10,7 +10,11 @@ fn exactly_the_crashed_members_are_removed() {
         for scenario in [Scenario::Crash, Scenario::Vanish] {
             let removal = removal(scenario, detector, 40, 17, Until::TheEnd);
             assert!(removal.is_exact(), "{scenario:?}: {removal:?}");
-            assert_eq!((removal.stays, removal.returns), (1.0, 0), "{scenario:?}: {removal:?}");
+            assert_eq!(
+                (removal.stays, removal.returns),
+                (1.0, 0),
+                "{scenario:?}: {removal:?}"
+            );
         }
     }
 }
@@ -19,7 +23,12 @@ fn exactly_the_crashed_members_are_removed() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn only_the_steady_rules_remove_intermittently_responsive_members() {
-    for scenario in [Scenario::FlipFlop, Scenario::LossIn, Scenario::LossOut, Scenario::LossBoth] {
+    for scenario in [
+        Scenario::FlipFlop,
+        Scenario::LossIn,
+        Scenario::LossOut,
+        Scenario::LossBoth,
+    ] {
         let steady = removal(scenario, Detector::steady(), 60, 1, Until::TheEnd);
         assert!(steady.is_exact(), "{scenario:?}: {steady:?}");
         assert!(steady.stays > 0.9, "{scenario:?}: {steady:?}");
@@ -35,6 +44,9 @@ fn only_the_steady_rules_remove_intermittently_responsive_members() {
 fn a_simultaneous_start_converges_quickly() {
     for seed in 1..=3 {
         let (took, _) = bootstrap(Detector::thane(), 200, seed);
-        assert!(took.is_some_and(|seconds| seconds < 15.0), "seed {seed}: {took:?}");
+        assert!(
+            took.is_some_and(|seconds| seconds < 15.0),
+            "seed {seed}: {took:?}"
+        );
     }
 }

@@ -2,7 +2,8 @@
 
 use thane_sim::papers::for_each;
 use thane_sim::papers::swim::{
-    FIRST_DETECTION, false_positive_expected, false_positives, first_detection, lossy_group, periods_expected,
+    FIRST_DETECTION, false_positive_expected, false_positives, first_detection, lossy_group,
+    periods_expected,
 };
 use thane_sim::sweep::seeds;
 
@@ -17,7 +18,10 @@ fn a_crash_is_first_found_when_the_analysis_says() {
         let ours = found.iter().sum::<f64>() / found.len() as f64;
         let expected = periods_expected(size);
         // The standard deviation is about one period, so this is three standard errors.
-        assert!((ours - expected).abs() < 0.21, "{size} members: {ours} periods, expected {expected}");
+        assert!(
+            (ours - expected).abs() < 0.21,
+            "{size} members: {ours} periods, expected {expected}"
+        );
     }
 }
 
@@ -27,10 +31,20 @@ fn a_crash_is_first_found_when_the_analysis_says() {
 fn false_positives_are_as_many_as_the_formula_says() {
     for (delivery, relays, value) in [(0.95, 1, 2.86e-2), (0.95, 3, 9.84e-4), (0.99, 1, 1.24e-3)] {
         let ours = false_positive_expected(delivery, relays);
-        assert!((ours / value - 1.0).abs() < 0.01, "{delivery} {relays}: {ours}");
+        assert!(
+            (ours / value - 1.0).abs() < 0.01,
+            "{delivery} {relays}: {ours}"
+        );
     }
-    let runs = for_each(&seeds(2, 2), 2, |seed| false_positives(0.95, 1, *seed), |_| {});
-    let (all, failed) = runs.iter().fold((0, 0), |sum, run| (sum.0 + run.0, sum.1 + run.1));
+    let runs = for_each(
+        &seeds(2, 2),
+        2,
+        |seed| false_positives(0.95, 1, *seed),
+        |_| {},
+    );
+    let (all, failed) = runs
+        .iter()
+        .fold((0, 0), |sum, run| (sum.0 + run.0, sum.1 + run.1));
     let share = false_positive_expected(0.95, 1) / FIRST_DETECTION;
     let expected = share * all as f64;
     let deviation = (share * (1.0 - share) * all as f64).sqrt();
@@ -47,6 +61,9 @@ fn false_positives_are_as_many_as_the_formula_says() {
 fn a_group_under_loss_stays_at_least_as_stable_as_published() {
     let runs = for_each(&seeds(3, 4), 2, |seed| lossy_group(0.1, 1, *seed), |_| {});
     for (stable, smallest) in runs {
-        assert!(stable >= 12.0 && smallest >= 12.0, "{stable} stable, {smallest} in the smallest view");
+        assert!(
+            stable >= 12.0 && smallest >= 12.0,
+            "{stable} stable, {smallest} in the smallest view"
+        );
     }
 }

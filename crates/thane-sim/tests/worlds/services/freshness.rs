@@ -11,50 +11,71 @@ use super::{Cluster, own};
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn freshness(world: &World, host: HostId) -> Freshness {
-    world.services(host).view().freshness(world.node(host).unwrap().now())
+    world
+        .services(host)
+        .view()
+        .freshness(world.node(host).unwrap().now())
 }
 
 fn all_current(world: &World, hosts: &[HostId]) -> bool {
-    hosts.iter().all(|host| freshness(world, *host) == Freshness::Current)
+    hosts
+        .iter()
+        .all(|host| freshness(world, *host) == Freshness::Current)
 }
 
 /// Returns how many records of the members `n0` to `n{owners - 1}` a host has.
 fn records(world: &World, host: HostId, owners: usize) -> usize {
     let view = world.services(host).view();
-    (0..owners).map(|owner| view.of(&format!("n{owner}")).len()).sum()
+    (0..owners)
+        .map(|owner| view.of(&format!("n{owner}")).len())
+        .sum()
 }
 
 fn register(world: &mut World, host: HostId, count: usize, bytes: usize) {
     let records = (0..count).map(|id| own(&format!("web-{id}"), Some(vec![b'r'; bytes].into())));
-    world.write_services(host, records.collect()).unwrap().unwrap();
+    world
+        .write_services(host, records.collect())
+        .unwrap()
+        .unwrap();
 }
 
 /// Starts a member with one service, as the agent does with `-join`, without joining yet.
 fn newcomer(world: &mut World, name: &str) -> HostId {
     let config = Config::lan(name, world.next_addr());
-    let host = world.add_host(Config { services: true, ..config });
+    let host = world.add_host(Config {
+        services: true,
+        ..config
+    });
     world.start(host);
     let command = thane_core::kv::expect_join(Duration::from_secs(15));
-    world.command(host, |node, now| node.command_layer(now, NUMBER, &command).unwrap());
+    world.command(host, |node, now| {
+        node.command_layer(now, NUMBER, &command).unwrap()
+    });
     register(world, host, 1, 10);
     host
 }
 
 fn join(world: &mut World, host: HostId, seeds: &[HostId]) {
     let seeds: Vec<_> = seeds.iter().map(|seed| world.addr(*seed)).collect();
-    world.command(host, |node, now| node.join(now, &seeds, Replay::Ignore).unwrap());
+    world.command(host, |node, now| {
+        node.join(now, &seeds, Replay::Ignore).unwrap()
+    });
 }
 
 #[test]
 fn members_that_join_together_never_serve_a_partial_copy() {
     const EACH: usize = 60;
     for seed in 0..4 {
-        let Cluster { mut world, hosts, .. } = Cluster::new(seed, Quality::good(), &[false; 3]);
+        let Cluster {
+            mut world, hosts, ..
+        } = Cluster::new(seed, Quality::good(), &[false; 3]);
         for host in &hosts {
             register(&mut world, *host, EACH, 4000);
         }
         world.run_for(MINUTE);
-        let newcomers: Vec<_> = (0..5).map(|at| newcomer(&mut world, &format!("new{at}"))).collect();
+        let newcomers: Vec<_> = (0..5)
+            .map(|at| newcomer(&mut world, &format!("new{at}")))
+            .collect();
         for host in &newcomers {
             // The newcomers learn of each other in the same join that finds the members with the records.
             join(&mut world, *host, &[&newcomers[..], &hosts[..1]].concat());
@@ -75,7 +96,10 @@ fn members_that_join_together_never_serve_a_partial_copy() {
                 has_seen_partial_copy |= (1..3 * EACH).contains(&records);
             }
         }
-        assert!(has_seen_partial_copy, "seed {seed}: the copy was too fast to observe");
+        assert!(
+            has_seen_partial_copy,
+            "seed {seed}: the copy was too fast to observe"
+        );
     }
 }
 
@@ -84,7 +108,9 @@ fn members_that_join_together_never_serve_a_partial_copy() {
 fn a_copy_is_not_complete_while_summaries_are_outstanding() {
     // The summaries of these owners do not fit into one reply.
     const EACH: usize = 12_000;
-    let Cluster { mut world, hosts, .. } = Cluster::new(0, Quality::good(), &[false]);
+    let Cluster {
+        mut world, hosts, ..
+    } = Cluster::new(0, Quality::good(), &[false]);
     let mut owners = vec![hosts[0]];
     register(&mut world, hosts[0], EACH, 1);
     for at in 1..4 {
@@ -96,18 +122,27 @@ fn a_copy_is_not_complete_while_summaries_are_outstanding() {
     for host in &owners[1..] {
         join(&mut world, *host, &hosts);
     }
-    world.run_until(MINUTE, |world: &World| owners.iter().all(|host| records(world, *host, 4) == 4 * EACH));
+    world.run_until(MINUTE, |world: &World| {
+        owners
+            .iter()
+            .all(|host| records(world, *host, 4) == 4 * EACH)
+    });
     let host = newcomer(&mut world, "new");
     join(&mut world, host, &hosts);
     world.run_until(MINUTE, |world: &World| all_current(world, &[host]));
-    assert_eq!((freshness(&world, host), records(&world, host, 4)), (Freshness::Current, 4 * EACH));
+    assert_eq!(
+        (freshness(&world, host), records(&world, host, 4)),
+        (Freshness::Current, 4 * EACH)
+    );
 }
 
 #[test]
 fn a_cluster_that_starts_from_nothing_is_current_within_a_second() {
     for seed in 0..10 {
         let mut world = World::new(seed, Quality::good());
-        let hosts: Vec<_> = (0..8).map(|at| newcomer(&mut world, &format!("n{at}"))).collect();
+        let hosts: Vec<_> = (0..8)
+            .map(|at| newcomer(&mut world, &format!("n{at}")))
+            .collect();
         for host in &hosts {
             join(&mut world, *host, &hosts[..3]);
         }
@@ -118,8 +153,14 @@ fn a_cluster_that_starts_from_nothing_is_current_within_a_second() {
 
 #[test]
 fn a_seed_without_services_and_its_newcomer_are_current_without_a_retry() {
-    let Cluster { mut world, hosts, .. } = Cluster::new(0, Quality::good(), &[false]);
-    assert_eq!(freshness(&world, hosts[0]), Freshness::Current, "a lone member");
+    let Cluster {
+        mut world, hosts, ..
+    } = Cluster::new(0, Quality::good(), &[false]);
+    assert_eq!(
+        freshness(&world, hosts[0]),
+        Freshness::Current,
+        "a lone member"
+    );
     let host = newcomer(&mut world, "new");
     join(&mut world, host, &hosts);
     world.run_for(Duration::from_millis(100));
@@ -129,7 +170,9 @@ fn a_seed_without_services_and_its_newcomer_are_current_without_a_retry() {
 
 #[test]
 fn a_member_that_reaches_no_seed_serves_what_it_has() {
-    let Cluster { mut world, hosts, .. } = Cluster::new(0, Quality::good(), &[false]);
+    let Cluster {
+        mut world, hosts, ..
+    } = Cluster::new(0, Quality::good(), &[false]);
     register(&mut world, hosts[0], 3, 10);
     let host = newcomer(&mut world, "new");
     world.partition(&[host]);
@@ -141,13 +184,18 @@ fn a_member_that_reaches_no_seed_serves_what_it_has() {
     world.network_mut().heal();
     join(&mut world, host, &hosts);
     world.run_until(MINUTE, |world: &World| all_current(world, &[host]));
-    assert_eq!((freshness(&world, host), records(&world, host, 1)), (Freshness::Current, 3));
+    assert_eq!(
+        (freshness(&world, host), records(&world, host, 1)),
+        (Freshness::Current, 3)
+    );
 }
 
 #[test]
 fn the_minority_of_a_partition_is_stale_until_it_has_caught_up() {
     for seed in 0..4 {
-        let Cluster { mut world, hosts, .. } = Cluster::new(seed, Quality::good(), &[false; 5]);
+        let Cluster {
+            mut world, hosts, ..
+        } = Cluster::new(seed, Quality::good(), &[false; 5]);
         world.run_for(Duration::from_secs(5));
         world.partition(&hosts[3..]);
         world.run_for(2 * MINUTE);

@@ -31,13 +31,19 @@ impl Aging {
         let mut cluster = Cluster::with(seed, Quality::good(), members, equip);
         cluster.create(settings);
         cluster.world.run_for(Duration::from_secs(5));
-        Self { cluster, published: Vec::new() }
+        Self {
+            cluster,
+            published: Vec::new(),
+        }
     }
 
     fn publish(&mut self, at: usize, text: &str) {
         let time = self.cluster.world.now().since_start().as_millis() as u64;
-        let publish =
-            TopicCommand::Publish { topic: TOPIC.to_owned(), time, payloads: vec![text.to_owned().into()] };
+        let publish = TopicCommand::Publish {
+            topic: TOPIC.to_owned(),
+            time,
+            payloads: vec![text.to_owned().into()],
+        };
         while self.cluster.ask(at, publish.clone()).unwrap() == TopicAnswer::Busy {
             self.cluster.world.run_for(Duration::from_millis(100));
         }
@@ -47,12 +53,17 @@ impl Aging {
     /// Publishes one message each from `count` new publishers.
     fn churn(&mut self, count: usize) {
         for _ in 0..count {
-            let routes = self.cluster.ask(0, TopicCommand::Authority(Request::Routes(Vec::new())));
+            let routes = self
+                .cluster
+                .ask(0, TopicCommand::Authority(Request::Routes(Vec::new())));
             let Ok(TopicAnswer::Authority(Reply::Routes { sender, .. })) = routes else {
                 panic!("{routes:?}")
             };
             let number = self.published.len();
-            let renew = Request::Renew { before: sender.life, life: number as u32 + 1 };
+            let renew = Request::Renew {
+                before: sender.life,
+                life: number as u32 + 1,
+            };
             self.cluster.ask(0, TopicCommand::Authority(renew)).unwrap();
             self.publish(0, &format!("m{number}"));
             self.cluster.world.run_for(Duration::from_micros(100));
@@ -75,7 +86,12 @@ impl Aging {
         let Cluster { world, hosts, .. } = &mut self.cluster;
         let keyring = world.node(hosts[0]).unwrap().config().keyring.clone();
         let config = Config::lan(format!("n{}", hosts.len()), world.next_addr());
-        let host = world.add_host(Config { topics: true, keyring, abilities, ..config });
+        let host = world.add_host(Config {
+            topics: true,
+            keyring,
+            abilities,
+            ..config
+        });
         world.add_disk(host, false);
         hosts.push(host);
         let at = hosts.len() - 1;
@@ -95,13 +111,21 @@ impl Aging {
     /// The number of publishers on a member's disk.
     fn publishers(&mut self, at: usize) -> usize {
         let host = self.host(at);
-        self.cluster.world.rows(host).of(topics::NUMBER).keys().filter(|key| key[0] == b's').count()
+        self.cluster
+            .world
+            .rows(host)
+            .of(topics::NUMBER)
+            .keys()
+            .filter(|key| key[0] == b's')
+            .count()
     }
 
     fn assert_converges(&mut self) {
         self.cluster.world.run_for(3 * SETTLING);
         for at in 0..self.cluster.hosts.len() {
-            let Ok(TopicAnswer::Topics(topics)) = self.cluster.ask(at, TopicCommand::List) else { panic!() };
+            let Ok(TopicAnswer::Topics(topics)) = self.cluster.ask(at, TopicCommand::List) else {
+                panic!()
+            };
             assert_eq!((topics[0].differs, topics[0].waiting), (0, 0), "n{at}");
         }
     }
@@ -109,7 +133,11 @@ impl Aging {
 
 fn gaps(items: &[Delivery]) -> Vec<(u64, GapReason)> {
     let gap = |item: &Delivery| {
-        if let Delivery::Gap { count, why, .. } = item { Some((*count, *why)) } else { None }
+        if let Delivery::Gap { count, why, .. } = item {
+            Some((*count, *why))
+        } else {
+            None
+        }
     };
     items.iter().filter_map(gap).collect()
 }
@@ -177,10 +205,21 @@ fn a_member_that_returns_after_months_delivers_only_what_never_left_it() {
         aging.cluster.restart(2);
         aging.assert_converges();
         read.extend(read_all(&mut aging.cluster, 1, &mut from, 999));
-        assert_eq!(sorted(payloads(&read)), sorted(aging.published.clone()), "seed {seed}");
+        assert_eq!(
+            sorted(payloads(&read)),
+            sorted(aging.published.clone()),
+            "seed {seed}"
+        );
         let there = read_all(&mut aging.cluster, 2, &mut from_there, 999);
-        assert!(gaps(&there).contains(&(1, GapReason::Trimmed)), "seed {seed}");
-        assert_eq!(payloads(&there).last(), aging.published.last(), "seed {seed}");
+        assert!(
+            gaps(&there).contains(&(1, GapReason::Trimmed)),
+            "seed {seed}"
+        );
+        assert_eq!(
+            payloads(&there).last(),
+            aging.published.last(),
+            "seed {seed}"
+        );
     }
 }
 
@@ -201,7 +240,9 @@ fn a_member_that_offers_the_messages_of_forgotten_publishers_causes_no_duplicate
 
     aging.cluster.world.network_mut().heal();
     let seed = aging.cluster.world.addr(aging.host(1));
-    aging.cluster.world.command(away, |node, now| node.join(now, &[seed], thane_core::Replay::Ignore));
+    aging.cluster.world.command(away, |node, now| {
+        node.join(now, &[seed], thane_core::Replay::Ignore)
+    });
     aging.assert_converges();
     read.extend(read_all(&mut aging.cluster, 1, &mut from, 999));
     assert_eq!(sorted(payloads(&read)), sorted(aging.published.clone()));
@@ -221,7 +262,13 @@ fn a_short_absence_is_reported_exactly_and_a_long_partition_loses_nothing() {
     aging.assert_converges();
     let there = read_all(&mut aging.cluster, 2, &mut from_there, 999);
     let missed: u64 = gaps(&there).iter().map(|(count, _)| count).sum();
-    assert_eq!((missed as usize + payloads(&there).len(), aging.counters(2).topic_restarts), (5 * CHURN, 0));
+    assert_eq!(
+        (
+            missed as usize + payloads(&there).len(),
+            aging.counters(2).topic_restarts
+        ),
+        (5 * CHURN, 0)
+    );
 
     let cut_off = [aging.host(2), aging.host(3)];
     aging.cluster.world.partition(&cut_off);
@@ -231,7 +278,9 @@ fn a_short_absence_is_reported_exactly_and_a_long_partition_loses_nothing() {
     aging.cluster.world.crash(cut_off[1], Crash::Process);
     aging.cluster.world.network_mut().heal();
     let seed = aging.cluster.world.addr(aging.host(0));
-    aging.cluster.world.command(cut_off[0], |node, now| node.join(now, &[seed], thane_core::Replay::Ignore));
+    aging.cluster.world.command(cut_off[0], |node, now| {
+        node.join(now, &[seed], thane_core::Replay::Ignore)
+    });
     aging.cluster.world.run_for(SETTLING);
     read.extend(read_all(&mut aging.cluster, 1, &mut from, 999));
     assert_eq!(sorted(payloads(&read)), sorted(aging.published.clone()));
@@ -249,7 +298,10 @@ fn forgetting_waits_for_an_older_release() {
     let before = aging.publishers(1);
     read.extend(aging.age(LONG, &mut from));
     aging.assert_converges();
-    assert_eq!([aging.publishers(1), aging.publishers(old)], [before + LONG * CHURN; 2]);
+    assert_eq!(
+        [aging.publishers(1), aging.publishers(old)],
+        [before + LONG * CHURN; 2]
+    );
 
     // It returns with all those publishers after the others have forgotten them.
     aging.cluster.world.crash(aging.host(old), Crash::Process);
@@ -257,7 +309,10 @@ fn forgetting_waits_for_an_older_release() {
     assert!(aging.publishers(1) < before + 2 * CHURN);
     aging.cluster.restart(old);
     aging.assert_converges();
-    assert_eq!((gaps(&read), sorted(payloads(&read))), (vec![], sorted(aging.published.clone())));
+    assert_eq!(
+        (gaps(&read), sorted(payloads(&read))),
+        (vec![], sorted(aging.published.clone()))
+    );
     assert_eq!(gaps(&read_all(&mut aging.cluster, 1, &mut from, 999)), []);
 }
 
@@ -270,10 +325,16 @@ fn a_topic_with_more_publishers_than_fit_in_a_message_converges_and_goes_quiet()
         let late = aging.add_member(Capabilities::CORE);
         aging.assert_converges();
         let told = aging.cluster.told(late);
-        assert_eq!((gaps(&told), told.len()), (vec![], aging.published.len().min(keep.parse().unwrap())));
+        assert_eq!(
+            (gaps(&told), told.len()),
+            (vec![], aging.published.len().min(keep.parse().unwrap()))
+        );
         let before = aging.counters(late).stream_bytes_sent;
         aging.cluster.world.run_for(Duration::from_secs(60));
-        assert!(aging.counters(late).stream_bytes_sent - before < 20_000, "keep={keep}");
+        assert!(
+            aging.counters(late).stream_bytes_sent - before < 20_000,
+            "keep={keep}"
+        );
     }
 }
 
@@ -284,10 +345,15 @@ fn a_portable_cursor_stays_exact_and_follows_the_retained_publishers() {
     let mut cursor = PortableCursor::default();
     let mut read = Vec::new();
     let mut lengths = Vec::new();
-    let Ok(TopicAnswer::Read { next, .. }) = aging
-        .cluster
-        .ask(1, TopicCommand::Read { topic: TOPIC.to_owned(), from: StartAt::Oldest, count: 1, bytes: 1 })
-    else {
+    let Ok(TopicAnswer::Read { next, .. }) = aging.cluster.ask(
+        1,
+        TopicCommand::Read {
+            topic: TOPIC.to_owned(),
+            from: StartAt::Oldest,
+            count: 1,
+            bytes: 1,
+        },
+    ) else {
         panic!("the topic does not exist")
     };
     cursor.cursor = next;
@@ -311,10 +377,15 @@ fn messages_with_a_distrusted_key_are_reported_twice_a_minute_at_most() {
     let mut aging = Aging::new(0, 2, &[("token", "ed25519")]);
     aging.publish(1, "accepted");
     aging.cluster.world.run_for(Duration::from_secs(2));
-    let Ok(TopicAnswer::Keys(keys)) = aging.cluster.ask(0, TopicCommand::Keys) else { panic!("no keys") };
+    let Ok(TopicAnswer::Keys(keys)) = aging.cluster.ask(0, TopicCommand::Keys) else {
+        panic!("no keys")
+    };
     let member = aging.cluster.world.name(aging.host(1)).to_owned();
     let key = keys.iter().find(|key| *key.member == *member).unwrap().key;
-    aging.cluster.ask(0, TopicCommand::Distrust { member, key }).unwrap();
+    aging
+        .cluster
+        .ask(0, TopicCommand::Distrust { member, key })
+        .unwrap();
     aging.publish(1, "rejected");
     aging.cluster.world.run_for(Duration::from_secs(120));
     let reports = aging.counters(0).topic_posts_undelivered;
@@ -329,7 +400,12 @@ fn messages_whose_key_no_member_supplies_are_reported() {
     for at in 0..2 {
         let host = aging.host(at);
         aging.cluster.world.crash(host, Crash::Process);
-        aging.cluster.world.rows(host).of(topics::NUMBER).retain(|key, _| key[0] != b'm');
+        aging
+            .cluster
+            .world
+            .rows(host)
+            .of(topics::NUMBER)
+            .retain(|key, _| key[0] != b'm');
     }
     aging.cluster.restart(0);
     let late = aging.add_member(Capabilities::CORE);

@@ -16,9 +16,15 @@ use super::cluster::{Cluster, Reader, TOPIC, ids, lossy, payloads, read_all, res
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_cursor_outlives_the_process_that_issued_it() {
     for seed in 0..20 {
-        for (order, token) in [(Order::None, "hash"), (Order::Sender, "ed25519"), (Order::Causal, "hash")] {
+        for (order, token) in [
+            (Order::None, "hash"),
+            (Order::Sender, "ed25519"),
+            (Order::Causal, "hash"),
+        ] {
             let mut cluster: Cluster =
-                Cluster::with(seed, lossy(), 5, |world: &mut World, host| world.add_disk(host, false));
+                Cluster::with(seed, lossy(), 5, |world: &mut World, host| {
+                    world.add_disk(host, false)
+                });
             let mut rng: SimRng = SimRng::new(seed, "places", 0);
             cluster.create(&[("order", &order.to_string()), ("token", token)]);
             cluster.world.run_for(Duration::from_secs(2));
@@ -27,7 +33,9 @@ fn a_cursor_outlives_the_process_that_issued_it() {
                 cluster.publish(rng.below(5), &[format!("{number}")]);
                 let reader: usize = rng.below(5);
                 readers[reader].read_on(&mut cluster, reader);
-                cluster.world.run_for(Duration::from_millis(rng.below(80) as u64));
+                cluster
+                    .world
+                    .run_for(Duration::from_millis(rng.below(80) as u64));
                 if number % 20 == 19 {
                     let at: usize = rng.below(5);
                     // Only some of these messages reach the disk before the crash.
@@ -37,18 +45,26 @@ fn a_cursor_outlives_the_process_that_issued_it() {
                         readers[at].read_on(&mut cluster, at);
                     }
                     cluster.world.crash(cluster.hosts[at], Crash::Machine);
-                    cluster.world.run_for(Duration::from_millis(rng.below(3000) as u64));
+                    cluster
+                        .world
+                        .run_for(Duration::from_millis(rng.below(3000) as u64));
                     cluster.restart(at);
                 }
             }
             cluster.world.run_for(Duration::from_secs(60));
             let told: BTreeMap<String, Vec<Delivery>> = rest_of(&mut cluster, readers);
             // Messages that a member had published but not persisted when it crashed may be lost.
-            let wrong: Vec<String> = topic_kept_its_promises(order, &cluster.published, &told, false);
+            let wrong: Vec<String> =
+                topic_kept_its_promises(order, &cluster.published, &told, false);
             assert_eq!(wrong, [""; 0], "seed {seed}, {order}");
-            let counts: Vec<usize> = told.values().map(|told: &Vec<Delivery>| ids(told).len()).collect();
+            let counts: Vec<usize> = told
+                .values()
+                .map(|told: &Vec<Delivery>| ids(told).len())
+                .collect();
             assert!(
-                counts.iter().all(|count: &usize| *count == counts[0] && *count >= 76),
+                counts
+                    .iter()
+                    .all(|count: &usize| *count == counts[0] && *count >= 76),
                 "seed {seed}, {order}: {counts:?}"
             );
         }
@@ -70,11 +86,21 @@ fn a_reader_gets_all_of_a_burst_or_is_told_how_much_it_missed() {
         }
         let mut told = Vec::new();
         for _ in 0..if is_slow { 1 } else { 50 } {
-            cluster.world.run_for(Duration::from_millis(if is_slow { 30_000 } else { 200 }));
+            cluster
+                .world
+                .run_for(Duration::from_millis(if is_slow { 30_000 } else { 200 }));
             told.extend(read_all(&mut cluster, 1, &mut from, 999));
         }
-        let missed: u64 =
-            told.iter().map(|item| if let Delivery::Gap { count, .. } = item { *count } else { 0 }).sum();
+        let missed: u64 = told
+            .iter()
+            .map(|item| {
+                if let Delivery::Gap { count, .. } = item {
+                    *count
+                } else {
+                    0
+                }
+            })
+            .sum();
         assert_eq!(payloads(&told).len() as u64 + missed, count, "seed {seed}");
         assert_eq!(missed > 0, is_slow, "seed {seed}");
     }
@@ -90,7 +116,11 @@ fn a_cursor_skips_nothing_after_a_topic_is_recreated_or_a_backup_is_restored() {
         }
         cluster.world.run_for(Duration::from_secs(3));
     };
-    let all = |name: &str| (0..5).map(|number| format!("{name}{number}")).collect::<Vec<String>>();
+    let all = |name: &str| {
+        (0..5)
+            .map(|number| format!("{name}{number}"))
+            .collect::<Vec<String>>()
+    };
     cluster.create(&[]);
     cluster.world.run_for(Duration::from_secs(1));
     publish(&mut cluster, "a");
@@ -104,11 +134,21 @@ fn a_cursor_skips_nothing_after_a_topic_is_recreated_or_a_backup_is_restored() {
     cluster.restart(1);
     publish(&mut cluster, "c");
     let read = payloads(&read_all(&mut cluster, 1, &mut from, 99));
-    assert!(read.ends_with(&all("c")) && !read.contains(&"a0".to_owned()), "{read:?}");
+    assert!(
+        read.ends_with(&all("c")) && !read.contains(&"a0".to_owned()),
+        "{read:?}"
+    );
     // The same holds for a consumer that moves to another member.
     publish(&mut cluster, "d");
     assert!(payloads(&read_all(&mut cluster, 2, &mut from.clone(), 99)).ends_with(&all("d")));
-    cluster.ask(0, TopicCommand::Delete { name: TOPIC.to_owned() }).unwrap();
+    cluster
+        .ask(
+            0,
+            TopicCommand::Delete {
+                name: TOPIC.to_owned(),
+            },
+        )
+        .unwrap();
     cluster.create(&[]);
     cluster.world.run_for(Duration::from_secs(2));
     publish(&mut cluster, "e");
@@ -132,9 +172,19 @@ pub(super) fn resume(
     loop {
         // Subscribers keep cursors as text.
         let from_text = from.to_string().parse().unwrap();
-        let command =
-            TopicCommand::Resume { topic: TOPIC.to_owned(), from: from_text, count: 3, bytes: u32::MAX };
-        let Ok(TopicAnswer::Resumed { start, moved, items, next }) = cluster.ask(at, command) else {
+        let command = TopicCommand::Resume {
+            topic: TOPIC.to_owned(),
+            from: from_text,
+            count: 3,
+            bytes: u32::MAX,
+        };
+        let Ok(TopicAnswer::Resumed {
+            start,
+            moved,
+            items,
+            next,
+        }) = cluster.ask(at, command)
+        else {
             panic!("the topic does not exist");
         };
         first.get_or_insert(moved);
@@ -162,8 +212,12 @@ fn a_subscriber_that_changes_members_reads_each_message_once() {
             let mut rng = SimRng::new(seed, "moves", 0);
             cluster.create(&[("order", &order.to_string())]);
             cluster.world.run_for(Duration::from_secs(3));
-            let oldest =
-                TopicCommand::Read { topic: TOPIC.to_owned(), from: StartAt::Oldest, count: 0, bytes: 0 };
+            let oldest = TopicCommand::Read {
+                topic: TOPIC.to_owned(),
+                from: StartAt::Oldest,
+                count: 0,
+                bytes: 0,
+            };
             let Ok(TopicAnswer::Read { next, .. }) = cluster.ask(0, oldest) else {
                 panic!("cannot get a starting cursor")
             };
@@ -183,16 +237,26 @@ fn a_subscriber_that_changes_members_reads_each_message_once() {
                 assert_eq!(moved, None, "seed {seed}, {order}");
                 read.extend(items);
                 // During the partition, wait for longer than the time-based overlap.
-                cluster.world.run_for(Duration::from_millis(rng.below(1500) as u64));
+                cluster
+                    .world
+                    .run_for(Duration::from_millis(rng.below(1500) as u64));
             }
             cluster.world.run_for(Duration::from_secs(60));
             read.extend(resume(&mut cluster, rng.below(6), &mut from).0);
             let mut ids = ids(&read);
             ids.sort();
-            let mut published = cluster.published.iter().map(|it| it.id.clone()).collect::<Vec<_>>();
+            let mut published = cluster
+                .published
+                .iter()
+                .map(|it| it.id.clone())
+                .collect::<Vec<_>>();
             published.sort();
             assert_eq!(ids, published, "seed {seed}, {order}");
-            assert_eq!(read.len(), ids.len(), "seed {seed}, {order}: nothing is missing, so there is no gap");
+            assert_eq!(
+                read.len(),
+                ids.len(),
+                "seed {seed}, {order}: nothing is missing, so there is no gap"
+            );
         }
     }
 }
@@ -215,7 +279,17 @@ fn a_subscriber_that_changes_members_is_told_what_was_trimmed_meanwhile() {
     publish(&mut cluster, 10);
     for _ in 0..2 {
         let (read, moved) = resume(&mut cluster, 1, &mut from);
-        assert!(matches!(read[0], Delivery::Gap { count: 7, why: GapReason::Trimmed, .. }), "{read:?}");
+        assert!(
+            matches!(
+                read[0],
+                Delivery::Gap {
+                    count: 7,
+                    why: GapReason::Trimmed,
+                    ..
+                }
+            ),
+            "{read:?}"
+        );
         assert_eq!(
             (payloads(&read[1..]), moved),
             (vec!["7".to_owned(), "8".to_owned(), "9".to_owned()], None)

@@ -22,7 +22,15 @@ fn a_member_restarts_with_data_persisted_under_a_different_order() {
         cluster.world.partition(&half);
         cluster.create(&[("order", "none")]);
         let settings = [("order".to_owned(), "causal".to_owned())].into();
-        cluster.ask(3, TopicCommand::Create { name: TOPIC.to_owned(), settings }).unwrap();
+        cluster
+            .ask(
+                3,
+                TopicCommand::Create {
+                    name: TOPIC.to_owned(),
+                    settings,
+                },
+            )
+            .unwrap();
         for number in 0..9 {
             cluster.publish(0, &[format!("first {number}")]);
             cluster.publish(3, &[format!("other {number}")]);
@@ -31,7 +39,10 @@ fn a_member_restarts_with_data_persisted_under_a_different_order() {
         cluster.world.network_mut().heal();
         cluster.wait_until(|cluster: &mut Cluster| {
             (0..4).all(|at: usize| {
-                cluster.world.node(cluster.hosts[at]).is_some_and(|node| node.stats().live == 4)
+                cluster
+                    .world
+                    .node(cluster.hosts[at])
+                    .is_some_and(|node| node.stats().live == 4)
             })
         });
         cluster.world.run_for(Duration::from_secs(10));
@@ -41,7 +52,11 @@ fn a_member_restarts_with_data_persisted_under_a_different_order() {
             let before = ids(&cluster.told(at));
             cluster.world.crash(cluster.hosts[at], Crash::Machine);
             cluster.restart(at);
-            assert_eq!(ids(&cluster.told(at))[..before.len()], before, "seed {seed}");
+            assert_eq!(
+                ids(&cluster.told(at))[..before.len()],
+                before,
+                "seed {seed}"
+            );
         }
     }
 }
@@ -55,26 +70,51 @@ fn halves_that_were_apart_agree_on_one_definition_and_all_its_messages() {
         cluster.world.partition(&half);
         cluster.create(&[("keep", "1000")]);
         let settings: Words = [("keep".to_owned(), "2000".to_owned())].into();
-        cluster.ask(5, TopicCommand::Create { name: TOPIC.to_owned(), settings }).unwrap();
+        cluster
+            .ask(
+                5,
+                TopicCommand::Create {
+                    name: TOPIC.to_owned(),
+                    settings,
+                },
+            )
+            .unwrap();
         // Some members contact the other half first.
         cluster.wait_until(|cluster: &mut Cluster| {
-            (0..6).all(|at: usize| cluster.ask(at, TopicCommand::List) != Ok(TopicAnswer::Topics(Vec::new())))
+            (0..6).all(|at: usize| {
+                cluster.ask(at, TopicCommand::List) != Ok(TopicAnswer::Topics(Vec::new()))
+            })
         });
         for at in 0..6 {
             cluster.publish(at, &[format!("from {at}")]);
         }
-        cluster.wait_until(|cluster: &mut Cluster| (0..6).all(|at: usize| cluster.told(at).len() == 3));
+        cluster.wait_until(|cluster: &mut Cluster| {
+            (0..6).all(|at: usize| cluster.told(at).len() == 3)
+        });
         cluster.world.network_mut().heal();
         cluster.world.run_for(Duration::from_secs(60));
         assert_eq!(cluster.wrong(Order::Sender, true), [""; 0], "seed {seed}");
-        let lists: Vec<TopicAnswer> =
-            (0..6).map(|at: usize| cluster.ask(at, TopicCommand::List).unwrap()).collect();
+        let lists: Vec<TopicAnswer> = (0..6)
+            .map(|at: usize| cluster.ask(at, TopicCommand::List).unwrap())
+            .collect();
         let settings = |list: &TopicAnswer| match list {
             TopicAnswer::Topics(topics) => topics[0].settings.clone(),
             other => panic!("{other:?}"),
         };
-        assert!(lists.iter().all(|list: &TopicAnswer| settings(list) == settings(&lists[0])), "seed {seed}");
-        cluster.ask(2, TopicCommand::Delete { name: TOPIC.to_owned() }).unwrap();
+        assert!(
+            lists
+                .iter()
+                .all(|list: &TopicAnswer| settings(list) == settings(&lists[0])),
+            "seed {seed}"
+        );
+        cluster
+            .ask(
+                2,
+                TopicCommand::Delete {
+                    name: TOPIC.to_owned(),
+                },
+            )
+            .unwrap();
         cluster.world.run_for(Duration::from_secs(5));
         for at in 0..6 {
             assert_eq!(
@@ -99,10 +139,25 @@ fn with_newcomer(seed: u64, own: &[String]) -> Cluster {
     }
     cluster.world.run_for(Duration::from_secs(3));
     cluster.world.start(cluster.hosts[4]);
-    cluster.ask(4, TopicCommand::Create { name: TOPIC.to_owned(), settings: Words::new() }).unwrap();
+    cluster
+        .ask(
+            4,
+            TopicCommand::Create {
+                name: TOPIC.to_owned(),
+                settings: Words::new(),
+            },
+        )
+        .unwrap();
     if !own.is_empty() {
-        let payloads = own.iter().map(|text| Bytes::copy_from_slice(text.as_bytes())).collect();
-        let publish = TopicCommand::Publish { topic: TOPIC.to_owned(), time: 1, payloads };
+        let payloads = own
+            .iter()
+            .map(|text| Bytes::copy_from_slice(text.as_bytes()))
+            .collect();
+        let publish = TopicCommand::Publish {
+            topic: TOPIC.to_owned(),
+            time: 1,
+            payloads,
+        };
         cluster.ask(4, publish).unwrap();
     }
     cluster.join(4);
@@ -111,8 +166,8 @@ fn with_newcomer(seed: u64, own: &[String]) -> Cluster {
 
 /// Returns the violations in the cluster's topic after a newcomer has created a topic of the same name.
 fn changed_by_newcomer(cluster: &mut Cluster) -> Vec<String> {
-    let settings =
-        [("order", "causal"), ("token", "ed25519")].map(|(name, value)| (name.into(), value.into()));
+    let settings = [("order", "causal"), ("token", "ed25519")]
+        .map(|(name, value)| (name.into(), value.into()));
     let have = (0..5)
         .map(|at| {
             let settings = topics_at(cluster, at).remove(TOPIC).unwrap_or_default();
@@ -129,7 +184,11 @@ fn a_topic_created_by_a_newcomer_does_not_replace_an_existing_topic() {
         let mut cluster = with_newcomer(seed, &[]);
         cluster.world.run_for(Duration::from_secs(10));
         assert_eq!(changed_by_newcomer(&mut cluster), [""; 0], "seed {seed}");
-        assert_eq!(topics_at(&mut cluster, 4).len(), 1, "seed {seed}: the newcomer's own topic must be gone");
+        assert_eq!(
+            topics_at(&mut cluster, 4).len(),
+            1,
+            "seed {seed}: the newcomer's own topic must be gone"
+        );
     }
 }
 
@@ -145,7 +204,10 @@ impl Saboteur for Insists {
             let name = TOPIC.to_owned();
             for command in [
                 TopicCommand::Delete { name: name.clone() },
-                TopicCommand::Create { name, settings: Words::new() },
+                TopicCommand::Create {
+                    name,
+                    settings: Words::new(),
+                },
             ] {
                 node.command_topics(now, command).unwrap();
             }
@@ -160,7 +222,10 @@ fn a_newcomer_that_insists_on_its_own_topic_is_found() {
     cluster.world.sabotage(newcomer, Insists::default());
     cluster.world.run_for(Duration::from_secs(20));
     let wrong = changed_by_newcomer(&mut cluster).join("; ");
-    assert!(wrong.contains("n0 has a different topic definition: order is no longer causal"), "{wrong}");
+    assert!(
+        wrong.contains("n0 has a different topic definition: order is no longer causal"),
+        "{wrong}"
+    );
     assert!(wrong.contains("n0 has lost 20 messages"), "{wrong}");
 }
 
@@ -171,11 +236,29 @@ fn messages_of_a_losing_topic_are_archived_under_another_name() {
         cluster.world.run_for(Duration::from_secs(10));
         assert_eq!(cluster.wrong(Order::Causal, true), [""; 0], "seed {seed}");
         let topics = topics_at(&mut cluster, 4);
-        let (aside, _) = topics.iter().find(|(_, settings)| settings.get("was").is_some()).unwrap();
-        let read = TopicCommand::Read { topic: aside.clone(), from: StartAt::Oldest, count: 9, bytes: 999 };
-        let Ok(TopicAnswer::Read { items, .. }) = cluster.ask(4, read) else { panic!("seed {seed}") };
+        let (aside, _) = topics
+            .iter()
+            .find(|(_, settings)| settings.get("was").is_some())
+            .unwrap();
+        let read = TopicCommand::Read {
+            topic: aside.clone(),
+            from: StartAt::Oldest,
+            count: 9,
+            bytes: 999,
+        };
+        let Ok(TopicAnswer::Read { items, .. }) = cluster.ask(4, read) else {
+            panic!("seed {seed}")
+        };
         assert_eq!(payloads(&items), ["early"], "seed {seed}");
-        assert_eq!(cluster.ask(4, TopicCommand::Delete { name: aside.clone() }), Ok(TopicAnswer::Done));
+        assert_eq!(
+            cluster.ask(
+                4,
+                TopicCommand::Delete {
+                    name: aside.clone()
+                }
+            ),
+            Ok(TopicAnswer::Done)
+        );
         assert_eq!(topics_at(&mut cluster, 4).len(), 1, "seed {seed}");
     }
 }
@@ -189,11 +272,23 @@ fn a_topic_deleted_during_a_disk_failure_stays_deleted() {
         cluster.world.run_for(Duration::from_secs(1));
         cluster.publish(0, &["gone".to_owned()]);
         cluster.world.run_for(Duration::from_secs(2));
-        cluster.world.break_disk(cluster.hosts[1], DiskFault::Full, Duration::from_secs(5));
-        cluster.ask(1, TopicCommand::Delete { name: TOPIC.to_owned() }).unwrap();
+        cluster
+            .world
+            .break_disk(cluster.hosts[1], DiskFault::Full, Duration::from_secs(5));
+        cluster
+            .ask(
+                1,
+                TopicCommand::Delete {
+                    name: TOPIC.to_owned(),
+                },
+            )
+            .unwrap();
         cluster.world.run_for(Duration::from_secs(30));
         let rows = cluster.world.rows(cluster.hosts[1]).of(topics::NUMBER);
-        assert!(rows.keys().all(|key| !matches!(key[0], b'e' | b's')), "seed {seed}");
+        assert!(
+            rows.keys().all(|key| !matches!(key[0], b'e' | b's')),
+            "seed {seed}"
+        );
         cluster.world.crash(cluster.hosts[1], Crash::Machine);
         cluster.restart(1);
         assert_eq!(topics_at(&mut cluster, 1).len(), 0, "seed {seed}");
@@ -203,7 +298,10 @@ fn a_topic_deleted_during_a_disk_failure_stays_deleted() {
 #[test]
 fn a_comparison_of_different_definitions_ends() {
     let mut cluster = Cluster::new(0, Quality::good(), 2);
-    let create = |name: String| TopicCommand::Create { name, settings: Words::new() };
+    let create = |name: String| TopicCommand::Create {
+        name,
+        settings: Words::new(),
+    };
     cluster.ask(0, create("shared".into())).unwrap();
     cluster.world.run_for(Duration::from_secs(10));
     // Gossip gives up during the cut, so each member receives the other's definition by anti-entropy.
@@ -215,6 +313,11 @@ fn a_comparison_of_different_definitions_ends() {
     cluster.world.network_mut().heal();
     cluster.wait_until(|cluster| (0..2).all(|at| topics_at(cluster, at).len() == 3));
     cluster.world.run_for(Duration::from_secs(10));
-    let sent = cluster.world.node(cluster.hosts[0]).unwrap().counters().stream_bytes_sent;
+    let sent = cluster
+        .world
+        .node(cluster.hosts[0])
+        .unwrap()
+        .counters()
+        .stream_bytes_sent;
     assert!(sent < 10_000, "{sent}");
 }

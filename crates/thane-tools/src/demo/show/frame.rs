@@ -26,12 +26,18 @@ pub(super) struct Size {
 impl Size {
     /// Uses the given size, defaulting to the smallest common terminal size.
     pub(super) fn of_terminal(columns: Option<usize>, rows: Option<usize>) -> Self {
-        Self { columns: columns.unwrap_or(80), rows: rows.unwrap_or(24) }
+        Self {
+            columns: columns.unwrap_or(80),
+            rows: rows.unwrap_or(24),
+        }
     }
 
     /// Wraps text to the width that remains after `indent`.
     fn fold(self, text: &str, indent: usize) -> Vec<String> {
-        wrap(text, self.columns.saturating_sub(indent).max(20), 0).split('\n').map(str::to_owned).collect()
+        wrap(text, self.columns.saturating_sub(indent).max(20), 0)
+            .split('\n')
+            .map(str::to_owned)
+            .collect()
     }
 }
 
@@ -53,12 +59,20 @@ pub(super) fn table_lines(world: &World, colours: Colours, columns: usize) -> Ve
     let name_width = names.max().unwrap_or(0).max("MEMBER".len());
     let title = |agent: usize| format!("{:10}", format!("{} SEES", world.name(agent)));
     let tags = |member: usize| {
-        let tags = world.plan(member).tags.iter().map(|(key, value)| format!("{key}={value}"));
+        let tags = world
+            .plan(member)
+            .tags
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"));
         tags.collect::<Vec<_>>().join(",")
     };
     let seen: usize = world.numbers().map(|agent| 2 + title(agent).len()).sum();
-    let tags_width =
-        2 + world.numbers().map(|member| tags(member).len()).max().unwrap_or(0).max("TAGS".len());
+    let tags_width = 2 + world
+        .numbers()
+        .map(|member| tags(member).len())
+        .max()
+        .unwrap_or(0)
+        .max("TAGS".len());
     // This includes the frame's indent.
     let with_addresses = 2 + name_width + 17 + 9 + seen;
     let has_addresses = with_addresses <= columns;
@@ -73,7 +87,11 @@ pub(super) fn table_lines(world: &World, colours: Colours, columns: usize) -> Ve
         let worst = world.worst_sight(member);
         let mut cells = vec![colours.paint(Style::Bold, &format!("{:name_width$}", plan.name))];
         cells.extend(has_addresses.then(|| format!("{:15}", plan.gossip_address())));
-        cells.push(painted_sight(colours, worst, &format!("{:7}", worst.word())));
+        cells.push(painted_sight(
+            colours,
+            worst,
+            &format!("{:7}", worst.word()),
+        ));
         cells.extend(world.numbers().map(|observer| {
             let sight = world.sight(observer, member);
             let width = title(observer).len();
@@ -99,24 +117,41 @@ pub(super) fn frame(
 ) -> Vec<String> {
     let clock = format!("{:5.1}s", elapsed.as_secs_f64());
     let mut lines = vec![
-        format!("{}  {}", colours.paint(Style::Bold, TITLE), colours.paint(Style::Dim, &clock)),
+        format!(
+            "{}  {}",
+            colours.paint(Style::Bold, TITLE),
+            colours.paint(Style::Dim, &clock)
+        ),
         String::new(),
     ];
     lines.extend(table.iter().map(|line| format!("  {line}")));
     lines.push(String::new());
-    lines.extend(progress(ticks, colours, size).into_iter().map(|line| format!("  {line}")));
+    lines.extend(
+        progress(ticks, colours, size)
+            .into_iter()
+            .map(|line| format!("  {line}")),
+    );
     lines.extend(marked(headline, colours, size));
     lines.push(String::new());
-    lines.push(format!("  {}", colours.paint(Style::Dim, "EVENTS, AS EACH AGENT SEES THEM")));
+    lines.push(format!(
+        "  {}",
+        colours.paint(Style::Dim, "EVENTS, AS EACH AGENT SEES THEM")
+    ));
     // Leave one row for the cursor, below the last line.
     let left = size.rows.saturating_sub(lines.len() + 1);
     for seen in world.last_seen(FEED_LINES.min(left)) {
         let at = format!("{:5.1}s", seen.at.as_secs_f64());
         // Names and payloads come from the network, so sanitize them even though we sent them.
         let sentence = seen.what.sentence().replace(['\n', '\t'], " ");
-        let sentence: String =
-            for_terminal(&sentence).chars().take(size.columns.saturating_sub(FEED_INDENT)).collect();
-        lines.push(format!("  {}  {:6}  {sentence}", colours.paint(Style::Dim, &at), world.name(seen.by)));
+        let sentence: String = for_terminal(&sentence)
+            .chars()
+            .take(size.columns.saturating_sub(FEED_INDENT))
+            .collect();
+        lines.push(format!(
+            "  {}  {:6}  {sentence}",
+            colours.paint(Style::Dim, &at),
+            world.name(seen.by)
+        ));
     }
     lines
 }
@@ -141,10 +176,18 @@ pub(super) fn farewell(
 /// Renders the sentence that describes the current action.
 fn marked(headline: &str, colours: Colours, size: Size) -> Vec<String> {
     let line = |(index, line): (usize, &String)| {
-        let mark = if index == 0 { colours.paint(Style::Mark, ">") } else { " ".to_owned() };
+        let mark = if index == 0 {
+            colours.paint(Style::Mark, ">")
+        } else {
+            " ".to_owned()
+        };
         format!("  {mark} {}", colours.paint(Style::Bold, line))
     };
-    size.fold(headline, 4).iter().enumerate().map(line).collect()
+    size.fold(headline, 4)
+        .iter()
+        .enumerate()
+        .map(line)
+        .collect()
 }
 
 /// Renders the checklist of completed, current and upcoming steps, wrapped as needed.
@@ -185,10 +228,17 @@ fn summary_lines(ticks: &[Tick], colours: Colours, size: Size) -> Vec<String> {
         let took = colours.paint(Style::Dim, &format!("{:>6}", super::duration(*took)));
         let indent = width + 16;
         let line = |(index, proof): (usize, &String)| match index {
-            0 => format!("  {} {name}  {took}  {proof}", colours.paint(Style::Good, "[x]")),
+            0 => format!(
+                "  {} {name}  {took}  {proof}",
+                colours.paint(Style::Good, "[x]")
+            ),
             _ => format!("{:indent$}{proof}", ""),
         };
-        size.fold(proof, indent).iter().enumerate().map(line).collect()
+        size.fold(proof, indent)
+            .iter()
+            .enumerate()
+            .map(line)
+            .collect()
     };
     ticks.iter().flat_map(lines).collect()
 }
@@ -205,12 +255,35 @@ mod tests {
     fn world() -> World {
         let tags: &[(&str, &str)] = &[("role", "web"), ("zone", "a")];
         let mut world = World::new(vec![
-            Plan { name: "ash", tags, ports: Ports { gossip: 15001, rpc: 15002 } },
-            Plan { name: "birch", tags: &[], ports: Ports { gossip: 15003, rpc: 15004 } },
+            Plan {
+                name: "ash",
+                tags,
+                ports: Ports {
+                    gossip: 15001,
+                    rpc: 15002,
+                },
+            },
+            Plan {
+                name: "birch",
+                tags: &[],
+                ports: Ports {
+                    gossip: 15003,
+                    rpc: 15004,
+                },
+            },
         ]);
         world.begin_life(0);
-        let member = |name: &str| Member { name: name.into(), status: "alive".into(), ..Member::default() };
-        world.observe(0, 1, Word::Members(vec![member("ash"), member("birch")]), Duration::ZERO);
+        let member = |name: &str| Member {
+            name: name.into(),
+            status: "alive".into(),
+            ..Member::default()
+        };
+        world.observe(
+            0,
+            1,
+            Word::Members(vec![member("ash"), member("birch")]),
+            Duration::ZERO,
+        );
         let suspect = Word::Member {
             event: EventName::MemberSuspect,
             member: "birch".to_owned(),
@@ -220,34 +293,67 @@ mod tests {
         world
     }
 
-    const WIDE: Size = Size { columns: 200, rows: 50 };
+    const WIDE: Size = Size {
+        columns: 200,
+        rows: 50,
+    };
 
-    fn drawn(world: &World, headline: &str, ticks: &[Tick], colours: Colours, size: Size) -> Vec<String> {
+    fn drawn(
+        world: &World,
+        headline: &str,
+        ticks: &[Tick],
+        colours: Colours,
+        size: Size,
+    ) -> Vec<String> {
         let table = table_lines(world, colours, size.columns);
-        frame(world, &table, headline, ticks, Duration::from_millis(2345), colours, size)
+        frame(
+            world,
+            &table,
+            headline,
+            ticks,
+            Duration::from_millis(2345),
+            colours,
+            size,
+        )
     }
 
     /// Runs the whole story on terminals of all sizes, and checks that nothing is cut off or scrolls away.
     #[test]
     fn everything_fits_on_the_screen() {
         let tags: &[(&str, &str)] = &[("role", "web")];
-        let plan = |name| Plan { name, tags, ports: Ports { gossip: 15001, rpc: 15002 } };
+        let plan = |name| Plan {
+            name,
+            tags,
+            ports: Ports {
+                gossip: 15001,
+                rpc: 15002,
+            },
+        };
         let mut world = World::new(vec![plan("ash"), plan("birch"), plan("cedar")]);
         world.begin_life(0);
         for _ in 0..30 {
             let event = EventName::MemberSuspect;
-            let word = Word::Member { event, member: "cedar".to_owned(), by: Some("birch".to_owned()) };
+            let word = Word::Member {
+                event,
+                member: "cedar".to_owned(),
+                by: Some("birch".to_owned()),
+            };
             world.observe(0, 1, word, Duration::from_secs(100));
         }
-        let ticks =
-            ["started", "joined", "observed", "stopped", "failed", "back", "event", "left"].map(|name| {
-                let proof = match name {
-                    "left" => "all three left one by one, with exit code 0",
-                    _ => "each agent sees three members alive again",
-                };
-                let proof = proof.to_owned();
-                Tick { name, done: Some((Duration::from_secs(12), proof)) }
-            });
+        let ticks = [
+            "started", "joined", "observed", "stopped", "failed", "back", "event", "left",
+        ]
+        .map(|name| {
+            let proof = match name {
+                "left" => "all three left one by one, with exit code 0",
+                _ => "each agent sees three members alive again",
+            };
+            let proof = proof.to_owned();
+            Tick {
+                name,
+                done: Some((Duration::from_secs(12), proof)),
+            }
+        });
         let headline = "Starting three agents on 127.0.0.1, each in a separate process.";
         for (columns, rows) in [(80, 24), (60, 30), (200, 50)] {
             let size = Size { columns, rows };
@@ -259,10 +365,15 @@ mod tests {
                 let text = lines.join("\n");
                 assert!(lines.len() < rows, "{columns} x {rows}:\n{text}");
                 assert!(
-                    lines.iter().all(|line| line.trim_end().chars().count() <= columns),
+                    lines
+                        .iter()
+                        .all(|line| line.trim_end().chars().count() <= columns),
                     "{columns}:\n{text}"
                 );
-                assert!(text.contains("MEMBER") && text.contains("cedar SEES"), "{text}");
+                assert!(
+                    text.contains("MEMBER") && text.contains("cedar SEES"),
+                    "{text}"
+                );
             }
             assert_eq!(table[0].contains("TAGS"), columns >= 80);
         }
@@ -271,9 +382,18 @@ mod tests {
     #[test]
     fn the_frame_has_the_table_the_steps_and_the_feed() {
         let ticks = [
-            Tick { name: "started", done: Some((Duration::from_secs(1), "all answer".to_owned())) },
-            Tick { name: "joined", done: None },
-            Tick { name: "left", done: None },
+            Tick {
+                name: "started",
+                done: Some((Duration::from_secs(1), "all answer".to_owned())),
+            },
+            Tick {
+                name: "joined",
+                done: None,
+            },
+            Tick {
+                name: "left",
+                done: None,
+            },
         ];
         let lines = drawn(&world(), "Joining.", &ticks, Colours::None, WIDE);
         let lines: Vec<&str> = lines.iter().map(|line| line.trim_end()).collect();
@@ -295,7 +415,11 @@ mod tests {
         );
         assert_eq!(
             summary_lines(&ticks, Colours::None, WIDE),
-            ["  [x] started    1.0s  all answer", "  [ ] joined ", "  [ ] left   "]
+            [
+                "  [x] started    1.0s  all answer",
+                "  [ ] joined ",
+                "  [ ] left   "
+            ]
         );
     }
 
@@ -310,6 +434,9 @@ mod tests {
             rest = code.split_once('m').unwrap().1;
         }
         plain.push_str(rest);
-        assert_eq!(plain, drawn(&world(), "Joining.", &[], Colours::None, WIDE).join("\n"));
+        assert_eq!(
+            plain,
+            drawn(&world(), "Joining.", &[], Colours::None, WIDE).join("\n")
+        );
     }
 }

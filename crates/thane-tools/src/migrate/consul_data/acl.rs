@@ -107,7 +107,10 @@ pub(super) struct ConsulAcl {
 
 impl ConsulAcl {
     pub(super) fn fetch(consul: &mut Consul) -> Result<Self, Failure> {
-        let mut acl = Self { datacenter: consul.datacenter.clone(), ..Self::default() };
+        let mut acl = Self {
+            datacenter: consul.datacenter.clone(),
+            ..Self::default()
+        };
         if consul.has_legacy_acls() {
             acl.tokens = consul.get("acl/list?consistent")?;
         } else {
@@ -118,7 +121,10 @@ impl ConsulAcl {
                 acl.tokens.extend(token);
             }
         }
-        let anonymous = acl.tokens.iter().find(|token| token.secret == ANONYMOUS_SECRET);
+        let anonymous = acl
+            .tokens
+            .iter()
+            .find(|token| token.secret == ANONYMOUS_SECRET);
         let anonymous = anonymous.and_then(|token| Translation::new(&acl).merged_rules(token).ok());
         acl.allows_by_default = consul.allows_by_default(anonymous.as_ref())?;
         Ok(acl)
@@ -154,7 +160,10 @@ impl ConsulAcl {
 
     /// Returns the rules that a token has in Consul, apart from the default policy.
     pub(super) fn rules_of(token: &ConsulToken, consul: &mut Consul) -> Result<Rules, Failure> {
-        let mut acl = Self { datacenter: consul.datacenter.clone(), ..Self::default() };
+        let mut acl = Self {
+            datacenter: consul.datacenter.clone(),
+            ..Self::default()
+        };
         acl.fetch_links(consul, token)?;
         Translation::new(&acl).merged_rules(token).map_err(|reason| {
             Failure::with_hint(
@@ -167,7 +176,10 @@ impl ConsulAcl {
     /// Fetches a token's roles and policies, and returns whether all of them still exist.
     fn fetch_links(&mut self, consul: &mut Consul, token: &ConsulToken) -> Result<bool, Failure> {
         let has_roles = fetch_missing(consul, "role", &token.roles, &mut self.roles)?;
-        let policies: Vec<_> = self.grants_of(token).flat_map(|grants| grants.policies.clone()).collect();
+        let policies: Vec<_> = self
+            .grants_of(token)
+            .flat_map(|grants| grants.policies.clone())
+            .collect();
         Ok(self.fetch_policies(consul, &policies)? && has_roles)
     }
 
@@ -181,7 +193,12 @@ impl ConsulAcl {
     }
 
     fn grants_of<'a>(&'a self, token: &'a ConsulToken) -> impl Iterator<Item = &'a Grants> {
-        [&token.grants].into_iter().chain(token.roles.iter().filter_map(|role| self.roles.get(&role.id)))
+        [&token.grants].into_iter().chain(
+            token
+                .roles
+                .iter()
+                .filter_map(|role| self.roles.get(&role.id)),
+        )
     }
 }
 
@@ -195,7 +212,8 @@ fn fetch_missing<'a, T: DeserializeOwned>(
     let mut all_exist = true;
     for Link { id } in links {
         if !known.contains_key(id) {
-            let item = consul.get_unless_deleted(&format!("acl/{kind}/{}?consistent", escaped(id)))?;
+            let item =
+                consul.get_unless_deleted(&format!("acl/{kind}/{}?consistent", escaped(id)))?;
             all_exist &= item.is_some();
             known.extend(item.map(|item| (id.clone(), item)));
         }
@@ -218,7 +236,9 @@ impl<'a> AclTarget<'a> {
         if !change.known.keys().contains(&public_key) {
             return Err(Failure::with_hint(
                 "The agent does not trust this operator key.",
-                format!("Add its public key {public_key} to operator_public_keys, and reload the agents."),
+                format!(
+                    "Add its public key {public_key} to operator_public_keys, and reload the agents."
+                ),
             ));
         }
         // Records store times in milliseconds.
@@ -265,7 +285,8 @@ impl<'a> AclTarget<'a> {
 }
 
 fn unix_ms(time: SystemTime) -> u64 {
-    time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_millis() as u64)
+    time.duration_since(SystemTime::UNIX_EPOCH)
+        .map_or(0, |elapsed| elapsed.as_millis() as u64)
 }
 
 impl Item for Rules {
@@ -290,8 +311,12 @@ impl Target for Policies<'_> {
 
     fn read(&self, client: &mut Client) -> Result<BTreeMap<String, Rules>, Failure> {
         let known = fetch(client, WHAT)?;
-        let own = known.policies().filter(|(name, _)| !BUILT_IN_POLICIES.contains(name));
-        Ok(own.map(|(name, rules)| (name.to_owned(), Rules::clone(rules))).collect())
+        let own = known
+            .policies()
+            .filter(|(name, _)| !BUILT_IN_POLICIES.contains(name));
+        Ok(own
+            .map(|(name, rules)| (name.to_owned(), Rules::clone(rules)))
+            .collect())
     }
 
     fn write(
@@ -301,13 +326,17 @@ impl Target for Policies<'_> {
         progress: &dyn Fn(usize),
     ) -> Result<Refusals, Failure> {
         let now = self.0.now;
-        self.0.submit(changes, progress, |SignedChange { key, known, .. }, change| {
-            let record = match change.wanted {
-                Some(rules) => key.set_policy(known, change.name, rules, now),
-                None => key.delete_policy(known, change.name, now),
-            };
-            Ok(vec![record?])
-        })
+        self.0.submit(
+            changes,
+            progress,
+            |SignedChange { key, known, .. }, change| {
+                let record = match change.wanted {
+                    Some(rules) => key.set_policy(known, change.name, rules, now),
+                    None => key.delete_policy(known, change.name, now),
+                };
+                Ok(vec![record?])
+            },
+        )
     }
 }
 
@@ -316,7 +345,11 @@ impl Target for Policies<'_> {
 impl Item for Token {
     fn digest(&self) -> Digest {
         let expires = self.expires.map_or(0, unix_ms).to_be_bytes();
-        Digest::of([&expires[..]].into_iter().chain(self.policies.iter().map(String::as_bytes)))
+        Digest::of(
+            [&expires[..]]
+                .into_iter()
+                .chain(self.policies.iter().map(String::as_bytes)),
+        )
     }
 
     fn label(&self) -> Option<&str> {
@@ -348,7 +381,9 @@ impl Target for Tokens<'_> {
             expires: token.expires,
             secret: String::new(),
         };
-        Ok(valid.map(|token| (token.id.accessor_id(), item(token))).collect())
+        Ok(valid
+            .map(|token| (token.id.accessor_id(), item(token)))
+            .collect())
     }
 
     fn write(
@@ -358,13 +393,24 @@ impl Target for Tokens<'_> {
         progress: &dyn Fn(usize),
     ) -> Result<Refusals, Failure> {
         let now = self.0.now;
-        self.0.submit(changes, progress, |SignedChange { key, known, .. }, change| {
-            let name = change.present.or(change.wanted).map_or("", |token| &token.name);
-            let Some(wanted) = change.wanted else { return key.revoke_token(known, name, now) };
-            let mut token = NewToken::generate(name, &wanted.policies)?;
-            token.secret.clone_from(&wanted.secret);
-            token.ttl = wanted.expires.and_then(|expires| expires.duration_since(now).ok());
-            Ok(vec![key.create_token(known, &token, now)?])
-        })
+        self.0.submit(
+            changes,
+            progress,
+            |SignedChange { key, known, .. }, change| {
+                let name = change
+                    .present
+                    .or(change.wanted)
+                    .map_or("", |token| &token.name);
+                let Some(wanted) = change.wanted else {
+                    return key.revoke_token(known, name, now);
+                };
+                let mut token = NewToken::generate(name, &wanted.policies)?;
+                token.secret.clone_from(&wanted.secret);
+                token.ttl = wanted
+                    .expires
+                    .and_then(|expires| expires.duration_since(now).ok());
+                Ok(vec![key.create_token(known, &token, now)?])
+            },
+        )
     }
 }

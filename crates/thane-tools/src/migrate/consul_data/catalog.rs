@@ -21,10 +21,14 @@ use super::ledger::read_section;
 use super::merge::Digest;
 use super::report::note_about;
 
-pub(super) const NODES: Encoded =
-    Encoded { section: migration::NODES, nouns: ("external node", "external nodes") };
-pub(super) const QUERIES: Encoded =
-    Encoded { section: migration::QUERIES, nouns: ("prepared query", "prepared queries") };
+pub(super) const NODES: Encoded = Encoded {
+    section: migration::NODES,
+    nouns: ("external node", "external nodes"),
+};
+pub(super) const QUERIES: Encoded = Encoded {
+    section: migration::QUERIES,
+    nouns: ("prepared query", "prepared queries"),
+};
 
 /// The service that Consul's servers register for themselves.
 const SERVER_SERVICE: &str = "consul";
@@ -66,7 +70,10 @@ impl Target for Encoded {
     fn read(&self, client: &mut Client) -> Result<BTreeMap<String, Entry>, Failure> {
         let entries = read_section(client, self.section)
             .map_err(|error| failed(&format!("reading {}", self.nouns.1), &error))?;
-        Ok(entries.into_iter().map(|(name, value)| (name, Entry { value, label: None })).collect())
+        Ok(entries
+            .into_iter()
+            .map(|(name, value)| (name, Entry { value, label: None }))
+            .collect())
     }
 
     fn write(
@@ -79,11 +86,16 @@ impl Target for Encoded {
         let what = format!("writing {}", self.nouns.1);
         for (done, Change { name, wanted, .. }) in changes.iter().enumerate() {
             progress(done);
-            let entry =
-                MigratedEntry { name: (*name).to_owned(), value: wanted.map(|entry| entry.value.clone()) };
+            let entry = MigratedEntry {
+                name: (*name).to_owned(),
+                value: wanted.map(|entry| entry.value.clone()),
+            };
             let refused = refusal(
                 &what,
-                client.call(&WriteMigrated { section: self.section.to_owned(), entries: vec![entry] }),
+                client.call(&WriteMigrated {
+                    section: self.section.to_owned(),
+                    entries: vec![entry],
+                }),
             )?;
             refusals.extend(refused.map(|error| ((*name).to_owned(), error.to_string())));
         }
@@ -124,22 +136,38 @@ pub(super) fn fetch_nodes(consul: &mut Consul) -> Result<ConsulNodes, Failure> {
     // Checks are read last, so that no service is copied without the checks that it was registered with.
     let mut checks: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for check in consul.get::<Vec<Value>>("health/state/any?consistent")? {
-        checks.entry(text(&check, "Node").to_lowercase()).or_default().push(check);
+        checks
+            .entry(text(&check, "Node").to_lowercase())
+            .or_default()
+            .push(check);
     }
 
-    let mut found = ConsulNodes { source: Source::new(), on_agents: Vec::new() };
+    let mut found = ConsulNodes {
+        source: Source::new(),
+        on_agents: Vec::new(),
+    };
     for NodeServices { node, services } in nodes {
         let name = text(&node, "Node").to_owned();
         let checks = checks.remove(&name.to_lowercase()).unwrap_or_default();
-        if checks.iter().any(|check| text(check, "CheckID") == MEMBER_CHECK) {
-            found
-                .on_agents
-                .extend(services.into_keys().filter(|id| id != SERVER_SERVICE).map(|id| (name.clone(), id)));
+        if checks
+            .iter()
+            .any(|check| text(check, "CheckID") == MEMBER_CHECK)
+        {
+            found.on_agents.extend(
+                services
+                    .into_keys()
+                    .filter(|id| id != SERVER_SERVICE)
+                    .map(|id| (name.clone(), id)),
+            );
         } else {
             let contents = external_node(&node, &services, &checks);
-            found
-                .source
-                .add(name, contents.map(|contents| Entry { value: wire::encode(&contents), label: None }));
+            found.source.add(
+                name,
+                contents.map(|contents| Entry {
+                    value: wire::encode(&contents),
+                    label: None,
+                }),
+            );
         }
     }
     Ok(found)
@@ -151,7 +179,8 @@ fn external_node(
     services: &BTreeMap<String, Value>,
     checks: &[Value],
 ) -> anyhow::Result<NodeContents> {
-    let parse = |body: Value| catalog_change(body.to_string().as_bytes()).map(|change| change.registration);
+    let parse =
+        |body: Value| catalog_change(body.to_string().as_bytes()).map(|change| change.registration);
     let is_attached = |check: &&Value| {
         text(check, "ServiceID").is_empty() || services.contains_key(text(check, "ServiceID"))
     };
@@ -166,18 +195,31 @@ fn external_node(
             .service
             .unwrap_or_default())
     };
-    let services = services.iter().map(service).collect::<anyhow::Result<_>>()?;
-    Ok(NodeContents::new(registration.node, services, registration.checks))
+    let services = services
+        .iter()
+        .map(service)
+        .collect::<anyhow::Result<_>>()?;
+    Ok(NodeContents::new(
+        registration.node,
+        services,
+        registration.checks,
+    ))
 }
 
 impl ConsulNodes {
     /// Adds a note about the services that are registered with Consul agents but not with Thane agents.
     pub(super) fn note_missing_services(&mut self, client: &mut Client) -> Result<(), Failure> {
-        let instances =
-            client.call(&ListServices::default()).map_err(|error| failed("listing services", &error))?;
-        let present: BTreeSet<_> =
-            instances.into_iter().map(|instance| (instance.node, instance.id)).collect();
-        let missing = self.on_agents.iter().filter(|instance| !present.contains(instance));
+        let instances = client
+            .call(&ListServices::default())
+            .map_err(|error| failed("listing services", &error))?;
+        let present: BTreeSet<_> = instances
+            .into_iter()
+            .map(|instance| (instance.node, instance.id))
+            .collect();
+        let missing = self
+            .on_agents
+            .iter()
+            .filter(|instance| !present.contains(instance));
         self.source.notes.extend(note_about(
             "These services are registered with Consul agents, and must still be registered with the Thane agents on their hosts",
             &missing.map(|(node, id)| format!("{id} on {node}")).collect::<Vec<_>>(),
@@ -189,18 +231,35 @@ impl ConsulNodes {
 pub(super) fn fetch_queries(consul: &mut Consul) -> Result<Source<Entry>, Failure> {
     let mut source = Source::new();
     let mut temporary = Vec::new();
-    for query in consul.get::<Option<Vec<Value>>>("query?consistent")?.unwrap_or_default() {
+    for query in consul
+        .get::<Option<Vec<Value>>>("query?consistent")?
+        .unwrap_or_default()
+    {
         let id = text(&query, "ID").to_ascii_lowercase();
         let name = text(&query, "Name");
-        let label = if name.is_empty() { id.clone() } else { name.to_owned() };
+        let label = if name.is_empty() {
+            id.clone()
+        } else {
+            name.to_owned()
+        };
         if !text(&query, "Session").is_empty() {
             temporary.push(label);
             continue;
         }
-        let definition =
-            thane_http::parse_prepared_query(query.to_string().as_bytes()).map_err(|error| error.text);
-        match definition.and_then(|definition| definition.encode().map_err(|error| error.to_string())) {
-            Ok(value) => _ = source.items.insert(id, Entry { value: value.to_vec(), label: Some(label) }),
+        let definition = thane_http::parse_prepared_query(query.to_string().as_bytes())
+            .map_err(|error| error.text);
+        match definition
+            .and_then(|definition| definition.encode().map_err(|error| error.to_string()))
+        {
+            Ok(value) => {
+                _ = source.items.insert(
+                    id,
+                    Entry {
+                        value: value.to_vec(),
+                        label: Some(label),
+                    },
+                )
+            }
             Err(reason) => _ = source.unusable.insert(id, Unusable { label, reason }),
         }
     }

@@ -70,8 +70,14 @@ impl Consul {
     pub(super) fn connect(parsed: &Parsed) -> Result<Self, Failure> {
         let mut http = Http::new(Endpoint::from_flags(parsed)?)?;
         if http.get("thane/info")?.status == StatusCode::OK {
-            let message = format!("The agent at {} runs Thane, not Consul.", http.endpoint.shown);
-            return Err(Failure::with_hint(message, "Set -from to the HTTP address of a Consul agent."));
+            let message = format!(
+                "The agent at {} runs Thane, not Consul.",
+                http.endpoint.shown
+            );
+            return Err(Failure::with_hint(
+                message,
+                "Set -from to the HTTP address of a Consul agent.",
+            ));
         }
         let mut consul = Self {
             http,
@@ -83,7 +89,9 @@ impl Consul {
         };
         let agent: Value = consul.get("agent/self")?;
         let text = |pointer: &str| agent.pointer(pointer).and_then(Value::as_str);
-        let (Some(version), Some(datacenter)) = (text("/Config/Version"), text("/Config/Datacenter")) else {
+        let (Some(version), Some(datacenter)) =
+            (text("/Config/Version"), text("/Config/Datacenter"))
+        else {
             return Err(Failure::new(format!(
                 "The server at {} is not a Consul agent.",
                 consul.http.endpoint.shown
@@ -102,8 +110,11 @@ impl Consul {
     fn find_acls(&mut self) -> Result<Acls, Failure> {
         let own = self.http.get("acl/token/self?consistent")?;
         let is_legacy = own.status == StatusCode::NOT_FOUND || own.says("in legacy mode");
-        let (path, response) =
-            if is_legacy { ("acl/list", self.http.get("acl/list")?) } else { ("acl/token/self", own) };
+        let (path, response) = if is_legacy {
+            ("acl/list", self.http.get("acl/list")?)
+        } else {
+            ("acl/token/self", own)
+        };
         if response.status == StatusCode::UNAUTHORIZED {
             return self.require_servers_without_acls().map(|()| Acls::Off);
         }
@@ -136,12 +147,18 @@ impl Consul {
         let mut response = self.http.get("agent/members")?;
         response.is_filtered &= filtered == Filtered::IsAnError;
         let members: Option<Vec<Member>> = self.decode("agent/members", &response)?;
-        Ok(members.into_iter().flatten().filter(|member| member.tag("role") == Some("consul")).collect())
+        Ok(members
+            .into_iter()
+            .flatten()
+            .filter(|member| member.tag("role") == Some("consul"))
+            .collect())
     }
 
     /// Fails unless the token sees all data of these kinds.
     pub(super) fn require(&mut self, parts: &[Part]) -> Result<(), Failure> {
-        let Acls::On(token) = &self.acls else { return Ok(()) };
+        let Acls::On(token) = &self.acls else {
+            return Ok(());
+        };
         let rules = ConsulAcl::rules_of(&token.clone(), self)?;
         let missing = missing_access(&rules, parts);
         if missing.is_empty() {
@@ -160,8 +177,13 @@ impl Consul {
     /// the cluster's data, so a client is tested with a request that none of the `anonymous` token's rules match.
     pub(super) fn allows_by_default(&mut self, anonymous: Option<&Rules>) -> Result<bool, Failure> {
         let known = self.allows_by_default.filter(|_| self.is_server);
-        let is_testable = anonymous.is_some_and(|rules| rules.iter().all(|rule| rule.kind != Kind::Operator));
-        let tested = if known.is_none() && is_testable { self.serves_anonymous_operator()? } else { None };
+        let is_testable =
+            anonymous.is_some_and(|rules| rules.iter().all(|rule| rule.kind != Kind::Operator));
+        let tested = if known.is_none() && is_testable {
+            self.serves_anonymous_operator()?
+        } else {
+            None
+        };
         known.or(tested).ok_or_else(|| {
             Failure::with_hint(
                 "Nothing was copied, because this Consul agent does not reveal the default policy of its servers.",
@@ -173,7 +195,10 @@ impl Consul {
     fn serves_anonymous_operator(&mut self) -> Result<Option<bool>, Failure> {
         let headers = self.http.endpoint.headers.clone();
         // Without any token, the agent would use its default token.
-        self.http.endpoint.headers.insert("x-consul-token", HeaderValue::from_static(ANONYMOUS_SECRET));
+        self.http
+            .endpoint
+            .headers
+            .insert("x-consul-token", HeaderValue::from_static(ANONYMOUS_SECRET));
         let response = self.http.get("operator/raft/configuration");
         self.http.endpoint.headers = headers;
         let response = response?;
@@ -194,17 +219,30 @@ impl Consul {
 
     pub(super) fn identity(&mut self) -> Result<SourceId, Failure> {
         let id = |server: &Member| server.tag("id").map(|id| Digest::of([id.as_bytes()]));
-        let servers = self.servers(Filtered::IsAllowed)?.iter().filter_map(id).collect();
-        Ok(SourceId { index: self.key_index()?, datacenter: self.datacenter.clone(), servers })
+        let servers = self
+            .servers(Filtered::IsAllowed)?
+            .iter()
+            .filter_map(id)
+            .collect();
+        Ok(SourceId {
+            index: self.key_index()?,
+            datacenter: self.datacenter.clone(),
+            servers,
+        })
     }
 
     /// Returns the index of the latest change to any key.
     pub(super) fn key_index(&mut self) -> Result<u64, Failure> {
-        Ok(self.list::<Value>("kv/?keys&separator=/&consistent", Filtered::IsAllowed)?.1)
+        Ok(self
+            .list::<Value>("kv/?keys&separator=/&consistent", Filtered::IsAllowed)?
+            .1)
     }
 
     pub(super) fn description(&self) -> String {
-        format!("Consul {} at {}, datacenter {}", self.version, self.http.endpoint.shown, self.datacenter)
+        format!(
+            "Consul {} at {}, datacenter {}",
+            self.version, self.http.endpoint.shown, self.datacenter
+        )
     }
 
     pub(super) fn notes(&self, copies_acl: bool, copies_all: bool) -> Vec<String> {
@@ -222,7 +260,11 @@ impl Consul {
                 "Only the default namespace and partition of Consul Enterprise were copied.",
             ),
         ];
-        notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()).collect()
+        notes
+            .into_iter()
+            .filter(|(applies, _)| *applies)
+            .map(|(_, note)| note.to_owned())
+            .collect()
     }
 
     pub(super) fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Failure> {
@@ -237,7 +279,9 @@ impl Consul {
     ) -> Result<Option<T>, Failure> {
         let response = self.http.get(path)?;
         // A proxy's own 404 has no index.
-        if response.says("ACL not found") || response.status == StatusCode::NOT_FOUND && response.index > 0 {
+        if response.says("ACL not found")
+            || response.status == StatusCode::NOT_FOUND && response.index > 0
+        {
             // Consul responds in the same way if the token of this command has ended.
             return self.get::<Value>("acl/token/self?consistent").map(|_| None);
         }
@@ -273,11 +317,17 @@ impl Consul {
             ));
         }
         if response.status == StatusCode::OK {
-            let invalid = |error| Failure::new(failure(&format!("the response is not Consul's: {error}")));
+            let invalid =
+                |error| Failure::new(failure(&format!("the response is not Consul's: {error}")));
             return serde_json::from_slice(&response.body).map_err(invalid);
         }
-        let text: String = String::from_utf8_lossy(&response.body).trim().chars().take(QUOTED_MAX).collect();
-        let message = failure(format!("{} {}", response.status.as_u16(), one_line(&text)).trim_end());
+        let text: String = String::from_utf8_lossy(&response.body)
+            .trim()
+            .chars()
+            .take(QUOTED_MAX)
+            .collect();
+        let message =
+            failure(format!("{} {}", response.status.as_u16(), one_line(&text)).trim_end());
         Err(match response.status {
             _ if response.is_rate_limited() => Failure::with_hint(
                 message,
@@ -309,8 +359,10 @@ fn missing_access(rules: &Rules, parts: &[Part]) -> Vec<String> {
         }
     };
     let needs = parts.iter().flat_map(|part| part.needs());
-    let mut missing: Vec<_> =
-        needs.filter(|(kind, level)| !rules.allows_prefix(*kind, "", *level)).map(describe).collect();
+    let mut missing: Vec<_> = needs
+        .filter(|(kind, level)| !rules.allows_prefix(*kind, "", *level))
+        .map(describe)
+        .collect();
     missing.dedup();
     missing
 }
@@ -326,8 +378,14 @@ mod tests {
         let admin = Rules::built_in("admin").unwrap();
         assert_eq!(missing_access(&admin, &Part::ALL), [""; 0]);
         let denied = admin.with(Kind::Key, Scope::Exact, "secret", Grant::Deny);
-        assert_eq!(missing_access(&denied, &Part::ALL), ["read access to every key"]);
-        assert_eq!(missing_access(&denied, &[Part::Services, Part::Acl]), [""; 0]);
+        assert_eq!(
+            missing_access(&denied, &Part::ALL),
+            ["read access to every key"]
+        );
+        assert_eq!(
+            missing_access(&denied, &[Part::Services, Part::Acl]),
+            [""; 0]
+        );
         assert_eq!(
             missing_access(&Rules::default(), &[Part::Queries, Part::Acl]),
             ["read access to every query", "acl = \"write\""]

@@ -41,7 +41,11 @@ pub(super) struct Unusable {
 
 impl<T> Source<T> {
     pub(super) const fn new() -> Self {
-        Self { items: BTreeMap::new(), unusable: BTreeMap::new(), notes: Vec::new() }
+        Self {
+            items: BTreeMap::new(),
+            unusable: BTreeMap::new(),
+            notes: Vec::new(),
+        }
     }
 
     /// Adds an item, or the reason why it cannot be copied.
@@ -49,7 +53,13 @@ impl<T> Source<T> {
         match item {
             Ok(item) => _ = self.items.insert(name, item),
             Err(reason) => {
-                _ = self.unusable.insert(name.clone(), Unusable { label: name, reason: reason.to_string() });
+                _ = self.unusable.insert(
+                    name.clone(),
+                    Unusable {
+                        label: name,
+                        reason: reason.to_string(),
+                    },
+                );
             }
         }
     }
@@ -102,10 +112,15 @@ pub(super) trait Target {
 }
 
 /// Separates the refusal of a single item from an error that ends the run.
-pub(super) fn refusal(what: &str, result: Result<(), RpcError>) -> Result<Option<thane::Error>, Failure> {
+pub(super) fn refusal(
+    what: &str,
+    result: Result<(), RpcError>,
+) -> Result<Option<thane::Error>, Failure> {
     match result {
         Ok(()) => Ok(None),
-        Err(RpcError::Agent(error)) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Conflict) => {
+        Err(RpcError::Agent(error))
+            if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Conflict) =>
+        {
             Ok(Some(error))
         }
         Err(error) => Err(failed(what, &error).map_message(|message| {
@@ -130,11 +145,21 @@ impl<'a, T: Item> Row<'a, T> {
         let consul = digest_of(change.wanted);
         let thane = digest_of(change.present);
         let copied = records.get(&id).copied().unwrap_or_default().copied(thane);
-        Self { change, id, consul, copied, decision: decide(consul, thane, copied, preference) }
+        Self {
+            change,
+            id,
+            consul,
+            copied,
+            decision: decide(consul, thane, copied, preference),
+        }
     }
 
     fn label(&self) -> &'a str {
-        self.change.wanted.or(self.change.present).and_then(Item::label).unwrap_or(self.change.name)
+        self.change
+            .wanted
+            .or(self.change.present)
+            .and_then(Item::label)
+            .unwrap_or(self.change.name)
     }
 
     /// The result, provided that the write succeeds.
@@ -167,7 +192,10 @@ impl<'a, T: Item> Row<'a, T> {
     /// The ledger record to store before the writes begin.
     fn intent(&self) -> Record {
         match self.decision {
-            Decision::Write => Record { before: self.copied, after: self.consul },
+            Decision::Write => Record {
+                before: self.copied,
+                after: self.consul,
+            },
             Decision::Conflict => Record::settled(self.copied),
             Decision::Same | Decision::Foreign | Decision::Keep => Record::settled(self.consul),
         }
@@ -198,8 +226,17 @@ impl<'a> Copier<'a> {
         preference: Preference,
         is_dry_run: bool,
     ) -> Self {
-        let report = Report { is_dry_run, ..Report::default() };
-        Self { client, progress, preference, ledger: Ledger::default(), report }
+        let report = Report {
+            is_dry_run,
+            ..Report::default()
+        };
+        Self {
+            client,
+            progress,
+            preference,
+            ledger: Ledger::default(),
+            report,
+        }
     }
 
     pub(super) fn open_ledger(&mut self, source: &SourceId, forgets: bool) -> Result<(), Failure> {
@@ -217,16 +254,21 @@ impl<'a> Copier<'a> {
         target: &T,
         source: &Source<T::Item>,
     ) -> Result<BTreeSet<String>, Failure> {
-        self.progress.note(&format!("Comparing {}", target.nouns().1));
+        self.progress
+            .note(&format!("Comparing {}", target.nouns().1));
         let present = target.read(&mut self.client)?;
         let earlier = self.ledger.records(target.kind());
-        let only_in_thane = present
-            .keys()
-            .filter(|name| !source.items.contains_key(*name) && !source.unusable.contains_key(*name));
+        let only_in_thane = present.keys().filter(|name| {
+            !source.items.contains_key(*name) && !source.unusable.contains_key(*name)
+        });
         // Deletions come first, because they free up space and names.
         let mut rows: Vec<_> = only_in_thane
             .chain(source.items.keys())
-            .map(|name| Change { name, wanted: source.items.get(name), present: present.get(name) })
+            .map(|name| Change {
+                name,
+                wanted: source.items.get(name),
+                present: present.get(name),
+            })
             .map(|change| Row::new(change, &earlier, self.preference))
             .collect();
         let is_restored = T::IS_ROLLED_BACK && self.ledger.is_restored(target.kind());
@@ -246,18 +288,27 @@ impl<'a> Copier<'a> {
                 .keys()
                 .map(|name| id_of(name))
                 .filter_map(|id| Some((id, *earlier.get(&id)?)));
-            let records = rows.iter().map(|row| (row.id, row.intent())).chain(untouched).collect();
+            let records = rows
+                .iter()
+                .map(|row| (row.id, row.intent()))
+                .chain(untouched)
+                .collect();
             refusals = self.write(target, &changes, records)?;
-            if is_restored && refusals.is_empty() && rows.iter().all(|row| row.decision != Decision::Conflict)
+            if is_restored
+                && refusals.is_empty()
+                && rows.iter().all(|row| row.decision != Decision::Conflict)
             {
-                self.ledger.mark_reconciled(&mut self.client, target.kind())?;
+                self.ledger
+                    .mark_reconciled(&mut self.client, target.kind())?;
             }
         }
 
         let mut items = Vec::new();
         let mut missed = BTreeSet::new();
         for row in &rows {
-            let outcome = refusals.remove(row.change.name).map_or_else(|| row.outcome(), Outcome::Failed);
+            let outcome = refusals
+                .remove(row.change.name)
+                .map_or_else(|| row.outcome(), Outcome::Failed);
             if outcome.problem().is_some() {
                 missed.insert(row.change.name.to_owned());
             }
@@ -267,7 +318,10 @@ impl<'a> Copier<'a> {
             missed.insert(name.clone());
             items.push((label.clone(), Outcome::Failed(reason.clone())));
         }
-        self.report.sections.push(Section { nouns: target.nouns(), items });
+        self.report.sections.push(Section {
+            nouns: target.nouns(),
+            items,
+        });
         self.report.notes.extend_from_slice(&source.notes);
         Ok(missed)
     }
@@ -279,13 +333,15 @@ impl<'a> Copier<'a> {
         changes: &[Change<'_, T::Item>],
         mut records: Records,
     ) -> Result<Refusals, Failure> {
-        self.ledger.save(&mut self.client, target.kind(), &records)?;
+        self.ledger
+            .save(&mut self.client, target.kind(), &records)?;
         if changes.is_empty() {
             return Ok(Refusals::new());
         }
         let progress = self.progress;
         let (_, noun) = target.nouns();
-        let show = |done: usize| progress.note(&format!("Copying {noun}: {done} of {}", changes.len()));
+        let show =
+            |done: usize| progress.note(&format!("Copying {noun}: {done} of {}", changes.len()));
         let mut refusals = target.write(&mut self.client, changes, &show)?;
 
         progress.note(&format!("Verifying {noun}"));
@@ -304,7 +360,8 @@ impl<'a> Copier<'a> {
             }
             *record = Record::settled(record.copied(thane));
         }
-        self.ledger.save(&mut self.client, target.kind(), &records)?;
+        self.ledger
+            .save(&mut self.client, target.kind(), &records)?;
         Ok(refusals)
     }
 }

@@ -50,24 +50,39 @@ pub(super) enum Place {
 
 impl Endpoint {
     pub(super) fn from_flags(parsed: &Parsed) -> Result<Self, Failure> {
-        let address =
-            setting(parsed, "from", "CONSUL_HTTP_ADDR").unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
+        let address = setting(parsed, "from", "CONSUL_HTTP_ADDR")
+            .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
         let mut headers = credentials(parsed)?;
         if let Some(path) = unix_socket::path(&address) {
             headers.insert(HOST, HeaderValue::from_static("localhost"));
             let place = Place::Unix(path.to_owned());
-            return Ok(Self { shown: address, place, prefix: String::new(), tls: None, headers });
+            return Ok(Self {
+                shown: address,
+                place,
+                prefix: String::new(),
+                tls: None,
+                headers,
+            });
         }
-        let scheme = if switch("CONSUL_HTTP_SSL")? == Some(true) { "https" } else { "http" };
-        let url = if address.contains("://") { address.clone() } else { format!("{scheme}://{address}") };
+        let scheme = if switch("CONSUL_HTTP_SSL")? == Some(true) {
+            "https"
+        } else {
+            "http"
+        };
+        let url = if address.contains("://") {
+            address.clone()
+        } else {
+            format!("{scheme}://{address}")
+        };
         let invalid = || {
-            let hint =
-                "Use HOST:PORT, https://HOST:PORT or unix:///PATH. A password belongs in $CONSUL_HTTP_AUTH.";
+            let hint = "Use HOST:PORT, https://HOST:PORT or unix:///PATH. A password belongs in $CONSUL_HTTP_AUTH.";
             Failure::with_hint("The address of Consul is invalid.", hint)
         };
         let uri: Uri = url.parse().ok().ok_or_else(invalid)?;
-        let authority =
-            uri.authority().filter(|authority| !authority.as_str().contains('@')).ok_or_else(invalid)?;
+        let authority = uri
+            .authority()
+            .filter(|authority| !authority.as_str().contains('@'))
+            .ok_or_else(invalid)?;
         let host = authority.host().trim_matches(['[', ']']);
         let (tls, default_port) = match uri.scheme_str() {
             Some("http") => (None, 80),
@@ -75,10 +90,20 @@ impl Endpoint {
             _ => return Err(invalid()),
         };
         let has_port = authority.as_str() != authority.host();
-        let port = if has_port { authority.port_u16().ok_or_else(invalid)? } else { default_port };
+        let port = if has_port {
+            authority.port_u16().ok_or_else(invalid)?
+        } else {
+            default_port
+        };
         headers.insert(HOST, authority.as_str().parse().ok().ok_or_else(invalid)?);
         let prefix = uri.path().trim_end_matches('/').to_owned();
-        Ok(Self { shown: url, place: Place::Tcp(host.to_owned(), port), prefix, tls, headers })
+        Ok(Self {
+            shown: url,
+            place: Place::Tcp(host.to_owned(), port),
+            prefix,
+            tls,
+            headers,
+        })
     }
 }
 
@@ -99,13 +124,18 @@ fn switch(name: &str) -> Result<Option<bool>, Failure> {
     let parse = |value: String| match value.to_ascii_lowercase().as_str() {
         "1" | "t" | "true" => Ok(true),
         "0" | "f" | "false" => Ok(false),
-        _ => Err(Failure::new(format!("${name} is {value:?}, but must be true or false."))),
+        _ => Err(Failure::new(format!(
+            "${name} is {value:?}, but must be true or false."
+        ))),
     };
     variable(name).map(parse).transpose()
 }
 
 fn credentials(parsed: &Parsed) -> Result<HeaderMap, Failure> {
-    let token = match (flag(parsed, "token"), setting(parsed, "token-file", "CONSUL_HTTP_TOKEN_FILE")) {
+    let token = match (
+        flag(parsed, "token"),
+        setting(parsed, "token-file", "CONSUL_HTTP_TOKEN_FILE"),
+    ) {
         (Some(token), _) => Some(token),
         (None, Some(file)) => Some(read_text(&file)?),
         (None, None) => variable("CONSUL_HTTP_TOKEN"),
@@ -122,40 +152,58 @@ fn credentials(parsed: &Parsed) -> Result<HeaderMap, Failure> {
     }
     if let Some(mut login) = variable("CONSUL_HTTP_AUTH") {
         login.extend((!login.contains(':')).then_some(':'));
-        headers.insert(AUTHORIZATION, secret(&format!("Basic {}", STANDARD.encode(login)))?);
+        headers.insert(
+            AUTHORIZATION,
+            secret(&format!("Basic {}", STANDARD.encode(login)))?,
+        );
     }
     Ok(headers)
 }
 
 fn tls(parsed: &Parsed, host: &str) -> Result<(Arc<ClientConfig>, ServerName<'static>), Failure> {
-    let name =
-        setting(parsed, "tls-server-name", "CONSUL_TLS_SERVER_NAME").unwrap_or_else(|| host.to_owned());
+    let name = setting(parsed, "tls-server-name", "CONSUL_TLS_SERVER_NAME")
+        .unwrap_or_else(|| host.to_owned());
     let name = ServerName::try_from(name.clone()).map_err(|error| {
-        Failure::new(format!("Cannot use {name:?} as the name in a certificate: {error}"))
+        Failure::new(format!(
+            "Cannot use {name:?} as the name in a certificate: {error}"
+        ))
     })?;
     let verifies = switch("CONSUL_HTTP_SSL_VERIFY")? != Some(false);
-    let verifier = thane_services::server_verifier(verifies.then(|| authorities(parsed)).transpose()?)
-        .ok_or_else(|| {
-            Failure::with_hint(
-                "There is no certificate authority to verify Consul with.",
-                "Give Consul's CA with -ca-file.",
-            )
-        })?;
+    let verifier =
+        thane_services::server_verifier(verifies.then(|| authorities(parsed)).transpose()?)
+            .ok_or_else(|| {
+                Failure::with_hint(
+                    "There is no certificate authority to verify Consul with.",
+                    "Give Consul's CA with -ca-file.",
+                )
+            })?;
     let unusable = |error| Failure::new(format!("Cannot set up TLS: {error}"));
     let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().map_err(unusable)?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
+    let builder = builder
+        .with_safe_default_protocol_versions()
+        .map_err(unusable)?;
+    let builder = builder
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
     let config = match (
         setting(parsed, "client-cert", "CONSUL_CLIENT_CERT"),
         setting(parsed, "client-key", "CONSUL_CLIENT_KEY"),
     ) {
         (None, None) => builder.with_no_client_auth(),
         (Some(chain), Some(key)) => {
-            let private = PrivateKeyDer::from_pem_slice(read_text(&key)?.as_bytes())
-                .map_err(|error| Failure::new(format!("Cannot read a private key from '{key}': {error}")))?;
-            builder.with_client_auth_cert(certificates(&chain)?, private).map_err(unusable)?
+            let private =
+                PrivateKeyDer::from_pem_slice(read_text(&key)?.as_bytes()).map_err(|error| {
+                    Failure::new(format!("Cannot read a private key from '{key}': {error}"))
+                })?;
+            builder
+                .with_client_auth_cert(certificates(&chain)?, private)
+                .map_err(unusable)?
         }
-        _ => return Err(Failure::Usage("-client-cert and -client-key must be used together.")),
+        _ => {
+            return Err(Failure::Usage(
+                "-client-cert and -client-key must be used together.",
+            ));
+        }
     };
     Ok((Arc::new(config), name))
 }
@@ -167,14 +215,26 @@ fn authorities(parsed: &Parsed) -> Result<Vec<CertificateDer<'static>>, Failure>
     let Some(directory) = setting(parsed, "ca-path", "CONSUL_CAPATH") else {
         return Ok(rustls_native_certs::load_native_certs().certs);
     };
-    let unreadable = |error| Failure::new(format!("Cannot read '{directory}': {}", error_text(&error)));
-    let files = Path::new(&directory).read_dir().map_err(unreadable)?.filter_map(Result::ok);
+    let unreadable =
+        |error| Failure::new(format!("Cannot read '{directory}': {}", error_text(&error)));
+    let files = Path::new(&directory)
+        .read_dir()
+        .map_err(unreadable)?
+        .filter_map(Result::ok);
     // The directory may also hold keys and other files.
-    Ok(files.filter_map(|file| certificates(file.path().to_str()?).ok()).flatten().collect())
+    Ok(files
+        .filter_map(|file| certificates(file.path().to_str()?).ok())
+        .flatten()
+        .collect())
 }
 
 fn certificates(file: &str) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read_text(file)?.as_bytes()).collect();
+    let found: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(read_text(file)?.as_bytes()).collect();
     let found = found.ok().filter(|found| !found.is_empty());
-    found.ok_or_else(|| Failure::new(format!("'{file}' does not contain certificates in PEM format.")))
+    found.ok_or_else(|| {
+        Failure::new(format!(
+            "'{file}' does not contain certificates in PEM format."
+        ))
+    })
 }

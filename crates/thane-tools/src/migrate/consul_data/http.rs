@@ -65,10 +65,16 @@ pub(super) struct Http {
 
 impl Http {
     pub(super) fn new(endpoint: Endpoint) -> Result<Self, Failure> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime =
-            runtime.map_err(|error| Failure::new(format!("Cannot start an HTTP client: {error}")))?;
-        Ok(Self { endpoint, connection: None, runtime })
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        let runtime = runtime
+            .map_err(|error| Failure::new(format!("Cannot start an HTTP client: {error}")))?;
+        Ok(Self {
+            endpoint,
+            connection: None,
+            runtime,
+        })
     }
 
     /// Sends a `GET` request for a path below `/v1/`, and repeats it for a while if Consul is limiting the rate.
@@ -77,8 +83,13 @@ impl Http {
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             let response = self.get_once(path)?;
-            let pause = response.retry_after.unwrap_or_default().max(backoff.advance());
-            if !response.is_rate_limited() || start.elapsed().saturating_add(pause) > RATE_LIMITED_MAX {
+            let pause = response
+                .retry_after
+                .unwrap_or_default()
+                .max(backoff.advance());
+            if !response.is_rate_limited()
+                || start.elapsed().saturating_add(pause) > RATE_LIMITED_MAX
+            {
                 return Ok(response);
             }
             thread::sleep(pause);
@@ -146,13 +157,19 @@ async fn connect(endpoint: &Endpoint) -> io::Result<Sender> {
     stream.set_nodelay(true)?;
     thane::keepalive::enable(&stream, thane::keepalive::CLIENT_IDLE);
     match endpoint.tls.clone() {
-        Some((config, name)) => handshake(TlsConnector::from(config).connect(name, stream).await?).await,
+        Some((config, name)) => {
+            handshake(TlsConnector::from(config).connect(name, stream).await?).await
+        }
         None => handshake(stream).await,
     }
 }
 
-async fn handshake(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> io::Result<Sender> {
-    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(with_cause)?;
+async fn handshake(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+) -> io::Result<Sender> {
+    let (sender, connection) = http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(with_cause)?;
     // The next request reports a broken connection.
     tokio::spawn(async move { drop(connection.await) });
     Ok(sender)
@@ -163,22 +180,32 @@ async fn exchange(endpoint: &Endpoint, sender: &mut Sender, path: &str) -> io::R
         .body(Empty::new())
         .map_err(io::Error::other)?;
     request.headers_mut().clone_from(&endpoint.headers);
-    within(SILENCE_MAX, sender.ready()).await?.map_err(with_cause)?;
-    let (head, mut stream) =
-        within(SILENCE_MAX, sender.send_request(request)).await?.map_err(with_cause)?.into_parts();
+    within(SILENCE_MAX, sender.ready())
+        .await?
+        .map_err(with_cause)?;
+    let (head, mut stream) = within(SILENCE_MAX, sender.send_request(request))
+        .await?
+        .map_err(with_cause)?
+        .into_parts();
     let mut body = Vec::new();
     while let Some(frame) = within(SILENCE_MAX, stream.frame()).await? {
         body.extend_from_slice(&frame.map_err(with_cause)?.into_data().unwrap_or_default());
         if body.len() > RESPONSE_BYTES_MAX {
-            return Err(io::Error::other(format!("the response exceeds {RESPONSE_BYTES_MAX} bytes")));
+            return Err(io::Error::other(format!(
+                "the response exceeds {RESPONSE_BYTES_MAX} bytes"
+            )));
         }
     }
     let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
     Ok(Response {
         status: head.status,
-        index: header("x-consul-index").and_then(|index| index.parse().ok()).unwrap_or_default(),
+        index: header("x-consul-index")
+            .and_then(|index| index.parse().ok())
+            .unwrap_or_default(),
         is_filtered: header("x-consul-results-filtered-by-acls") == Some("true"),
-        retry_after: header(RETRY_AFTER.as_str()).and_then(|it| it.parse().ok()).map(Duration::from_secs),
+        retry_after: header(RETRY_AFTER.as_str())
+            .and_then(|it| it.parse().ok())
+            .map(Duration::from_secs),
         body,
     })
 }

@@ -14,7 +14,9 @@ use thane_api::key_space::KeySpace;
 use thane_cli::connection::failed;
 use thane_cli::kv::{consistent, consul_space, consul_value};
 use thane_term::output::Failure;
-use thane_wire::rpc::{Diagnose, ExportKeys, ExportedKey, KeyValue, ListSessions, ReplaceKeys, ReplacedKey};
+use thane_wire::rpc::{
+    Diagnose, ExportKeys, ExportedKey, KeyValue, ListSessions, ReplaceKeys, ReplacedKey,
+};
 
 use super::consul::{Consul, Filtered};
 use super::copier::{Change, Item, Refusals, Source, Target, refusal};
@@ -96,7 +98,13 @@ impl KeyTarget {
         let mut source = Source::new();
         let mut released = Vec::new();
         let mut ephemeral = Vec::new();
-        for Pair { key, flags, value, session } in pairs {
+        for Pair {
+            key,
+            flags,
+            value,
+            session,
+        } in pairs
+        {
             if deleting.contains(&session) {
                 ephemeral.push(key);
                 continue;
@@ -110,7 +118,14 @@ impl KeyTarget {
             } else {
                 self.0.admit(&key, &value, flags).map_err(Into::into)
             };
-            source.add(key, admitted.map(|()| Key { value, flags, ..Key::default() }));
+            source.add(
+                key,
+                admitted.map(|()| Key {
+                    value,
+                    flags,
+                    ..Key::default()
+                }),
+            );
         }
         source.notes.extend(note_about(
             "These keys are locked in Consul, and are copied without their locks",
@@ -139,7 +154,10 @@ impl KeyTarget {
             flags: change.wanted.map_or(0, |key| key.flags),
             expects: change.present.map_or(0, |key| key.version),
         };
-        let request = ReplaceKeys { space: self.0.name().to_owned(), keys: batch.iter().map(key).collect() };
+        let request = ReplaceKeys {
+            space: self.0.name().to_owned(),
+            keys: batch.iter().map(key).collect(),
+        };
         match (refusal("writing keys", client.call(&request))?, batch) {
             (None, _) => {}
             (Some(error), [only]) => {
@@ -150,7 +168,9 @@ impl KeyTarget {
                 };
                 refusals.insert(only.name.to_owned(), format!("{context}{error}"));
             }
-            (Some(_), _) => batch.chunks(1).try_for_each(|one| self.write_batch(client, one, refusals))?,
+            (Some(_), _) => batch
+                .chunks(1)
+                .try_for_each(|one| self.write_batch(client, one, refusals))?,
         }
         Ok(())
     }
@@ -170,7 +190,10 @@ impl Target for KeyTarget {
 
     fn read(&self, client: &mut Client) -> Result<BTreeMap<String, Key>, Failure> {
         let unreadable = |error| failed("reading keys", &error);
-        let mut request = ExportKeys { space: self.0.name().to_owned(), ..ExportKeys::default() };
+        let mut request = ExportKeys {
+            space: self.0.name().to_owned(),
+            ..ExportKeys::default()
+        };
         let mut keys = BTreeMap::new();
         loop {
             let page = client.call(&request).map_err(unreadable)?;
@@ -180,23 +203,39 @@ impl Target for KeyTarget {
                     "Run 'thane doctor'.",
                 ));
             }
-            request.after = page.keys.last().map(|key| key.entry.key.clone()).unwrap_or_default();
+            request.after = page
+                .keys
+                .last()
+                .map(|key| key.entry.key.clone())
+                .unwrap_or_default();
             keys.extend(page.keys.into_iter().map(|ExportedKey { entry, flags }| {
                 let value = match entry.value {
                     KeyValue::Value(value) => value,
                     typed => shown(&typed),
                 };
-                (entry.key, Key { value, flags, version: entry.version, is_locked: false })
+                (
+                    entry.key,
+                    Key {
+                        value,
+                        flags,
+                        version: entry.version,
+                        is_locked: false,
+                    },
+                )
             }));
             if page.is_last {
                 break;
             }
         }
         if self.0 == KeySpace::Consistent {
-            for lock in
-                client.call(&ListSessions).map_err(unreadable)?.into_iter().flat_map(|session| session.locks)
+            for lock in client
+                .call(&ListSessions)
+                .map_err(unreadable)?
+                .into_iter()
+                .flat_map(|session| session.locks)
             {
-                keys.entry(lock.key).and_modify(|key: &mut Key| key.is_locked = true);
+                keys.entry(lock.key)
+                    .and_modify(|key: &mut Key| key.is_locked = true);
             }
         }
         Ok(keys)
@@ -208,9 +247,13 @@ impl Target for KeyTarget {
         present: &BTreeMap<String, Key>,
         changes: &[Change<'_, Key>],
     ) -> Result<(), Failure> {
-        let cost =
-            |name: &str, key: Option<&Key>| key.map_or(0, |key| PAIR_COST + name.len() + key.value.len());
-        let before: usize = present.iter().map(|(name, key)| cost(name, Some(key))).sum();
+        let cost = |name: &str, key: Option<&Key>| {
+            key.map_or(0, |key| PAIR_COST + name.len() + key.value.len())
+        };
+        let before: usize = present
+            .iter()
+            .map(|(name, key)| cost(name, Some(key)))
+            .sum();
         let after = changes.iter().fold(before, |bytes, change| {
             bytes + cost(change.name, change.wanted) - cost(change.name, change.present)
         });
@@ -219,7 +262,9 @@ impl Target for KeyTarget {
         }
         // A token without the right to diagnose gets the error of the first write that does not fit.
         let diagnosis = client.call(&Diagnose).map(Diagnosis::from_wire);
-        let reported = diagnosis.ok().and_then(|diagnosis| diagnosis.replica_consistent.bytes_max);
+        let reported = diagnosis
+            .ok()
+            .and_then(|diagnosis| diagnosis.replica_consistent.bytes_max);
         let capacity = reported.map_or(CAPACITY_MAX, |bytes| bytes as usize);
         if after <= capacity {
             return Ok(());
@@ -240,14 +285,20 @@ impl Target for KeyTarget {
         changes: &[Change<'_, Key>],
         progress: &dyn Fn(usize),
     ) -> Result<Refusals, Failure> {
-        let (keys_max, bytes_max) =
-            if self.0 == KeySpace::Store { STORE_BATCH } else { consistent::BATCH_MAX };
+        let (keys_max, bytes_max) = if self.0 == KeySpace::Store {
+            STORE_BATCH
+        } else {
+            consistent::BATCH_MAX
+        };
         let mut refusals = Refusals::new();
         let mut batch = Vec::new();
         let mut bytes = 0;
         for (done, change) in changes.iter().enumerate() {
             if change.present.is_some_and(|key| key.is_locked) {
-                refusals.insert(change.name.to_owned(), "a session in Thane holds it as a lock".to_owned());
+                refusals.insert(
+                    change.name.to_owned(),
+                    "a session in Thane holds it as a lock".to_owned(),
+                );
                 continue;
             }
             let size = change.name.len() + change.wanted.map_or(0, |key| key.value.len());

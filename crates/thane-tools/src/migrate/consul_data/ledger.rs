@@ -46,12 +46,19 @@ pub(super) struct Record {
 
 impl Record {
     pub(super) const fn settled(copied: Digest) -> Self {
-        Self { before: copied, after: copied }
+        Self {
+            before: copied,
+            after: copied,
+        }
     }
 
     /// Returns the digest that was last copied, given the item's present digest in Thane.
     pub(super) fn copied(self, thane: Digest) -> Digest {
-        if thane == self.after { self.after } else { self.before }
+        if thane == self.after {
+            self.after
+        } else {
+            self.before
+        }
     }
 }
 
@@ -84,7 +91,12 @@ impl Ledger {
             ledger.replace(client, "", BTreeMap::new())?;
         }
         if !is_dry_run {
-            let value = [&[VERSION][..], &source.index.to_be_bytes(), source.datacenter.as_bytes()].concat();
+            let value = [
+                &[VERSION][..],
+                &source.index.to_be_bytes(),
+                source.datacenter.as_bytes(),
+            ]
+            .concat();
             ledger.replace(client, SOURCE, [(SOURCE.to_owned(), value)].into())?;
             if !source.servers.is_empty() {
                 let ids = source.servers.iter().flat_map(|id| id.0.to_be_bytes());
@@ -100,13 +112,25 @@ impl Ledger {
     fn require_source(&self, source: &SourceId) -> Result<(), Failure> {
         let refuse = |reason: String| {
             let hint = "Check -from. To start over, add -forget: nothing is then deleted, and every difference is a conflict.";
-            Err(Failure::with_hint(format!("Nothing was copied, because {reason}."), hint))
+            Err(Failure::with_hint(
+                format!("Nothing was copied, because {reason}."),
+                hint,
+            ))
         };
-        if self.stored.values().any(|value| value.first() != Some(&VERSION)) {
+        if self
+            .stored
+            .values()
+            .any(|value| value.first() != Some(&VERSION))
+        {
             return refuse("a later release of Thane has made the previous copy".to_owned());
         }
-        let earlier = self.stored.get(SOURCE).and_then(|value| value[1..].split_first_chunk());
-        let Some((index, datacenter)) = earlier else { return Ok(()) };
+        let earlier = self
+            .stored
+            .get(SOURCE)
+            .and_then(|value| value[1..].split_first_chunk());
+        let Some((index, datacenter)) = earlier else {
+            return Ok(());
+        };
         let index = u64::from_be_bytes(*index);
         let datacenter = String::from_utf8_lossy(datacenter);
         if datacenter != source.datacenter {
@@ -130,7 +154,9 @@ impl Ledger {
     }
 
     fn is_certainly_of(&self, source: &SourceId) -> bool {
-        self.stored.contains_key(SERVERS) && !source.servers.is_empty() && self.require_source(source).is_ok()
+        self.stored.contains_key(SERVERS)
+            && !source.servers.is_empty()
+            && self.require_source(source).is_ok()
     }
 
     /// Whether a restore may have rolled back this kind of data since it was last copied.
@@ -139,17 +165,28 @@ impl Ledger {
     }
 
     /// Records that the differences that the last restore caused in this kind of data are resolved.
-    pub(super) fn mark_reconciled(&mut self, client: &mut Client, kind: &str) -> Result<(), Failure> {
+    pub(super) fn mark_reconciled(
+        &mut self,
+        client: &mut Client,
+        kind: &str,
+    ) -> Result<(), Failure> {
         let name = format!("reconciled/{kind}");
-        let entry = self.stored.get(RESTORED).map(|restored| (name.clone(), restored.clone()));
+        let entry = self
+            .stored
+            .get(RESTORED)
+            .map(|restored| (name.clone(), restored.clone()));
         self.replace(client, &name, entry.into_iter().collect())
     }
 
     /// Servers are replaced one at a time, so one server in common is enough to identify the same cluster.
     fn has_only_other_servers(&self, source: &SourceId) -> bool {
-        let Some(earlier) = self.stored.get(SERVERS) else { return false };
+        let Some(earlier) = self.stored.get(SERVERS) else {
+            return false;
+        };
         let (ids, _) = earlier.get(1..).unwrap_or_default().as_chunks::<8>();
-        let is_shared = ids.iter().any(|id| source.servers.contains(&Digest(u64::from_be_bytes(*id))));
+        let is_shared = ids
+            .iter()
+            .any(|id| source.servers.contains(&Digest(u64::from_be_bytes(*id))));
         !is_shared && !source.servers.is_empty()
     }
 
@@ -162,7 +199,12 @@ impl Ledger {
             .collect()
     }
 
-    pub(super) fn save(&mut self, client: &mut Client, kind: &str, records: &Records) -> Result<(), Failure> {
+    pub(super) fn save(
+        &mut self,
+        client: &mut Client,
+        kind: &str,
+        records: &Records,
+    ) -> Result<(), Failure> {
         self.replace(client, &format!("{kind}/"), encode(kind, records))
     }
 
@@ -174,15 +216,29 @@ impl Ledger {
         entries: BTreeMap<String, Vec<u8>>,
     ) -> Result<(), Failure> {
         let is_obsolete = |name: &String| name.starts_with(prefix) && !entries.contains_key(name);
-        let deleted = self.stored.keys().filter(|name| is_obsolete(name)).map(|name| (name, None));
-        let changed = entries.iter().filter(|(name, value)| self.stored.get(*name) != Some(value));
+        let deleted = self
+            .stored
+            .keys()
+            .filter(|name| is_obsolete(name))
+            .map(|name| (name, None));
+        let changed = entries
+            .iter()
+            .filter(|(name, value)| self.stored.get(*name) != Some(value));
         let changes: Vec<_> = deleted
             .chain(changed.map(|(name, value)| (name, Some(value.clone()))))
-            .map(|(name, value)| MigratedEntry { name: name.clone(), value })
+            .map(|(name, value)| MigratedEntry {
+                name: name.clone(),
+                value,
+            })
             .collect();
         for batch in changes.chunks(ENTRIES_PER_WRITE) {
-            let request = WriteMigrated { section: LEDGER.to_owned(), entries: batch.to_vec() };
-            client.call(&request).map_err(|error| failed("recording the copy", &error))?;
+            let request = WriteMigrated {
+                section: LEDGER.to_owned(),
+                entries: batch.to_vec(),
+            };
+            client
+                .call(&request)
+                .map_err(|error| failed("recording the copy", &error))?;
         }
         self.stored.retain(|name, _| !is_obsolete(name));
         self.stored.extend(entries);
@@ -198,23 +254,39 @@ pub(super) fn read_section(
     let mut entries = BTreeMap::<String, Vec<u8>>::new();
     loop {
         let after = entries.keys().next_back().cloned().unwrap_or_default();
-        let page = client.call(&ReadMigrated { section: section.to_owned(), after })?;
+        let page = client.call(&ReadMigrated {
+            section: section.to_owned(),
+            after,
+        })?;
         if page.is_empty() {
             return Ok(entries);
         }
-        entries.extend(page.into_iter().map(|entry| (entry.name, entry.value.unwrap_or_default())));
+        entries.extend(
+            page.into_iter()
+                .map(|entry| (entry.name, entry.value.unwrap_or_default())),
+        );
     }
 }
 
 fn encode(kind: &str, records: &Records) -> BTreeMap<String, Vec<u8>> {
     let mut entries = BTreeMap::new();
-    for (name, record) in records.iter().filter(|(_, record)| **record != Record::default()) {
-        let entry = entries.entry(name.0.to_be_bytes()[0]).or_insert_with(|| vec![VERSION]);
+    for (name, record) in records
+        .iter()
+        .filter(|(_, record)| **record != Record::default())
+    {
+        let entry = entries
+            .entry(name.0.to_be_bytes()[0])
+            .or_insert_with(|| vec![VERSION]);
         entry.extend(
-            [*name, record.before, record.after].into_iter().flat_map(|digest| digest.0.to_be_bytes()),
+            [*name, record.before, record.after]
+                .into_iter()
+                .flat_map(|digest| digest.0.to_be_bytes()),
         );
     }
-    entries.into_iter().map(|(first, value)| (format!("{kind}/{first:02x}"), value)).collect()
+    entries
+        .into_iter()
+        .map(|(first, value)| (format!("{kind}/{first:02x}"), value))
+        .collect()
 }
 
 fn decode(entry: &[u8]) -> impl Iterator<Item = (Digest, Record)> {
@@ -231,18 +303,33 @@ mod tests {
 
     fn ledger_of_version_1() -> Ledger {
         let source = (SOURCE.to_owned(), b"\x01\0\0\0\0\0\0\0\x64dc1".to_vec());
-        let keys =
-            ("keys/ab".to_owned(), b"\x01\xab\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03".to_vec());
-        let servers = (SERVERS.to_owned(), b"\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02".to_vec());
-        Ledger { stored: [source, servers, keys].into() }
+        let keys = (
+            "keys/ab".to_owned(),
+            b"\x01\xab\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03".to_vec(),
+        );
+        let servers = (
+            SERVERS.to_owned(),
+            b"\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02".to_vec(),
+        );
+        Ledger {
+            stored: [source, servers, keys].into(),
+        }
     }
 
     #[test]
     fn a_ledger_of_version_1_is_read_and_written() {
         let ledger = ledger_of_version_1();
-        let mut records =
-            Records::from([(Digest(0xab << 56 | 1), Record { before: Digest(2), after: Digest(3) })]);
-        assert_eq!((ledger.records("keys"), ledger.records("tokens")), (records.clone(), Records::new()));
+        let mut records = Records::from([(
+            Digest(0xab << 56 | 1),
+            Record {
+                before: Digest(2),
+                after: Digest(3),
+            },
+        )]);
+        assert_eq!(
+            (ledger.records("keys"), ledger.records("tokens")),
+            (records.clone(), Records::new())
+        );
         records.insert(Digest(7), Record::settled(Digest::ABSENT));
         assert_eq!(
             encode("keys", &records),
@@ -261,14 +348,28 @@ mod tests {
             ("dc2", 100, vec![1, 2], false),
         ] {
             let servers = servers.into_iter().map(Digest).collect();
-            let source = SourceId { datacenter: datacenter.to_owned(), index, servers };
-            assert_eq!(ledger_of_version_1().require_source(&source).is_ok(), is_same, "{source:?}");
+            let source = SourceId {
+                datacenter: datacenter.to_owned(),
+                index,
+                servers,
+            };
+            assert_eq!(
+                ledger_of_version_1().require_source(&source).is_ok(),
+                is_same,
+                "{source:?}"
+            );
         }
     }
 
     #[test]
     fn an_interrupted_write_counts_only_if_it_has_happened() {
-        let record = Record { before: Digest(1), after: Digest(2) };
-        assert_eq!([1, 2, 3].map(|thane| record.copied(Digest(thane)).0), [1, 2, 1]);
+        let record = Record {
+            before: Digest(1),
+            after: Digest(2),
+        };
+        assert_eq!(
+            [1, 2, 3].map(|thane| record.copied(Digest(thane)).0),
+            [1, 2, 1]
+        );
     }
 }

@@ -16,7 +16,12 @@ impl Digest {
             context.update(&(part.len() as u64).to_be_bytes());
             context.update(part);
         }
-        let first = context.finish().as_ref().first_chunk().copied().unwrap_or_default();
+        let first = context
+            .finish()
+            .as_ref()
+            .first_chunk()
+            .copied()
+            .unwrap_or_default();
         Self(u64::from_be_bytes(first).max(1))
     }
 }
@@ -58,7 +63,12 @@ impl Decision {
 }
 
 /// Decides from the item's digests in Consul and in Thane, and from its digest in Consul when it was last `copied`.
-pub(super) fn decide(consul: Digest, thane: Digest, copied: Digest, preference: Preference) -> Decision {
+pub(super) fn decide(
+    consul: Digest,
+    thane: Digest,
+    copied: Digest,
+    preference: Preference,
+) -> Decision {
     match preference {
         _ if consul == thane => Decision::Same,
         _ if consul == Digest::ABSENT && copied == Digest::ABSENT => Decision::Foreign,
@@ -88,14 +98,34 @@ mod tests {
             ("new in Thane", [0, 1, 0], [Foreign; 4]),
             ("changed in Thane", [1, 2, 1], [Keep, Keep, Keep, Write]),
             ("deleted in Thane", [1, 0, 1], [Keep, Keep, Keep, Write]),
-            ("new on both sides", [1, 2, 0], [Conflict, Write, Keep, Write]),
-            ("changed on both sides", [2, 3, 1], [Conflict, Write, Keep, Write]),
-            ("changed in Thane, deleted in Consul", [0, 2, 1], [Conflict, Write, Keep, Write]),
-            ("deleted in Thane, changed in Consul", [2, 0, 1], [Conflict, Write, Keep, Write]),
+            (
+                "new on both sides",
+                [1, 2, 0],
+                [Conflict, Write, Keep, Write],
+            ),
+            (
+                "changed on both sides",
+                [2, 3, 1],
+                [Conflict, Write, Keep, Write],
+            ),
+            (
+                "changed in Thane, deleted in Consul",
+                [0, 2, 1],
+                [Conflict, Write, Keep, Write],
+            ),
+            (
+                "deleted in Thane, changed in Consul",
+                [2, 0, 1],
+                [Conflict, Write, Keep, Write],
+            ),
         ] {
             let [consul, thane, copied] = digests.map(Digest);
-            let preferences =
-                [Preference::None, Preference::Consul, Preference::Thane, Preference::Overwrite];
+            let preferences = [
+                Preference::None,
+                Preference::Consul,
+                Preference::Thane,
+                Preference::Overwrite,
+            ];
             assert_eq!(
                 preferences.map(|preference| decide(consul, thane, copied, preference)),
                 decisions,
@@ -106,7 +136,13 @@ mod tests {
 
     #[test]
     fn digests_are_the_same_in_every_release() {
-        assert_eq!(Digest::of([&b"a"[..], b"bc"]), Digest(0x3faf_a1cf_2f19_a7c1));
-        assert_ne!(Digest::of([&b"ab"[..], b"c"]), Digest(0x3faf_a1cf_2f19_a7c1));
+        assert_eq!(
+            Digest::of([&b"a"[..], b"bc"]),
+            Digest(0x3faf_a1cf_2f19_a7c1)
+        );
+        assert_ne!(
+            Digest::of([&b"ab"[..], b"c"]),
+            Digest(0x3faf_a1cf_2f19_a7c1)
+        );
     }
 }

@@ -9,7 +9,14 @@ const LISTED_MAX: usize = 20;
 const NAMED_MAX: usize = 5;
 
 /// The columns of the table.
-const COLUMNS: [&str; 6] = ["created", "updated", "deleted", "unchanged", "kept", "not copied"];
+const COLUMNS: [&str; 6] = [
+    "created",
+    "updated",
+    "deleted",
+    "unchanged",
+    "kept",
+    "not copied",
+];
 
 /// What happened to an item.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,29 +65,50 @@ pub(super) struct Section {
 
 impl Section {
     fn row(&self) -> [String; 7] {
-        let count =
-            |column| self.items.iter().filter(|(_, outcome)| outcome.column() == column).count().to_string();
+        let count = |column| {
+            self.items
+                .iter()
+                .filter(|(_, outcome)| outcome.column() == column)
+                .count()
+                .to_string()
+        };
         row(self.nouns.1, COLUMNS.map(count))
     }
 
     /// Returns a note that names the items that Consul does not have, if there are any.
     fn surplus(&self) -> Option<String> {
-        let items = self.items.iter().filter(|(_, outcome)| *outcome == Outcome::OnlyInThane);
+        let items = self
+            .items
+            .iter()
+            .filter(|(_, outcome)| *outcome == Outcome::OnlyInThane);
         let names: Vec<_> = items.map(|(label, _)| format!("{label:?}")).collect();
-        note_about(&format!("These {} exist only in Thane, and were left alone", self.nouns.1), &names)
+        note_about(
+            &format!(
+                "These {} exist only in Thane, and were left alone",
+                self.nouns.1
+            ),
+            &names,
+        )
     }
 
     /// Lists the items that were not copied. With `is_verbose`, lists every item except the unchanged ones.
     fn lines(&self, is_verbose: bool) -> Vec<String> {
-        let is_listed =
-            |outcome: &Outcome| outcome.problem().is_some() || is_verbose && *outcome != Outcome::Unchanged;
+        let is_listed = |outcome: &Outcome| {
+            outcome.problem().is_some() || is_verbose && *outcome != Outcome::Unchanged
+        };
         let mut listed = self.items.iter().filter(|(_, outcome)| is_listed(outcome));
         let line = |(label, outcome): &(String, Outcome)| {
-            let reason = outcome.problem().map(|reason| format!(": {reason}")).unwrap_or_default();
+            let reason = outcome
+                .problem()
+                .map(|reason| format!(": {reason}"))
+                .unwrap_or_default();
             format!("{}: {} {label:?}{reason}", outcome.column(), self.nouns.0)
         };
-        let mut lines: Vec<_> =
-            listed.by_ref().take(if is_verbose { usize::MAX } else { LISTED_MAX }).map(line).collect();
+        let mut lines: Vec<_> = listed
+            .by_ref()
+            .take(if is_verbose { usize::MAX } else { LISTED_MAX })
+            .map(line)
+            .collect();
         if let more @ 1.. = listed.count() {
             lines.push(format!("not copied: {more} more, which -verbose lists"));
         }
@@ -102,27 +130,55 @@ pub(super) struct Report {
 
 impl Report {
     /// Prints the report, and fails if an item was not copied. `source` describes the Consul.
-    pub(super) fn print(&self, source: &str, is_verbose: bool, output: &mut Output) -> Result<(), Failure> {
+    pub(super) fn print(
+        &self,
+        source: &str,
+        is_verbose: bool,
+        output: &mut Output,
+    ) -> Result<(), Failure> {
         output.line(&format!("Source: {source}\n"))?;
         let head = row("data", COLUMNS.map(str::to_owned));
-        let rows: Vec<_> = [head].into_iter().chain(self.sections.iter().map(Section::row)).collect();
+        let rows: Vec<_> = [head]
+            .into_iter()
+            .chain(self.sections.iter().map(Section::row))
+            .collect();
         output.table(&rows, 0, |_column, _cell| None)?;
         output.line("")?;
-        let lines: Vec<_> = self.sections.iter().flat_map(|section| section.lines(is_verbose)).collect();
+        let lines: Vec<_> = self
+            .sections
+            .iter()
+            .flat_map(|section| section.lines(is_verbose))
+            .collect();
         if !lines.is_empty() {
             output.line(&(lines.join("\n") + "\n"))?;
         }
-        for note in self.sections.iter().filter_map(Section::surplus).chain(self.notes.iter().cloned()) {
+        for note in self
+            .sections
+            .iter()
+            .filter_map(Section::surplus)
+            .chain(self.notes.iter().cloned())
+        {
             complain(&format!("Note: {note}\n"));
         }
         self.conclude(output)
     }
 
     fn conclude(&self, output: &mut Output) -> Result<(), Failure> {
-        let outcomes = || self.sections.iter().flat_map(|section| &section.items).map(|(_, outcome)| outcome);
-        let missed = outcomes().filter(|outcome| outcome.problem().is_some()).count();
-        let kept = outcomes().filter(|outcome| **outcome == Outcome::Kept).count();
-        let surplus = outcomes().filter(|outcome| **outcome == Outcome::OnlyInThane).count();
+        let outcomes = || {
+            self.sections
+                .iter()
+                .flat_map(|section| &section.items)
+                .map(|(_, outcome)| outcome)
+        };
+        let missed = outcomes()
+            .filter(|outcome| outcome.problem().is_some())
+            .count();
+        let kept = outcomes()
+            .filter(|outcome| **outcome == Outcome::Kept)
+            .count();
+        let surplus = outcomes()
+            .filter(|outcome| **outcome == Outcome::OnlyInThane)
+            .count();
         if self.is_dry_run {
             output.line("This was a dry run. Nothing was written.")?;
         } else if missed == 0 && surplus > 0 {
@@ -149,7 +205,10 @@ impl Report {
         };
         let verb = if self.is_dry_run { "would be" } else { "is" };
         Err(Failure::with_hint(
-            format!("The copy {verb} incomplete: {} not copied.", counted(missed, "item is", "items are")),
+            format!(
+                "The copy {verb} incomplete: {} not copied.",
+                counted(missed, "item is", "items are")
+            ),
             hint,
         ))
     }

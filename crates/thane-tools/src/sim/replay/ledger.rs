@@ -28,11 +28,17 @@ impl Ledger {
     pub(super) fn read(&mut self, passage: &Passage) {
         for happening in &passage.happened {
             match happening {
-                Happening::Member { what: MemberChange::Reaped, change } => {
+                Happening::Member {
+                    what: MemberChange::Reaped,
+                    change,
+                } => {
                     self.members.remove(&change.member.name);
                 }
                 Happening::Member { change, .. } => self.change(passage.at, change.clone()),
-                Happening::Reachability { is_reachable, change } => {
+                Happening::Reachability {
+                    is_reachable,
+                    change,
+                } => {
                     self.change(passage.at, change.clone());
                     if let Some(known) = self.members.get_mut(&change.member.name) {
                         known.is_unreachable = !is_reachable;
@@ -51,12 +57,22 @@ impl Ledger {
     fn change(&mut self, at: Time, Change { member, cause }: Change) {
         let state = member.state;
         let incarnation = member.incarnation;
-        let piece = Evidence { at, state, incarnation, cause, health: 0, rtt: None };
-        let known = self.members.entry(member.name.clone()).or_insert_with(|| Known {
-            member: member.clone(),
-            evidence: Vec::new(),
-            is_unreachable: false,
-        });
+        let piece = Evidence {
+            at,
+            state,
+            incarnation,
+            cause,
+            health: 0,
+            rtt: None,
+        };
+        let known = self
+            .members
+            .entry(member.name.clone())
+            .or_insert_with(|| Known {
+                member: member.clone(),
+                evidence: Vec::new(),
+                is_unreachable: false,
+            });
         known.is_unreachable &= !matches!(member.status, Status::Failed | Status::Left);
         known.member = member;
         if known.evidence.len() == EVIDENCE_MAX {
@@ -68,16 +84,40 @@ impl Ledger {
     /// Returns the change that a received claim would cause if the agent accepted it, or `None` if the member's address
     /// is unknown.
     fn believed(&self, at: Time, heard: &Happening) -> Option<Change> {
-        let Happening::Heard { via, member, addr, state, incarnation, by } = heard else { return None };
+        let Happening::Heard {
+            via,
+            member,
+            addr,
+            state,
+            incarnation,
+            by,
+        } = heard
+        else {
+            return None;
+        };
         let via = *via;
         let incarnation = *incarnation;
         let state = *state;
         let by = by.clone().unwrap_or_else(|| "somebody".into());
         let (status, cause) = match state {
             State::Alive => (Status::Alive, Cause::Announced { incarnation, via }),
-            State::Suspect => (Status::Alive, Cause::Accused { by, incarnation, via }),
+            State::Suspect => (
+                Status::Alive,
+                Cause::Accused {
+                    by,
+                    incarnation,
+                    via,
+                },
+            ),
             State::Left => (Status::Left, Cause::SaidGoodbye { via }),
-            State::Dead | State::Forgotten => (Status::Failed, Cause::DeclaredDead { by, incarnation, via }),
+            State::Dead | State::Forgotten => (
+                Status::Failed,
+                Cause::DeclaredDead {
+                    by,
+                    incarnation,
+                    via,
+                },
+            ),
         };
         let before = self.members.get(member).map(|known| known.member.addr);
         let member = Member {
@@ -102,14 +142,24 @@ impl View for Ledger {
     }
 
     fn evidence(&self, name: &str) -> Vec<Evidence> {
-        self.members.get(name).map(|known| known.evidence.clone()).unwrap_or_default()
+        self.members
+            .get(name)
+            .map(|known| known.evidence.clone())
+            .unwrap_or_default()
     }
 
     fn members(&self) -> Vec<Member> {
-        self.members.values().map(|known| known.member.clone()).collect()
+        self.members
+            .values()
+            .map(|known| known.member.clone())
+            .collect()
     }
 
     fn unreachable(&self) -> Vec<Arc<str>> {
-        self.members.iter().filter(|(_, known)| known.is_unreachable).map(|(name, _)| name.clone()).collect()
+        self.members
+            .iter()
+            .filter(|(_, known)| known.is_unreachable)
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 }

@@ -23,7 +23,11 @@ impl Clocks {
     pub(super) fn of(started_unix_ns: u64, zone: TimeZone) -> Self {
         let started_unix_ns = i64::try_from(started_unix_ns).unwrap_or(i64::MAX);
         let started = zoned(started_unix_ns, &zone);
-        Self { started_unix_ns, started, zone }
+        Self {
+            started_unix_ns,
+            started,
+            zone,
+        }
     }
 
     /// Converts to nanoseconds since the Unix epoch.
@@ -43,9 +47,19 @@ impl Clocks {
 
     /// Formats the time of day, with the date if it differs from the start date.
     pub(super) fn short(&self, at: Time) -> String {
-        let is_same_day = zoned(self.unix_ns(at), &self.zone)
-            .is_some_and(|there| self.started.as_ref().is_some_and(|started| started.date() == there.date()));
-        self.shown(at, if is_same_day { "%H:%M:%S%.3f" } else { "%Y-%m-%d %H:%M:%S%.3f" })
+        let is_same_day = zoned(self.unix_ns(at), &self.zone).is_some_and(|there| {
+            self.started
+                .as_ref()
+                .is_some_and(|started| started.date() == there.date())
+        });
+        self.shown(
+            at,
+            if is_same_day {
+                "%H:%M:%S%.3f"
+            } else {
+                "%Y-%m-%d %H:%M:%S%.3f"
+            },
+        )
     }
 
     fn shown(&self, at: Time, form: &str) -> String {
@@ -55,7 +69,9 @@ impl Clocks {
 }
 
 fn zoned(unix_ns: i64, zone: &TimeZone) -> Option<Zoned> {
-    Timestamp::from_nanosecond(unix_ns.into()).ok().map(|at| at.to_zoned(zone.clone()))
+    Timestamp::from_nanosecond(unix_ns.into())
+        .ok()
+        .map(|at| at.to_zoned(zone.clone()))
 }
 
 /// Parses a time as an operator would write it or a replay prints it: a duration since the start, a time of day, a date
@@ -70,7 +86,9 @@ pub(super) fn read(
     length: &dyn Fn() -> Duration,
 ) -> anyhow::Result<Option<Time>> {
     if let Ok(span) = parse_duration(text) {
-        let span = span.to_std().ok_or_else(|| anyhow!("it is before the start"))?;
+        let span = span
+            .to_std()
+            .ok_or_else(|| anyhow!("it is before the start"))?;
         return Ok(Some(Time::from_start(span)));
     }
     let timestamp = if let Ok(timestamp) = text.parse::<Timestamp>() {
@@ -81,14 +99,17 @@ pub(super) fn read(
         next_such(time, clocks, length)?
     } else if let Some(printed) = with_zone(text, clocks) {
         printed?
-    } else if let Some(seconds) =
-        text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
+    } else if let Some(seconds) = text
+        .parse()
+        .ok()
+        .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
     {
         return Ok(Some(Time::from_start(seconds)));
     } else {
         bail!("it is neither a time nor a duration");
     };
-    let unix_ns = i64::try_from(timestamp.as_nanosecond()).map_err(|_far| anyhow!("it is out of range"))?;
+    let unix_ns =
+        i64::try_from(timestamp.as_nanosecond()).map_err(|_far| anyhow!("it is out of range"))?;
     let since = u64::try_from(unix_ns.saturating_sub(clocks.started_unix_ns)).ok();
     Ok(since.map(|since| Time::from_start(Duration::from_nanos(since))))
 }
@@ -100,7 +121,11 @@ pub(super) fn until_next(text: &str, at: Time) -> Time {
     let rest = fraction.trim_start_matches(|it: char| it.is_ascii_digit());
     let is_printed =
         fraction.len() - rest.len() == 3 && !rest.starts_with(|it: char| it.is_ascii_lowercase());
-    if is_printed { at + Duration::from_nanos(999_999) } else { at }
+    if is_printed {
+        at + Duration::from_nanos(999_999)
+    } else {
+        at
+    }
 }
 
 fn in_zone(at: DateTime, clocks: &Clocks) -> anyhow::Result<Timestamp> {
@@ -118,8 +143,16 @@ fn with_zone(text: &str, clocks: &Clocks) -> Option<anyhow::Result<Timestamp>> {
         clocks.zone.to_ambiguous_zoned(date_time).earlier(),
         clocks.zone.to_ambiguous_zoned(date_time).later(),
     ];
-    let own = both.into_iter().flatten().find(|zoned| zoned.strftime("%Z").to_string() == name);
-    let utc = || date_time.to_zoned(TimeZone::UTC).ok().filter(|_| name == "UTC");
+    let own = both
+        .into_iter()
+        .flatten()
+        .find(|zoned| zoned.strftime("%Z").to_string() == name);
+    let utc = || {
+        date_time
+            .to_zoned(TimeZone::UTC)
+            .ok()
+            .filter(|_| name == "UTC")
+    };
     let found = own.or_else(utc).map(|zoned| zoned.timestamp());
     Some(found.ok_or_else(|| {
         anyhow!("{name} is not this machine's time zone on that date; use an offset, as in 2026-03-01T03:14:05+01:00")
@@ -127,8 +160,15 @@ fn with_zone(text: &str, clocks: &Clocks) -> Option<anyhow::Result<Timestamp>> {
 }
 
 /// Resolves a time of day to the occurrence nearest to the recording: the first after the start, or the last before it.
-fn next_such(time: TimeOfDay, clocks: &Clocks, length: &dyn Fn() -> Duration) -> anyhow::Result<Timestamp> {
-    let started = clocks.started.as_ref().ok_or_else(|| anyhow!("the recording has no date"))?;
+fn next_such(
+    time: TimeOfDay,
+    clocks: &Clocks,
+    length: &dyn Fn() -> Duration,
+) -> anyhow::Result<Timestamp> {
+    let started = clocks
+        .started
+        .as_ref()
+        .ok_or_else(|| anyhow!("the recording has no date"))?;
     let same_day = in_zone(started.date().to_datetime(time), clocks)?;
     if same_day >= started.timestamp() {
         return Ok(same_day);
@@ -137,7 +177,11 @@ fn next_such(time: TimeOfDay, clocks: &Clocks, length: &dyn Fn() -> Duration) ->
     let next_day = in_zone(next_day.to_datetime(time), clocks)?;
     let too_early = started.timestamp().duration_since(same_day).unsigned_abs();
     let since_start = next_day.duration_since(started.timestamp()).unsigned_abs();
-    Ok(if too_early < since_start.saturating_sub(length()) { same_day } else { next_day })
+    Ok(if too_early < since_start.saturating_sub(length()) {
+        same_day
+    } else {
+        next_day
+    })
 }
 
 #[cfg(test)]
@@ -152,7 +196,8 @@ mod tests {
         let clocks = Clocks::of(STARTED, TimeZone::UTC);
         let lasting = |hours: u64| move || Duration::from_secs(hours * 3600);
         let read = |text: &str, hours| {
-            read(text, &clocks, &lasting(hours)).map(|at| at.map(|at| at.since_start().as_secs_f64()))
+            read(text, &clocks, &lasting(hours))
+                .map(|at| at.map(|at| at.since_start().as_secs_f64()))
         };
         for (text, seconds) in [
             ("90s", 90.0),
@@ -185,7 +230,11 @@ mod tests {
         for millis in [0, 1, 1_234, 3_600_000, 90_000_000] {
             let at = Time::from_start(Duration::from_millis(millis));
             let full = clocks.full(at);
-            assert_eq!(read(&full, &clocks, &|| Duration::ZERO).unwrap(), Some(at), "{full}");
+            assert_eq!(
+                read(&full, &clocks, &|| Duration::ZERO).unwrap(),
+                Some(at),
+                "{full}"
+            );
             let later = at + Duration::from_micros(999);
             for printed in [full, clocks.short(at)] {
                 assert!(until_next(&printed, at) > later, "{printed}");

@@ -37,7 +37,8 @@ impl Filter {
             // Always show pauses, because they cast doubt on the node's view of other members.
             (Some(_), None) => line.kind == "paused",
         };
-        let is_due = self.from.is_none_or(|from| line.at >= from) && self.to.is_none_or(|to| line.at <= to);
+        let is_due =
+            self.from.is_none_or(|from| line.at >= from) && self.to.is_none_or(|to| line.at <= to);
         is_meant && is_due && (self.all || !line.is_ordinary)
     }
 }
@@ -101,22 +102,38 @@ impl<'a> Timeline<'a> {
 
     /// Returns the names of all past and current members.
     pub(super) fn names(&self, view: &dyn View) -> BTreeSet<String> {
-        let known = view.members().into_iter().map(|member| member.name.to_string());
-        self.names.iter().cloned().chain(known).chain([self.own.clone()]).collect()
+        let known = view
+            .members()
+            .into_iter()
+            .map(|member| member.name.to_string());
+        self.names
+            .iter()
+            .cloned()
+            .chain(known)
+            .chain([self.own.clone()])
+            .collect()
     }
 
     /// Returns the lines for a replayed step. `node` is the state after the step.
     pub(super) fn of_step(&mut self, step: &Step, node: &Node) -> Vec<Line> {
-        let parts = step.outputs.iter().map(|output| match Happening::of(output) {
-            Some(happening) => Part::Happened(happening),
-            None => Part::Traffic(output),
-        });
+        let parts = step
+            .outputs
+            .iter()
+            .map(|output| match Happening::of(output) {
+                Some(happening) => Part::Happened(happening),
+                None => Part::Traffic(output),
+            });
         self.lines(step.at, step.input.as_ref(), parts.collect(), node)
     }
 
     /// Returns the lines for a passage that is shown as recorded, without being replayed.
     pub(super) fn of_passage(&mut self, passage: &Passage, view: &dyn View) -> Vec<Line> {
-        let parts = passage.happened.iter().cloned().map(Part::Happened).collect();
+        let parts = passage
+            .happened
+            .iter()
+            .cloned()
+            .map(Part::Happened)
+            .collect();
         self.lines(passage.at, passage.input.as_ref(), parts, view)
     }
 
@@ -134,7 +151,13 @@ impl<'a> Timeline<'a> {
             if let Some(name) = member.filter(|name| !names.contains(*name)) {
                 names.insert(name.to_owned());
             }
-            let line = Line { at, kind, member: member.map(str::to_owned), text, is_ordinary };
+            let line = Line {
+                at,
+                kind,
+                member: member.map(str::to_owned),
+                text,
+                is_ordinary,
+            };
             if filter.shows(&line) {
                 lines.push(line);
             }
@@ -149,16 +172,39 @@ impl<'a> Timeline<'a> {
                     if what == MemberChange::Reaped {
                         self.states.remove(&*change.member.name);
                     } else {
-                        self.states.insert(change.member.name.to_string(), change.member.state);
+                        self.states
+                            .insert(change.member.name.to_string(), change.member.state);
                     }
                     line(word(what).into(), Some(&change.member.name), text, false);
                 }
-                Part::Happened(Happening::Reachability { is_reachable, change }) => {
-                    let kind = if is_reachable { "reachable" } else { "unreachable" };
-                    line(kind.into(), Some(&change.member.name), self.change(at, &change, view), false);
+                Part::Happened(Happening::Reachability {
+                    is_reachable,
+                    change,
+                }) => {
+                    let kind = if is_reachable {
+                        "reachable"
+                    } else {
+                        "unreachable"
+                    };
+                    line(
+                        kind.into(),
+                        Some(&change.member.name),
+                        self.change(at, &change, view),
+                        false,
+                    );
                 }
-                Part::Happened(Happening::Notice { level, kind, member, text }) => {
-                    line(kind.to_string().into(), member.as_deref(), text, level < Level::Warn);
+                Part::Happened(Happening::Notice {
+                    level,
+                    kind,
+                    member,
+                    text,
+                }) => {
+                    line(
+                        kind.to_string().into(),
+                        member.as_deref(),
+                        text,
+                        level < Level::Warn,
+                    );
                 }
                 Part::Happened(happening) => {
                     if let Some((kind, member, text)) = of_others(&happening) {
@@ -189,10 +235,14 @@ impl<'a> Timeline<'a> {
             rtt: None,
         };
         let name = member.name.to_string();
-        let text =
-            if self.filter.wants(&name) { self.sentence(&name, &evidence, view) } else { String::new() };
+        let text = if self.filter.wants(&name) {
+            self.sentence(&name, &evidence, view)
+        } else {
+            String::new()
+        };
         if member.state == State::Suspect {
-            self.suspects.insert(name.clone(), view.evidence(&name).pop());
+            self.suspects
+                .insert(name.clone(), view.evidence(&name).pop());
         } else {
             self.suspects.remove(&name);
         }
@@ -207,13 +257,16 @@ impl<'a> Timeline<'a> {
             if evidence.last() == shown.as_ref() {
                 continue;
             }
-            let from = shown.as_ref().and_then(|shown| evidence.iter().rposition(|piece| piece == shown));
+            let from = shown
+                .as_ref()
+                .and_then(|shown| evidence.iter().rposition(|piece| piece == shown));
             for piece in &evidence[from.map_or(0, |at| at + 1)..] {
                 found.push((name.clone(), self.sentence(name, piece, view)));
             }
         }
         for (name, _text) in &found {
-            self.suspects.insert(name.clone(), view.evidence(name).pop());
+            self.suspects
+                .insert(name.clone(), view.evidence(name).pop());
         }
         found
     }
@@ -222,7 +275,12 @@ impl<'a> Timeline<'a> {
         let members = view.members();
         let member_names = MemberNames::new(&self.own, &members);
         let clock = self.clocks.clock(evidence.at);
-        sentence(&record(evidence, self.states.get(name).copied(), &member_names, &clock))
+        sentence(&record(
+            evidence,
+            self.states.get(name).copied(),
+            &member_names,
+            &clock,
+        ))
     }
 }
 
@@ -241,14 +299,18 @@ fn input(input: &Input) -> Option<Description<'_>> {
         | Input::StreamEnded { .. }
         | Input::VisitSeeds
         | Input::SeedsChanged { count: 0 } => None,
-        Input::Packet { from, packet } => ordinary("received", format!("{} bytes from {from}", packet.len())),
-        Input::SendFailed { to, error } => {
-            notable("unsent", format!("failed to send a packet to {to}: {error}"))
+        Input::Packet { from, packet } => {
+            ordinary("received", format!("{} bytes from {from}", packet.len()))
         }
+        Input::SendFailed { to, error } => notable(
+            "unsent",
+            format!("failed to send a packet to {to}: {error}"),
+        ),
         Input::StreamAccepted { from } => ordinary("accepted", format!("a stream from {from}")),
-        Input::StreamData { stream, bytes } => {
-            ordinary("received", format!("{} bytes on stream {}", bytes.len(), stream.0))
-        }
+        Input::StreamData { stream, bytes } => ordinary(
+            "received",
+            format!("{} bytes on stream {}", bytes.len(), stream.0),
+        ),
         Input::StreamFailed { stream, failure } => {
             ordinary("stream-failed", format!("stream {}: {failure:?}", stream.0))
         }
@@ -256,10 +318,13 @@ fn input(input: &Input) -> Option<Description<'_>> {
             Ok(()) => ordinary("keyring", "the keyring was written".to_owned()),
             Err(error) => notable("keyring", format!("failed to write the keyring: {error}")),
         },
-        Input::SeedsLookedUp { addrs } => {
-            ordinary("seeds", format!("the seeds resolved to {} addresses", addrs.len()))
+        Input::SeedsLookedUp { addrs } => ordinary(
+            "seeds",
+            format!("the seeds resolved to {} addresses", addrs.len()),
+        ),
+        Input::SeedsChanged { count } => {
+            ordinary("seeds", format!("there are {count} seeds to join"))
         }
-        Input::SeedsChanged { count } => ordinary("seeds", format!("there are {count} seeds to join")),
         Input::Restore(restored) => {
             let alive = restored.alive.len();
             let failed = restored.failed.len();
@@ -274,34 +339,61 @@ fn input(input: &Input) -> Option<Description<'_>> {
         }
         Input::Leave => command("leave".to_owned()),
         Input::ForceLeave { name, prune } => {
-            let prune = if *prune == thane::Prune::Erase { " -prune" } else { "" };
-            Some(("command", Some(name), format!("force-leave{prune} {name}"), false))
+            let prune = if *prune == thane::Prune::Erase {
+                " -prune"
+            } else {
+                ""
+            };
+            Some((
+                "command",
+                Some(name),
+                format!("force-leave{prune} {name}"),
+                false,
+            ))
         }
-        Input::UserEvent { name, payload, .. } => {
-            command(format!("event {name} with {} bytes of payload", payload.len()))
-        }
+        Input::UserEvent { name, payload, .. } => command(format!(
+            "event {name} with {} bytes of payload",
+            payload.len()
+        )),
         Input::SetTags(tags) => command(format!("tags {tags:?}")),
         Input::Query { name, .. } => command(format!("query {name}")),
         Input::CancelQuery(_) => ordinary("command", "cancel a query".to_owned()),
-        Input::Respond { payload, .. } => {
-            ordinary("command", format!("respond to a query with {} bytes", payload.len()))
-        }
-        Input::Keys { command: wanted, .. } => command(format!("keys {wanted:?}")),
+        Input::Respond { payload, .. } => ordinary(
+            "command",
+            format!("respond to a query with {} bytes", payload.len()),
+        ),
+        Input::Keys {
+            command: wanted, ..
+        } => command(format!("keys {wanted:?}")),
         Input::Kept { layer, result, .. } => match result {
             Ok(()) => ordinary("layer", format!("a record of layer {layer} was written")),
-            Err(error) => notable("layer", format!("failed to write a record of layer {layer}: {error}")),
+            Err(error) => notable(
+                "layer",
+                format!("failed to write a record of layer {layer}: {error}"),
+            ),
         },
         Input::Kv(KvCommand::Write { edits, .. }) => command(store_write(edits)?),
-        Input::Topics(TopicCommand::Create { name, .. }) => command(format!("create topic {name:?}")),
+        Input::Topics(TopicCommand::Create { name, .. }) => {
+            command(format!("create topic {name:?}"))
+        }
         Input::Topics(TopicCommand::Delete { name }) => command(format!("delete topic {name:?}")),
         Input::Topics(
-            TopicCommand::Publish { topic, payloads, .. }
-            | TopicCommand::PublishUnordered { topic, payloads, .. },
-        ) => {
-            command(format!("publish {} to topic {topic:?}", counted(payloads.len(), "message", "messages")))
-        }
+            TopicCommand::Publish {
+                topic, payloads, ..
+            }
+            | TopicCommand::PublishUnordered {
+                topic, payloads, ..
+            },
+        ) => command(format!(
+            "publish {} to topic {topic:?}",
+            counted(payloads.len(), "message", "messages")
+        )),
         // The rest is routine and frequent: reads, status polls, and calls between members, which carry Raft.
-        Input::Layer { .. } | Input::Topics(_) | Input::Kv(_) | Input::Services(_) | Input::Call(_) => {
+        Input::Layer { .. }
+        | Input::Topics(_)
+        | Input::Kv(_)
+        | Input::Services(_)
+        | Input::Call(_) => {
             let (layer, encoded) = input.layer_command()?;
             let purpose = match input {
                 Input::Topics(_) => "topics".to_owned(),
@@ -316,7 +408,9 @@ fn input(input: &Input) -> Option<Description<'_>> {
         Input::SendsHeld => notable("unsent", "sending packets is paused".to_owned()),
         Input::Stopping => notable("stop", "the agent is shutting down".to_owned()),
         Input::SendsResumed => notable("unsent", "sending packets has resumed".to_owned()),
-        Input::AddressChanged { addr } => ordinary("command", format!("advertise the new address {addr}")),
+        Input::AddressChanged { addr } => {
+            ordinary("command", format!("advertise the new address {addr}"))
+        }
     }
 }
 
@@ -324,10 +418,17 @@ fn input(input: &Input) -> Option<Description<'_>> {
 /// they may be secrets.
 fn store_write(edits: &[Edit]) -> Option<String> {
     let (first, rest) = edits.split_first()?;
-    let verb = if matches!(first.action, Action::Delete) { "delete" } else { "write" };
+    let verb = if matches!(first.action, Action::Delete) {
+        "delete"
+    } else {
+        "write"
+    };
     Some(match rest.len() {
         0 => format!("{verb} key {:?}", first.key),
-        more => format!("{verb} key {:?}, and {more} more in the same batch", first.key),
+        more => format!(
+            "{verb} key {:?}, and {more} more in the same batch",
+            first.key
+        ),
     })
 }
 
@@ -346,20 +447,41 @@ fn word(what: MemberChange) -> &'static str {
 /// Returns the kind, member and text of an event that can be described without the member list.
 fn of_others(happening: &Happening) -> Option<(&'static str, Option<&str>, String)> {
     Some(match happening {
-        Happening::UserEvent { name, ltime, payload_bytes } => {
-            let text = format!("{name} with {payload_bytes} bytes of payload (Lamport time {ltime})");
+        Happening::UserEvent {
+            name,
+            ltime,
+            payload_bytes,
+        } => {
+            let text =
+                format!("{name} with {payload_bytes} bytes of payload (Lamport time {ltime})");
             ("user-event", None, text)
         }
-        Happening::Query { name, source } => ("query", None, format!("received {name} from {source}")),
+        Happening::Query { name, source } => {
+            ("query", None, format!("received {name} from {source}"))
+        }
         Happening::Done(text) => ("done", None, text.clone()),
         Happening::Stop(text) => ("stop", None, text.clone()),
-        Happening::Heard { via, member, state, incarnation, by, .. } => {
+        Happening::Heard {
+            via,
+            member,
+            state,
+            incarnation,
+            by,
+            ..
+        } => {
             let from = match via {
                 Path::Packet(from) => format!("in a packet from {from}"),
                 _ => "in a state exchange".to_owned(),
             };
-            let by = by.as_ref().map(|by| format!(", according to {by}")).unwrap_or_default();
-            ("heard", Some(member), format!("it is {state} (incarnation {incarnation}){by}, {from}"))
+            let by = by
+                .as_ref()
+                .map(|by| format!(", according to {by}"))
+                .unwrap_or_default();
+            (
+                "heard",
+                Some(member),
+                format!("it is {state} (incarnation {incarnation}){by}, {from}"),
+            )
         }
         _ => return None,
     })
@@ -374,7 +496,10 @@ fn traffic(output: &Output) -> Option<(&'static str, String)> {
         Output::Dial { stream, to, .. } | Output::DialSecure { stream, to, .. } => {
             ("dial", format!("stream {} to {to}", stream.0))
         }
-        Output::Write { stream, bytes } => ("sent", format!("{} bytes on stream {}", bytes.len(), stream.0)),
+        Output::Write { stream, bytes } => (
+            "sent",
+            format!("{} bytes on stream {}", bytes.len(), stream.0),
+        ),
         Output::Close { stream } => ("close", format!("stream {}", stream.0)),
         Output::PersistKeyring { .. } => ("keyring", "writing the keyring".to_owned()),
         Output::LookUpSeeds => ("seeds", "resolving the seeds".to_owned()),

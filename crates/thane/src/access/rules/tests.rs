@@ -7,11 +7,13 @@ use super::*;
 /// Evaluates the rules of several policies exactly as the manual describes it, without merging or sorting them.
 fn reference(policies: &[Vec<Rule>], kind: Kind, name: &str, level: Level) -> bool {
     let of_kind = || policies.iter().flatten().filter(|rule| rule.kind == kind);
-    let mut deciding: Vec<_> =
-        of_kind().filter(|rule| rule.scope == Scope::Exact && rule.name == name).collect();
+    let mut deciding: Vec<_> = of_kind()
+        .filter(|rule| rule.scope == Scope::Exact && rule.name == name)
+        .collect();
     if deciding.is_empty() {
-        deciding =
-            of_kind().filter(|rule| rule.scope == Scope::Prefix && name.starts_with(&rule.name)).collect();
+        deciding = of_kind()
+            .filter(|rule| rule.scope == Scope::Prefix && name.starts_with(&rule.name))
+            .collect();
         let longest = deciding.iter().map(|rule| rule.name.len()).max();
         deciding.retain(|rule| Some(rule.name.len()) == longest);
     }
@@ -36,7 +38,12 @@ fn kinds() -> impl Strategy<Value = Kind> {
 }
 
 fn policies() -> impl Strategy<Value = Vec<Vec<Rule>>> {
-    let rule = (kinds(), select(vec![Scope::Exact, Scope::Prefix]), "[ab]{0,3}", select(Grant::ALL.to_vec()))
+    let rule = (
+        kinds(),
+        select(vec![Scope::Exact, Scope::Prefix]),
+        "[ab]{0,3}",
+        select(Grant::ALL.to_vec()),
+    )
         .prop_map(|(kind, scope, name, grant)| Rule::new(kind, scope, &name, grant));
     vec(vec(rule, 0..10), 0..4)
 }
@@ -78,7 +85,12 @@ proptest! {
 #[test]
 fn a_change_resets_the_digest() {
     let rules = Rules::default();
-    assert_ne!(rules.digest(), rules.with(Kind::Acl, Scope::Prefix, "", Grant::Read).digest());
+    assert_ne!(
+        rules.digest(),
+        rules
+            .with(Kind::Acl, Scope::Prefix, "", Grant::Read)
+            .digest()
+    );
 }
 
 #[test]
@@ -91,27 +103,36 @@ fn prepared_queries_do_not_grant_member_queries() {
 fn only_the_admin_policy_writes_or_reads_keys() {
     for name in BUILT_IN_POLICIES {
         let rules = Rules::built_in(name).unwrap();
-        assert!(rules.allows_prefix(Kind::Service, "", Level::Read), "{name}");
+        assert!(
+            rules.allows_prefix(Kind::Service, "", Level::Read),
+            "{name}"
+        );
         assert_eq!(rules.allows_any(Kind::Key, Level::Read), name == "admin");
         for kind in Kind::ALL {
-            assert_eq!(rules.allows(kind, "x", Level::Write), name == "admin", "{name} on {kind}");
+            assert_eq!(
+                rules.allows(kind, "x", Level::Write),
+                name == "admin",
+                "{name} on {kind}"
+            );
         }
     }
 }
 
 #[test]
 fn the_first_encoding_still_decodes() {
-    let rules = Rules::default().with(Kind::Key, Scope::Prefix, "a/", Grant::Write).with(
-        Kind::Node,
-        Scope::Exact,
-        "n",
-        Grant::Deny,
-    );
+    let rules = Rules::default()
+        .with(Kind::Key, Scope::Prefix, "a/", Grant::Write)
+        .with(Kind::Node, Scope::Exact, "n", Grant::Deny);
     let golden = b"\x01\x01\xc3\x02\xa2a/\x03\xc2\x03\xa1n";
     assert_eq!(rules.encode(), golden);
     let with_later_kind = [&golden[..], b"\x63\xc3\x09\xa0"].concat();
     assert_eq!(Rules::decode(&with_later_kind).unwrap(), rules);
-    for malformed in [&b""[..], b"\x02", b"\x01\x01\xc3\x09\xa0", &golden[..golden.len() - 1]] {
+    for malformed in [
+        &b""[..],
+        b"\x02",
+        b"\x01\x01\xc3\x09\xa0",
+        &golden[..golden.len() - 1],
+    ] {
         assert!(Rules::decode(malformed).is_err(), "{malformed:?}");
     }
 }

@@ -22,19 +22,37 @@ fn id(number: u8) -> SessionId {
 
 impl World {
     fn new() -> Self {
-        Self { store: ConsistentStore::default(), now: Instant::now(), time: 60_000, timestamp: 0 }
+        Self {
+            store: ConsistentStore::default(),
+            now: Instant::now(),
+            time: 60_000,
+            timestamp: 0,
+        }
     }
 
     fn apply(&mut self, command: &Command) -> Outcome {
-        self.store.apply(self.store.revision() + 1, self.timestamp, command).outcome
+        self.store
+            .apply(self.store.revision() + 1, self.timestamp, command)
+            .outcome
     }
 
     fn open(&mut self, number: u8, on_end: OnEnd) {
-        self.apply(&Command::Open { id: id(number), session: Session { on_end, ..Session::default() } });
+        self.apply(&Command::Open {
+            id: id(number),
+            session: Session {
+                on_end,
+                ..Session::default()
+            },
+        });
     }
 
     fn request(&self, number: u8, wait: Option<Duration>) -> Contender {
-        Contender::new(LOCK.into(), id(number), Bytes::new(), wait.map(|wait| self.now + wait))
+        Contender::new(
+            LOCK.into(),
+            id(number),
+            Bytes::new(),
+            wait.map(|wait| self.now + wait),
+        )
     }
 
     /// Creates a contender in a new session and runs it until it waits or is done.
@@ -71,12 +89,18 @@ impl World {
                 Action::Watch(_, pause) => self.now += pause,
                 action => return (action, self.now - start),
             }
-            assert!(self.now - start < Duration::from_secs(60), "{contender:?} is stuck");
+            assert!(
+                self.now - start < Duration::from_secs(60),
+                "{contender:?} is stuck"
+            );
         }
     }
 
     fn queue(&self) -> Vec<SessionId> {
-        waiters(&self.store, LOCK).iter().map(|waiter| waiter.session).collect()
+        waiters(&self.store, LOCK)
+            .iter()
+            .map(|waiter| waiter.session)
+            .collect()
     }
 }
 
@@ -96,22 +120,38 @@ fn a_hundred_waiters_are_served_in_order_with_four_commands_each() {
     assert_eq!(world.queue(), (1..=100).rev().map(id).collect::<Vec<_>>());
     let mut holder = id(200);
     while !queue.is_empty() {
-        let watches_lock = |action: &Action| matches!(action, Action::Watch(key, _) if &**key == LOCK);
-        let woken =
-            queue.iter_mut().take(3).map(|contender| world.run(contender)).filter(watches_lock).count();
+        let watches_lock =
+            |action: &Action| matches!(action, Action::Watch(key, _) if &**key == LOCK);
+        let woken = queue
+            .iter_mut()
+            .take(3)
+            .map(|contender| world.run(contender))
+            .filter(watches_lock)
+            .count();
         assert_eq!(woken, 1, "a release wakes one waiter");
         world.apply(&Command::End(holder));
         let mut first = queue.remove(0);
-        assert!(queue.iter_mut().take(3).all(|later| matches!(world.run(later), Action::Watch(..))));
+        assert!(
+            queue
+                .iter_mut()
+                .take(3)
+                .all(|later| matches!(world.run(later), Action::Watch(..)))
+        );
         assert!(matches!(world.run(&mut first), Action::Acquired(_)));
         holder = first.session;
     }
-    assert_eq!((world.store.revision() - before, world.store.len()), (400, 1));
+    assert_eq!(
+        (world.store.revision() - before, world.store.len()),
+        (400, 1)
+    );
 }
 
 /// Returns a busy lock that session 1 holds, and session 2 as its only waiter, which has claimed it.
 fn claimed() -> (World, Contender) {
-    let mut world = World { time: 0, ..World::new() };
+    let mut world = World {
+        time: 0,
+        ..World::new()
+    };
     world.arrive(200);
     let mut first = world.arrive(1);
     world.open(2, OnEnd::Delete);
@@ -126,14 +166,30 @@ fn claimed() -> (World, Contender) {
 fn a_busy_lock_is_handed_over_without_a_write_by_the_waiter() {
     let (mut world, mut waiter) = claimed();
     let release = Command::End(id(1));
-    assert_eq!(handover::after(&release, &world.store, handover::CLAIM_TTL_MS), None);
+    assert_eq!(
+        handover::after(&release, &world.store, handover::CLAIM_TTL_MS),
+        None
+    );
     let handover = handover::after(&release, &world.store, world.time).unwrap();
-    assert!(matches!(world.apply(&handover), Outcome::Refused(_)), "the lock is still held");
+    assert!(
+        matches!(world.apply(&handover), Outcome::Refused(_)),
+        "the lock is still held"
+    );
     world.apply(&release);
     world.apply(&handover);
-    let holder = Holder { session: id(2), fence: world.store.revision(), since: 0 };
-    assert_eq!(waiter.next(&world.store, world.time, world.now), Action::Acquired(holder));
-    assert_eq!((&world.store.get(LOCK).unwrap().value[..], world.store.len()), (&b"second"[..], 1));
+    let holder = Holder {
+        session: id(2),
+        fence: world.store.revision(),
+        since: 0,
+    };
+    assert_eq!(
+        waiter.next(&world.store, world.time, world.now),
+        Action::Acquired(holder)
+    );
+    assert_eq!(
+        (&world.store.get(LOCK).unwrap().value[..], world.store.len()),
+        (&b"second"[..], 1)
+    );
 }
 
 /// Passes a lock down a queue that is several times too long for a claim to last. A waiter runs only when a key that it watches changes.
@@ -141,7 +197,10 @@ fn a_busy_lock_is_handed_over_without_a_write_by_the_waiter() {
 fn waiters_renew_their_claims_in_a_long_queue_and_keep_their_places() {
     let mut world = World::new();
     world.arrive(200);
-    let mut queue: Vec<_> = (1..=150).rev().map(|number| (world.arrive(number), None)).collect();
+    let mut queue: Vec<_> = (1..=150)
+        .rev()
+        .map(|number| (world.arrive(number), None))
+        .collect();
     let mut holder = id(200);
     let mut unclaimed = 0;
     let before = world.store.revision();
@@ -159,8 +218,12 @@ fn waiters_renew_their_claims_in_a_long_queue_and_keep_their_places() {
         assert!(matches!(world.run(&mut first), Action::Acquired(_)));
         holder = first.session;
         for (contender, watched) in &mut queue {
-            let revision = |world: &World, key: &Arc<str>| world.store.get(key).map(|pair| pair.modified);
-            if watched.as_ref().is_none_or(|(key, seen)| revision(&world, key) != *seen) {
+            let revision =
+                |world: &World, key: &Arc<str>| world.store.get(key).map(|pair| pair.modified);
+            if watched
+                .as_ref()
+                .is_none_or(|(key, seen)| revision(&world, key) != *seen)
+            {
                 let Action::Watch(key, _) = world.run(contender) else {
                     panic!("{contender:?} is not first")
                 };
@@ -168,19 +231,35 @@ fn waiters_renew_their_claims_in_a_long_queue_and_keep_their_places() {
             }
         }
     }
-    assert_eq!(unclaimed, 1 + RENEWAL_PLACES.start(), "only the waiters that were at the front had no claim");
-    assert!(world.store.revision() - before <= 3 * 150, "a waiter renews its claim once");
+    assert_eq!(
+        unclaimed,
+        1 + RENEWAL_PLACES.start(),
+        "only the waiters that were at the front had no claim"
+    );
+    assert!(
+        world.store.revision() - before <= 3 * 150,
+        "a waiter renews its claim once"
+    );
 }
 
 #[test]
 fn a_late_renewal_does_not_put_the_holder_back_in_the_queue() {
-    let mut world = World { time: 0, ..World::new() };
+    let mut world = World {
+        time: 0,
+        ..World::new()
+    };
     let mut queue: Vec<Contender> = (1..=12).map(|number| world.arrive(number)).collect();
     let mut last = queue.pop().unwrap();
     world.apply(&Command::End(id(1)));
     let later = handover::CLAIM_TTL_MS - 1;
-    let Action::Submit(purpose, renewal) = last.next(&world.store, later, world.now) else { panic!() };
-    assert_eq!(last.joined(), None, "a canceled request must remove the renewed entry too");
+    let Action::Submit(purpose, renewal) = last.next(&world.store, later, world.now) else {
+        panic!()
+    };
+    assert_eq!(
+        last.joined(),
+        None,
+        "a canceled request must remove the renewed entry too"
+    );
     world.run(&mut queue[1]);
     for number in 2..=11 {
         let release = Command::End(id(number));
@@ -211,10 +290,21 @@ fn clients_cannot_write_a_claim_themselves() {
     let key = Arc::clone(world.arrive(2).entry());
     let claim = handover::claim(b"x").unwrap();
     assert_eq!(claim, "\0claim\x01x");
-    let join = |value| Step::Acquire { key: Arc::clone(&key), value, flags: 0, session: id(2) };
-    let put = Step::Put { key: Arc::clone(&key), value: claim.clone(), flags: 0, expects: None };
+    let join = |value| Step::Acquire {
+        key: Arc::clone(&key),
+        value,
+        flags: 0,
+        session: id(2),
+    };
+    let put = Step::Put {
+        key: Arc::clone(&key),
+        value: claim.clone(),
+        flags: 0,
+        expects: None,
+    };
     assert!(
-        handover::forges_claim(&[join(claim)]) && handover::forges_claim(&[join(Bytes::new()), put.clone()])
+        handover::forges_claim(&[join(claim)])
+            && handover::forges_claim(&[join(Bytes::new()), put.clone()])
     );
     world.apply(&Command::Transact(vec![put]));
     assert_eq!(handover::after(&Command::End(id(1)), &world.store, 0), None);
@@ -242,7 +332,8 @@ fn a_newcomer_with_a_stale_replica_gives_the_lock_back() {
     let mut waiter = world.arrive(2);
     world.apply(&Command::End(id(1)));
     let mut newcomer = world.request(3, None);
-    let Action::Submit(Purpose::Acquire, steps) = newcomer.next(&stale, world.time, world.now) else {
+    let Action::Submit(Purpose::Acquire, steps) = newcomer.next(&stale, world.time, world.now)
+    else {
         panic!()
     };
     world.submit(&mut newcomer, Purpose::Acquire, steps);
@@ -257,7 +348,10 @@ fn the_holder_may_repeat_its_request_while_others_wait() {
     world.arrive(1);
     world.arrive(2);
     let holder = world.store.get(LOCK).unwrap().holder.unwrap();
-    assert_eq!(world.run(&mut world.request(1, Some(Duration::ZERO))), Action::Acquired(holder));
+    assert_eq!(
+        world.run(&mut world.request(1, Some(Duration::ZERO))),
+        Action::Acquired(holder)
+    );
 }
 
 #[test]
@@ -269,7 +363,9 @@ fn a_waiter_keeps_its_place_across_requests_and_when_its_entry_is_deleted() {
     let mut resumed = world.request(2, None);
     world.run(&mut resumed);
     assert_eq!(world.queue(), [id(2), id(3)]);
-    world.apply(&Command::Transact(vec![Step::DeleteTree("waiters/".into())]));
+    world.apply(&Command::Transact(vec![Step::DeleteTree(
+        "waiters/".into(),
+    )]));
     world.run(&mut last);
     world.run(&mut resumed);
     assert_eq!(world.queue(), [id(2), id(3)]);
@@ -308,8 +404,14 @@ fn a_request_without_a_wait_writes_nothing_and_does_not_trust_a_stale_replica() 
     world.open(2, OnEnd::Delete);
     let mut contender = world.request(2, Some(Duration::ZERO));
     let before = world.store.revision();
-    assert_eq!(contender.next(&world.store, world.time, world.now), Action::CatchUp);
-    assert_eq!((world.run(&mut contender), world.store.revision()), (Action::TimedOut, before));
+    assert_eq!(
+        contender.next(&world.store, world.time, world.now),
+        Action::CatchUp
+    );
+    assert_eq!(
+        (world.run(&mut contender), world.store.revision()),
+        (Action::TimedOut, before)
+    );
 }
 
 #[test]
@@ -332,10 +434,17 @@ fn a_waiter_without_space_for_an_entry_still_gets_the_lock() {
     let mut world = World::new();
     world.arrive(1);
     let filler = Bytes::from(vec![0; VALUE_BYTES_MAX]);
-    while let Some(room) = (world.store.bytes_max() - world.store.bytes()).checked_sub(PAIR_COST + 4) {
+    while let Some(room) =
+        (world.store.bytes_max() - world.store.bytes()).checked_sub(PAIR_COST + 4)
+    {
         let key = format!("{:04}", world.store.len());
         let value = filler.slice(..room.min(VALUE_BYTES_MAX));
-        world.apply(&Command::Transact(vec![Step::Put { key: key.into(), value, flags: 0, expects: None }]));
+        world.apply(&Command::Transact(vec![Step::Put {
+            key: key.into(),
+            value,
+            flags: 0,
+            expects: None,
+        }]));
     }
     let mut waiter = world.arrive(2);
     assert_eq!(world.queue(), []);
@@ -351,17 +460,30 @@ fn the_listing_keeps_queues_with_similar_names_apart() {
     }
     for number in [4, 5] {
         world.open(number, OnEnd::Delete);
-        world.run(&mut Contender::new("locks/job@eu".into(), id(number), "eu".into(), None));
+        world.run(&mut Contender::new(
+            "locks/job@eu".into(),
+            id(number),
+            "eu".into(),
+            None,
+        ));
     }
     assert_eq!(world.queue(), [id(3), id(2)]);
     world.apply(&Command::End(id(1)));
     let listed = locks(&world.store);
     let summary = listed.iter().map(|lock| {
         let waiters: Vec<_> = lock.waiters.iter().map(|waiter| waiter.session).collect();
-        (&*lock.key, lock.holder.map(|holder| holder.session), &lock.value[..], waiters)
+        (
+            &*lock.key,
+            lock.holder.map(|holder| holder.session),
+            &lock.value[..],
+            waiters,
+        )
     });
     assert_eq!(
         summary.collect::<Vec<_>>(),
-        [(LOCK, None, &b""[..], vec![id(3), id(2)]), ("locks/job@eu", Some(id(4)), b"eu", vec![id(5)])]
+        [
+            (LOCK, None, &b""[..], vec![id(3), id(2)]),
+            ("locks/job@eu", Some(id(4)), b"eu", vec![id(5)])
+        ]
     );
 }

@@ -23,7 +23,10 @@ pub(super) struct Download {
 #[derive(Debug)]
 pub(super) enum Progress {
     Partial(Download),
-    Complete { store: Box<ConsistentStore>, is_assured: bool },
+    Complete {
+        store: Box<ConsistentStore>,
+        is_assured: bool,
+    },
 }
 
 impl Download {
@@ -40,8 +43,17 @@ impl Download {
             )));
         }
         let mut download = match download {
-            _ if offset == 0 => Self { revision, size, bytes: Vec::new(), is_assured: assurance.is_some() },
-            Some(it) if (it.revision, it.bytes.len() as u64, it.size) == (revision, offset, size) => it,
+            _ if offset == 0 => Self {
+                revision,
+                size,
+                bytes: Vec::new(),
+                is_assured: assurance.is_some(),
+            },
+            Some(it)
+                if (it.revision, it.bytes.len() as u64, it.size) == (revision, offset, size) =>
+            {
+                it
+            }
             _ => return Err(Error::invalid("it sent a part of a different snapshot")),
         };
         if part.is_empty() {
@@ -51,13 +63,19 @@ impl Download {
         if (download.bytes.len() as u64) < size {
             return Ok(Progress::Partial(download));
         }
-        let store =
-            ConsistentStore::decode(&download.bytes).map_err(|error| Error::invalid(error.to_string()))?;
-        Ok(Progress::Complete { store: Box::new(store), is_assured: download.is_assured })
+        let store = ConsistentStore::decode(&download.bytes)
+            .map_err(|error| Error::invalid(error.to_string()))?;
+        Ok(Progress::Complete {
+            store: Box::new(store),
+            is_assured: download.is_assured,
+        })
     }
 
     pub(super) const fn next_question(&self) -> Question {
-        Question::Snapshot { revision: self.revision, offset: self.bytes.len() as u64 }
+        Question::Snapshot {
+            revision: self.revision,
+            offset: self.bytes.len() as u64,
+        }
     }
 }
 

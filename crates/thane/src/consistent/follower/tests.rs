@@ -13,10 +13,17 @@ struct Script {
 fn history(revisions: u64) -> Vec<Decided> {
     let command = |revision| match revision {
         1 => Command::Lead { epoch: 7 },
-        _ => Command::Transact(vec![Step::Delete { key: "key".into(), expects: None }]),
+        _ => Command::Transact(vec![Step::Delete {
+            key: "key".into(),
+            expects: None,
+        }]),
     };
     (1..=revisions)
-        .map(|revision| Decided { revision, time: 0, command: command(revision).encode() })
+        .map(|revision| Decided {
+            revision,
+            time: 0,
+            command: command(revision).encode(),
+        })
         .collect()
 }
 
@@ -24,26 +31,46 @@ fn snapshot(revision: u64) -> Answer {
     let replica = Replica::default();
     replica.apply(history(revision));
     let part = replica.read(ConsistentStore::encode);
-    Answer::Snapshot { revision, offset: 0, size: part.len() as u64, part }
+    Answer::Snapshot {
+        revision,
+        offset: 0,
+        size: part.len() as u64,
+        part,
+    }
 }
 
 fn assured(answer: &Answer, revision: u64) -> Bytes {
-    Assurance { leader: "c".into(), revision, age_ms: 0, is_diverged: false }.after(answer)
+    Assurance {
+        leader: "c".into(),
+        revision,
+        age_ms: 0,
+        is_diverged: false,
+    }
+    .after(answer)
 }
 
 impl Script {
     /// A follower on the voter `a`, which it therefore tries first.
     fn new() -> Self {
         let now = Instant::now();
-        let mut script = Self { follower: Follower::new("a", Replica::default(), now), now };
+        let mut script = Self {
+            follower: Follower::new("a", Replica::default(), now),
+            now,
+        };
         assert_eq!(script.calls(), ["Poll a", "Confirm a"]);
         script
     }
 
     fn loaded(revision: u64) -> Self {
         let mut script = Self::new();
-        script.respond(Lane::Poll, assured(&Answer::Commands(history(revision)), revision));
-        script.respond(Lane::Confirm, assured(&Answer::Ends(vec![revision + 1]), revision));
+        script.respond(
+            Lane::Poll,
+            assured(&Answer::Commands(history(revision)), revision),
+        );
+        script.respond(
+            Lane::Confirm,
+            assured(&Answer::Ends(vec![revision + 1]), revision),
+        );
         assert_eq!(script.freshness(), Freshness::Current);
         script
     }
@@ -55,7 +82,8 @@ impl Script {
             match self.follower.next(self.now) {
                 Action::Call { lane, voter, .. } => calls.push(format!("{lane:?} {voter}")),
                 Action::FetchVoters => {
-                    self.follower.set_voters(["a", "b", "c"].map(str::to_owned).into(), self.now);
+                    self.follower
+                        .set_voters(["a", "b", "c"].map(str::to_owned).into(), self.now);
                 }
                 Action::Reconnect(_) => calls.push("Reconnect".to_owned()),
                 Action::Wait(until) => {
@@ -86,11 +114,18 @@ impl Script {
 fn loading_ends_only_when_the_replica_has_reached_a_confirmed_revision() {
     let mut script = Script::new();
     script.respond(Lane::Poll, assured(&Answer::Commands(history(2)), 2));
-    assert_eq!(script.freshness(), Freshness::Loading, "the assurance may predate this process");
+    assert_eq!(
+        script.freshness(),
+        Freshness::Loading,
+        "the assurance may predate this process"
+    );
     script.respond(Lane::Confirm, assured(&Answer::Ends(vec![6]), 5));
     assert_eq!(script.freshness(), Freshness::Loading);
     script.respond(Lane::Poll, assured(&Answer::Commands(history(5)), 5));
-    assert_eq!((script.freshness(), script.follower.leader(script.now)), (Freshness::Current, Some("c")));
+    assert_eq!(
+        (script.freshness(), script.follower.leader(script.now)),
+        (Freshness::Current, Some("c"))
+    );
 }
 
 #[test]
@@ -100,9 +135,15 @@ fn reads_share_a_confirmation_but_never_one_that_was_sent_before_them() {
     assert_eq!(script.calls(), ["Confirm a"]);
     let later = [(); 500].map(|()| script.follower.start_read(script.now));
     assert_eq!(script.calls(), [""; 0]);
-    assert_eq!(script.respond(Lane::Confirm, assured(&Answer::Ends(vec![4]), 3)), ["Confirm a"]);
+    assert_eq!(
+        script.respond(Lane::Confirm, assured(&Answer::Ends(vec![4]), 3)),
+        ["Confirm a"]
+    );
     assert!((first..later[0]).contains(&script.follower.tickets().confirmed));
-    assert_eq!(script.respond(Lane::Confirm, assured(&Answer::Ends(vec![4]), 3)), [""; 0]);
+    assert_eq!(
+        script.respond(Lane::Confirm, assured(&Answer::Ends(vec![4]), 3)),
+        [""; 0]
+    );
     assert!(script.follower.tickets().confirmed >= later[499]);
 }
 
@@ -141,7 +182,10 @@ fn an_older_voter_is_followed_and_its_leader_confirms() {
         ["Poll c", "Confirm c"]
     );
     script.respond(Lane::Confirm, Answer::Ends(vec![4]).encode());
-    assert_eq!((script.freshness(), script.follower.leader(script.now)), (Freshness::Current, Some("c")));
+    assert_eq!(
+        (script.freshness(), script.follower.leader(script.now)),
+        (Freshness::Current, Some("c"))
+    );
     // Its empty responses prove nothing, because it also sends them without a quorum.
     script.after(POLL_WAIT);
     script.respond(Lane::Poll, Answer::Commands(Vec::new()).encode());
@@ -153,9 +197,19 @@ fn only_a_voter_that_has_asked_the_leader_can_take_the_replica_back() {
     let mut script = Script::loaded(5);
     assert_eq!(script.respond(Lane::Poll, snapshot(3).encode()), ["Poll b"]);
     assert_eq!(script.follower.replica.revision(), 5);
-    assert_eq!(script.respond(Lane::Poll, assured(&snapshot(3), 3)), ["Poll b", "Confirm b"]);
-    assert_eq!((script.follower.replica.revision(), script.freshness()), (3, Freshness::Loading));
-    assert_eq!(script.follower.highest_revision(), 5, "the voters must continue above the lost revisions");
+    assert_eq!(
+        script.respond(Lane::Poll, assured(&snapshot(3), 3)),
+        ["Poll b", "Confirm b"]
+    );
+    assert_eq!(
+        (script.follower.replica.revision(), script.freshness()),
+        (3, Freshness::Loading)
+    );
+    assert_eq!(
+        script.follower.highest_revision(),
+        5,
+        "the voters must continue above the lost revisions"
+    );
 }
 
 #[test]
@@ -164,7 +218,14 @@ fn reads_wait_for_an_election_and_fail_promptly_in_an_outage() {
     let fail_round = |script: &mut Script| {
         script.after(16 * PAUSE);
         for _ in 0..3 {
-            script.respond(Lane::Confirm, Answer::NoQuorum { reached: 1, voters: 3 }.encode());
+            script.respond(
+                Lane::Confirm,
+                Answer::NoQuorum {
+                    reached: 1,
+                    voters: 3,
+                }
+                .encode(),
+            );
         }
     };
     let ticket = script.follower.start_read(script.now);
@@ -188,11 +249,28 @@ fn reads_wait_for_an_election_and_fail_promptly_in_an_outage() {
 #[test]
 fn an_oversized_or_inconsistent_snapshot_changes_nothing() {
     let part = Bytes::from_static(b"part");
-    for (offset, size, part) in [(0, u64::MAX, &part), (4, 8, &part), (0, 8, &Bytes::new()), (0, 4, &part)] {
+    for (offset, size, part) in [
+        (0, u64::MAX, &part),
+        (4, 8, &part),
+        (0, 8, &Bytes::new()),
+        (0, 4, &part),
+    ] {
         let mut script = Script::loaded(3);
-        let answer = Answer::Snapshot { revision: 9, offset, size, part: part.clone() };
-        assert_eq!(script.respond(Lane::Poll, assured(&answer, 9)), ["Poll b"], "{answer:?}");
-        assert_eq!((script.follower.replica.revision(), script.freshness()), (3, Freshness::Current));
+        let answer = Answer::Snapshot {
+            revision: 9,
+            offset,
+            size,
+            part: part.clone(),
+        };
+        assert_eq!(
+            script.respond(Lane::Poll, assured(&answer, 9)),
+            ["Poll b"],
+            "{answer:?}"
+        );
+        assert_eq!(
+            (script.follower.replica.revision(), script.freshness()),
+            (3, Freshness::Current)
+        );
     }
 }
 
@@ -202,7 +280,10 @@ fn polls_pause_only_while_nothing_waits_for_changes() {
     let mut revision = 1;
     let mut deliver = |script: &mut Script| {
         revision += 1;
-        script.respond(Lane::Poll, assured(&Answer::Commands(history(revision)), revision))
+        script.respond(
+            Lane::Poll,
+            assured(&Answer::Commands(history(revision)), revision),
+        )
     };
     assert_eq!(deliver(&mut script), ["Poll a"]);
     script.now += ACTIVE_FOR;
@@ -210,7 +291,10 @@ fn polls_pause_only_while_nothing_waits_for_changes() {
     script.now += POLL_GAP;
     assert_eq!(script.calls(), ["Poll a"]);
 
-    let watcher = script.follower.replica.changes(crate::consistent::Scope::Sessions);
+    let watcher = script
+        .follower
+        .replica
+        .changes(crate::consistent::Scope::Sessions);
     assert_eq!(deliver(&mut script), ["Poll a"]);
     drop(watcher);
     assert_eq!(deliver(&mut script), [""; 0]);
@@ -224,14 +308,21 @@ fn the_follower_returns_to_the_local_voter_as_soon_as_that_voter_keeps_up() {
     let local = Replica::default();
     let commands = |revision| assured(&Answer::Commands(history(revision)), revision);
     script.follower.set_local(&local);
-    assert_eq!(script.respond(Lane::Poll, Answer::Led(None).encode()), ["Poll b"]);
+    assert_eq!(
+        script.respond(Lane::Poll, Answer::Led(None).encode()),
+        ["Poll b"]
+    );
     script.after(LOCAL_BACKOFF.delay());
     assert_eq!(script.respond(Lane::Poll, commands(4)), ["Poll b"]);
     local.apply(history(6));
     assert_eq!(script.respond(Lane::Poll, commands(5)), ["Poll a"]);
     assert_eq!(script.respond(Lane::Poll, commands(6)), [""; 0]);
     local.apply(history(7));
-    assert_eq!(script.follower.replica.revision(), 7, "a mirror needs no poll");
+    assert_eq!(
+        script.follower.replica.revision(),
+        7,
+        "a mirror needs no poll"
+    );
     assert_eq!(script.after(MIRROR_POLL_GAP), ["Poll a"]);
 }
 
@@ -241,7 +332,12 @@ fn an_empty_replica_shares_the_keys_of_the_local_voter_instead_of_loading_a_snap
     let local = Replica::default();
     local.apply(history(5));
     script.follower.set_local(&local);
-    let empty = Answer::Snapshot { revision: 5, offset: 0, size: 0, part: Bytes::new() };
+    let empty = Answer::Snapshot {
+        revision: 5,
+        offset: 0,
+        size: 0,
+        part: Bytes::new(),
+    };
     script.respond(Lane::Poll, assured(&empty, 5));
     assert_eq!(script.freshness(), Freshness::Loading);
     script.respond(Lane::Confirm, assured(&Answer::Ends(vec![6]), 5));
@@ -263,7 +359,10 @@ fn a_local_voter_that_cannot_reach_the_leader_is_tried_less_and_less_often() {
         script.respond(Lane::Poll, assured(&Answer::Commands(Vec::new()), 3));
     }
     let gaps: Vec<u32> = attempts.windows(2).map(|pair| pair[1] - pair[0]).collect();
-    assert!(gaps.is_sorted() && gaps.len() < 16 && gaps.last() >= Some(&400), "{gaps:?}");
+    assert!(
+        gaps.is_sorted() && gaps.len() < 16 && gaps.last() >= Some(&400),
+        "{gaps:?}"
+    );
 }
 
 fn marks(names: &[&str]) -> Marks {
@@ -286,9 +385,13 @@ fn a_read_moves_on_when_its_voter_becomes_unreachable() {
 #[test]
 fn marked_voters_are_tried_when_no_other_voter_responds() {
     let mut script = Script::loaded(3);
-    script.follower.set_marks(marks(&["a", "b", "c"]), script.now);
+    script
+        .follower
+        .set_marks(marks(&["a", "b", "c"]), script.now);
     assert_eq!(script.calls(), [""; 0], "there is no better voter");
     script.follower.set_marks(marks(&["b", "c"]), script.now);
-    script.follower.receive(Lane::Poll, Err(CallError::NoAnswer("a".into())), script.now);
+    script
+        .follower
+        .receive(Lane::Poll, Err(CallError::NoAnswer("a".into())), script.now);
     assert_eq!(script.calls(), ["Poll b"]);
 }

@@ -2,11 +2,18 @@ use super::*;
 use std::time::Duration;
 
 fn user(n: u64) -> Event {
-    Event::User(UserEvent { ltime: n, name: "n".into(), payload: bytes::Bytes::new(), coalesce: false })
+    Event::User(UserEvent {
+        ltime: n,
+        name: "n".into(),
+        payload: bytes::Bytes::new(),
+        coalesce: false,
+    })
 }
 
 fn ltime(event: Option<Event>) -> u64 {
-    let Some(Event::User(event)) = event else { panic!("a user event, not {event:?}") };
+    let Some(Event::User(event)) = event else {
+        panic!("a user event, not {event:?}")
+    };
     event.ltime
 }
 
@@ -38,7 +45,11 @@ async fn a_full_queue_counts_and_ends_with_one_marker_in_its_place() {
     let (marker, mut slow) = marker.await.unwrap();
     assert_eq!(
         marker,
-        Some(Event::Missed(Missed { count: 11, members: Vec::new(), unreachable: Vec::new() }))
+        Some(Event::Missed(Missed {
+            count: 11,
+            members: Vec::new(),
+            unreachable: Vec::new()
+        }))
     );
     assert_eq!(ltime(slow.next().await), overflow + 1);
 }
@@ -65,7 +76,10 @@ async fn the_end_brings_the_marker_first() {
     for n in 0..EVENT_QUEUE_MAX as u64 {
         assert_eq!(ltime(events.next().await), n);
     }
-    assert!(matches!(events.next().await, Some(Event::Missed(Missed { count: 1, .. }))));
+    assert!(matches!(
+        events.next().await,
+        Some(Event::Missed(Missed { count: 1, .. }))
+    ));
     assert_eq!(events.next().await, None);
     assert_eq!(
         hub.subscribe().next().await,
@@ -78,7 +92,11 @@ async fn the_end_brings_the_marker_first() {
 async fn a_cancelled_read_loses_nothing() {
     let hub = Arc::new(Hub::default());
     let mut events = hub.subscribe();
-    assert!(tokio::time::timeout(Duration::from_millis(1), events.next()).await.is_err());
+    assert!(
+        tokio::time::timeout(Duration::from_millis(1), events.next())
+            .await
+            .is_err()
+    );
     hub.publish(user(7));
     assert_eq!(ltime(events.next().await), 7);
 }
@@ -106,7 +124,12 @@ fn missed_events_are_counted_and_logged_once_a_minute() {
     let mut inner = HubInner::default();
     let start = Instant::now();
     let told: Vec<(u64, u64)> = (0..200)
-        .filter_map(|second| Some((second, inner.count_missed(1, start + Duration::from_secs(second))?)))
+        .filter_map(|second| {
+            Some((
+                second,
+                inner.count_missed(1, start + Duration::from_secs(second))?,
+            ))
+        })
         .collect();
     assert_eq!(told, [(0, 1), (60, 60), (120, 60), (180, 60)]);
 }

@@ -31,7 +31,11 @@ impl Wake for Signal {
 
 impl Feed {
     pub(super) fn new(view: View) -> Self {
-        Self { watch: Mutex::new(view.watch("")), view, ..Self::default() }
+        Self {
+            watch: Mutex::new(view.watch("")),
+            view,
+            ..Self::default()
+        }
     }
 
     /// Returns the pending updates, and the number to pass to [`Feed::applied`] once they are in the index.

@@ -78,7 +78,11 @@ impl Instance {
 
     /// Returns the address at which clients reach the instance. Defaults to the node's address.
     pub fn address(&self) -> &str {
-        if self.service.address.is_empty() { &self.node.address } else { &self.service.address }
+        if self.service.address.is_empty() {
+            &self.node.address
+        } else {
+            &self.service.address
+        }
     }
 }
 
@@ -129,14 +133,27 @@ pub struct Index {
 impl Index {
     /// Creates an empty catalog. It starts at `now`, so that a client of a previous catalog does not see time go backward.
     pub(super) fn new(now: u64) -> Self {
-        Self { forgotten: now, now, ..Self::default() }
+        Self {
+            forgotten: now,
+            now,
+            ..Self::default()
+        }
     }
 
     /// Builds a standalone catalog from these nodes and their services, for use without a cluster.
     pub fn of(nodes: impl IntoIterator<Item = (String, NodeRecord, Vec<Service>)>) -> Self {
         let mut index = Self::new(1);
         let mut touched = Touched::default();
-        for (name, NodeRecord { address, meta, checks }, services) in nodes {
+        for (
+            name,
+            NodeRecord {
+                address,
+                meta,
+                checks,
+            },
+            services,
+        ) in nodes
+        {
             let name: Arc<str> = name.into();
             let key = (Arc::clone(&name), name);
             index.set_node(key.clone(), address, meta, checks, &mut touched);
@@ -157,14 +174,18 @@ impl Index {
     /// Returns the node with this name. A member takes precedence over a machine without an agent.
     pub fn node(&self, name: &str) -> Option<&Arc<Node>> {
         let member: Arc<str> = name.into();
-        self.nodes.get(&(Arc::clone(&member), member)).or_else(|| self.nodes_named(name).next())
+        self.nodes
+            .get(&(Arc::clone(&member), member))
+            .or_else(|| self.nodes_named(name).next())
     }
 
     /// All nodes with this name. There can be several if members announce external nodes themselves, as earlier releases do.
     pub fn nodes_named(&self, name: &str) -> impl Iterator<Item = &Arc<Node>> + use<'_> {
         let name: Arc<str> = name.into();
         let from_name = self.nodes.range((Arc::clone(&name), "".into())..);
-        from_name.map(|(_, node)| node).take_while(move |node| node.name == name)
+        from_name
+            .map(|(_, node)| node)
+            .take_while(move |node| node.name == name)
     }
 
     /// The instance with this ID on a node.
@@ -183,7 +204,9 @@ impl Index {
 
     /// Returns the lowercase names of all services in sorted order, each with its instances.
     pub fn services(&self) -> impl Iterator<Item = (&Arc<str>, impl Iterator<Item = &Instance>)> {
-        self.names.iter().map(|(name, keys)| (name, keys.iter().filter_map(|key| self.instances.get(key))))
+        self.names
+            .iter()
+            .map(|(name, keys)| (name, keys.iter().filter_map(|key| self.instances.get(key))))
     }
 
     /// The instances of a service, ordered by node and ID. Case does not matter.
@@ -232,19 +255,36 @@ impl Index {
                 self.member_changed(&member, &mut touched);
             }
             for (id, record) in records_of(&owner) {
-                self.apply_change(Change::Written { owner: Arc::clone(&owner), id, record }, &mut touched);
+                self.apply_change(
+                    Change::Written {
+                        owner: Arc::clone(&owner),
+                        id,
+                        record,
+                    },
+                    &mut touched,
+                );
             }
         }
         self.keep_last_instances(&touched);
-        let Touched { mut subjects, events, needs_upkeep, .. } = touched;
+        let Touched {
+            mut subjects,
+            events,
+            needs_upkeep,
+            ..
+        } = touched;
         if !subjects.is_empty() {
             subjects.insert(Subject::Any);
         }
         let now = self.now;
-        self.changed.extend(subjects.iter().map(|subject| (subject.clone(), now)));
+        self.changed
+            .extend(subjects.iter().map(|subject| (subject.clone(), now)));
         self.forget_subjects();
         let subjects = subjects.into_iter().map(|subject| (subject, now)).collect();
-        Applied { subjects, events, needs_upkeep: needs_upkeep && !self.external.is_empty() }
+        Applied {
+            subjects,
+            events,
+            needs_upkeep: needs_upkeep && !self.external.is_empty(),
+        }
     }
 
     #[cfg(test)]
@@ -259,7 +299,11 @@ impl Index {
                 self.member_changed(&member, touched);
             }
             Change::MemberGone(name) => self.forget_owner(&name, touched),
-            Change::Written { owner, id, record: bytes } => {
+            Change::Written {
+                owner,
+                id,
+                record: bytes,
+            } => {
                 match (RecordId::decode(&id), Record::decode(&bytes)) {
                     (Some(id), Ok(_)) if Record::is_copy(&bytes) && !id.node.is_empty() => {
                         self.external.set_copy(&owner, &id, Some(digest(&bytes)));
@@ -275,8 +319,11 @@ impl Index {
                         }
                     }
                     (_, read) => {
-                        let why =
-                            read.err().map_or("its name is malformed".to_owned(), |error| error.to_string());
+                        let why = read
+                            .err()
+                            .map_or("its name is malformed".to_owned(), |error| {
+                                error.to_string()
+                            });
                         tracing::warn!(target: "thane::serf", kind = "service_record_malformed", "skipped a service of {owner}: {why}");
                     }
                 }
@@ -315,7 +362,11 @@ impl Index {
         if self.is_deregistered(&member.name, &member.name, &Part::Node) {
             return self.remove_node(&key, touched);
         }
-        let own_checks = self.nodes.get(&key).map(|node| node.checks[1..].to_vec()).unwrap_or_default();
+        let own_checks = self
+            .nodes
+            .get(&key)
+            .map(|node| node.checks[1..].to_vec())
+            .unwrap_or_default();
         let is_live = matches!(member.status, Status::Alive | Status::Leaving);
         let (health, output) = if is_live && !self.doubts.silent.contains(&member.name) {
             (Health::Passing, "Agent alive and reachable")
@@ -330,7 +381,13 @@ impl Index {
             ..Check::default()
         };
         let checks = [alive].into_iter().chain(own_checks).collect();
-        self.set_node(key, member.addr.ip().to_string(), member.tags(), checks, touched);
+        self.set_node(
+            key,
+            member.addr.ip().to_string(),
+            member.tags(),
+            checks,
+            touched,
+        );
     }
 
     fn set_node(
@@ -341,32 +398,51 @@ impl Index {
         checks: Vec<Check>,
         touched: &mut Touched,
     ) {
-        let about = NodeRecord { address: address.clone(), meta: meta.clone(), checks: Vec::new() };
+        let about = NodeRecord {
+            address: address.clone(),
+            meta: meta.clone(),
+            checks: Vec::new(),
+        };
         let digest = digest(&Record::Node(about).encode()) ^ self.digest_of_details(&key);
         let health_digest = digest_of(&checks) ^ self.digest_of_definitions(&key, &checks);
         let before = self.nodes.get(&key);
         let has_moved = before.is_none_or(|before| before.digest != digest);
-        let is_healthy_otherwise = before.is_none_or(|before| before.health_digest != health_digest);
+        let is_healthy_otherwise =
+            before.is_none_or(|before| before.health_digest != health_digest);
         let created = before.map_or(self.now, |before| before.created);
         let changed = match before {
             Some(before) if !has_moved && !is_healthy_otherwise => before.changed,
             _ => self.now,
         };
         let (name, owner) = key.clone();
-        let node = Node { name, owner, address, meta, checks, created, changed, digest, health_digest };
+        let node = Node {
+            name,
+            owner,
+            address,
+            meta,
+            checks,
+            created,
+            changed,
+            digest,
+            health_digest,
+        };
         let node = Arc::new(node);
         self.nodes.insert(key.clone(), Arc::clone(&node));
         let has_changed = self.track_silence(&node) || has_moved || is_healthy_otherwise;
         if !has_changed {
             self.outputs_changed = self.now;
         }
-        for (_, instance) in
-            self.instances.range_mut((key.clone(), "".into())..).take_while(|((at, _), _)| *at == key)
+        for (_, instance) in self
+            .instances
+            .range_mut((key.clone(), "".into())..)
+            .take_while(|((at, _), _)| *at == key)
         {
             instance.node = Arc::clone(&node);
             if has_changed {
                 instance.changed = self.now;
-                touched.subjects.insert(Subject::service(&instance.service.name));
+                touched
+                    .subjects
+                    .insert(Subject::service(&instance.service.name));
             }
         }
         if has_moved {
@@ -380,13 +456,29 @@ impl Index {
         }
     }
 
-    fn record_written(&mut self, owner: Arc<str>, id: RecordId, record: Record, touched: &mut Touched) {
-        let node: Arc<str> = if id.node.is_empty() { Arc::clone(&owner) } else { id.node.into() };
+    fn record_written(
+        &mut self,
+        owner: Arc<str>,
+        id: RecordId,
+        record: Record,
+        touched: &mut Touched,
+    ) {
+        let node: Arc<str> = if id.node.is_empty() {
+            Arc::clone(&owner)
+        } else {
+            id.node.into()
+        };
         let key = (node, owner);
         match record {
             Record::Output(output) => self.set_output(key, &id.service, &id.check, output),
-            Record::Node(NodeRecord { address, meta, checks }) => {
-                let checks = checks.into_iter().map(|check| self.with_output(&key, "", check));
+            Record::Node(NodeRecord {
+                address,
+                meta,
+                checks,
+            }) => {
+                let checks = checks
+                    .into_iter()
+                    .map(|check| self.with_output(&key, "", check));
                 let checks: Vec<_> = checks.collect();
                 match self.nodes.get(&key) {
                     Some(node) if node.is_member() => {
@@ -400,15 +492,19 @@ impl Index {
             }
             Record::Service(mut service) => {
                 let checks = std::mem::take(&mut service.checks);
-                service.checks =
-                    checks.into_iter().map(|check| self.with_output(&key, &service.id, check)).collect();
+                service.checks = checks
+                    .into_iter()
+                    .map(|check| self.with_output(&key, &service.id, check))
+                    .collect();
                 self.set_service(key, service, touched);
             }
         }
     }
 
     fn with_output(&self, key: &NodeKey, service: &str, mut check: Check) -> Check {
-        let output = self.outputs.get(&(key.clone(), service.into(), check.id.as_str().into()));
+        let output = self
+            .outputs
+            .get(&(key.clone(), service.into(), check.id.as_str().into()));
         if let Some(output) = output.filter(|_| check.output.is_empty()) {
             check.output.clone_from(output);
         }
@@ -427,22 +523,38 @@ impl Index {
         } else if let Some(node) = self.nodes.get_mut(&key).filter(|_| service.is_empty()) {
             set(&mut Arc::make_mut(node).checks);
         }
-        self.outputs.insert((key, service.into(), check.into()), output);
+        self.outputs
+            .insert((key, service.into(), check.into()), output);
         self.outputs_changed = self.now;
     }
 
     fn set_service(&mut self, key: NodeKey, service: Service, touched: &mut Touched) {
         if !self.nodes.contains_key(&key) {
-            self.set_node(key.clone(), String::new(), BTreeMap::new(), Vec::new(), touched);
+            self.set_node(
+                key.clone(),
+                String::new(),
+                BTreeMap::new(),
+                Vec::new(),
+                touched,
+            );
         }
-        let Some(node) = self.nodes.get(&key).map(Arc::clone) else { return };
-        let health_digest = digest_of(&service.checks) ^ self.digest_of_definitions(&key, &service.checks);
+        let Some(node) = self.nodes.get(&key).map(Arc::clone) else {
+            return;
+        };
+        let health_digest =
+            digest_of(&service.checks) ^ self.digest_of_definitions(&key, &service.checks);
         let instance_key = (key, service.id.as_str().into());
-        let about = Record::Service(Service { checks: Vec::new(), ..service.clone() });
+        let about = Record::Service(Service {
+            checks: Vec::new(),
+            ..service.clone()
+        });
         let digest = digest(&about.encode());
         let before = self.instances.get(&instance_key);
         let (is_other, is_healthy_otherwise) = match before {
-            Some(before) => (before.digest != digest, before.health_digest != health_digest),
+            Some(before) => (
+                before.digest != digest,
+                before.health_digest != health_digest,
+            ),
             None => (true, !service.checks.is_empty()),
         };
         let created = before.map_or(self.now, |before| before.created);
@@ -450,15 +562,17 @@ impl Index {
         let name: Arc<str> = service.name.to_lowercase().into();
         if is_other || is_healthy_otherwise || self.kept_nodes.contains_key(&node.name) {
             changed = self.now;
-            if let Some(before) =
-                before.map(|it| it.service.name.to_lowercase()).filter(|former| **former != *name)
+            if let Some(before) = before
+                .map(|it| it.service.name.to_lowercase())
+                .filter(|former| **former != *name)
             {
                 self.unlist(&before, &instance_key);
                 touched.subjects.insert(Subject::service(&before));
             }
-            touched
-                .subjects
-                .extend([Subject::Service(Arc::clone(&name)), Subject::Node(Arc::clone(&node.name))]);
+            touched.subjects.extend([
+                Subject::Service(Arc::clone(&name)),
+                Subject::Node(Arc::clone(&node.name)),
+            ]);
         }
         if is_other {
             touched.subjects.insert(Subject::Names);
@@ -469,11 +583,23 @@ impl Index {
         if !is_other && !is_healthy_otherwise {
             self.outputs_changed = self.now;
         }
-        self.names.entry(name).or_default().insert(instance_key.clone());
+        self.names
+            .entry(name)
+            .or_default()
+            .insert(instance_key.clone());
         let service = Arc::new(service);
-        let instance = Instance { node, service, created, changed, digest, health_digest };
+        let instance = Instance {
+            node,
+            service,
+            created,
+            changed,
+            digest,
+            health_digest,
+        };
         let before = self.instances.insert(instance_key, instance.clone());
-        touched.events.extend(events_between(before.as_ref(), instance, is_other));
+        touched
+            .events
+            .extend(events_between(before.as_ref(), instance, is_other));
     }
 
     fn unlist(&mut self, name: &str, key: &InstanceKey) {
@@ -487,9 +613,17 @@ impl Index {
 
     fn record_removed(&mut self, owner: Arc<str>, id: &RecordId, touched: &mut Touched) {
         let is_own = id.node.is_empty();
-        let key = (if is_own { Arc::clone(&owner) } else { id.node.as_str().into() }, owner);
+        let key = (
+            if is_own {
+                Arc::clone(&owner)
+            } else {
+                id.node.as_str().into()
+            },
+            owner,
+        );
         if !id.check.is_empty() {
-            self.outputs.remove(&(key, id.service.as_str().into(), id.check.as_str().into()));
+            self.outputs
+                .remove(&(key, id.service.as_str().into(), id.check.as_str().into()));
         } else if !id.service.is_empty() {
             self.remove_instance(&(key, id.service.as_str().into()), touched);
         } else if is_own {
@@ -497,7 +631,13 @@ impl Index {
             let node = self.nodes.get(&key).map(Arc::clone);
             if let Some(node) = node {
                 let checks = node.checks[..1].to_vec();
-                self.set_node(key, node.address.clone(), node.meta.clone(), checks, touched);
+                self.set_node(
+                    key,
+                    node.address.clone(),
+                    node.meta.clone(),
+                    checks,
+                    touched,
+                );
             }
         } else {
             self.remove_node(&key, touched);
@@ -505,10 +645,14 @@ impl Index {
     }
 
     fn remove_instance(&mut self, key: &InstanceKey, touched: &mut Touched) {
-        let Some(instance) = self.instances.remove(key) else { return };
+        let Some(instance) = self.instances.remove(key) else {
+            return;
+        };
         let name = instance.service.name.to_lowercase();
         self.unlist(&name, key);
-        touched.events.push(InstanceEvent::Deregistered(instance.clone()));
+        touched
+            .events
+            .push(InstanceEvent::Deregistered(instance.clone()));
         touched.subjects.extend([
             Subject::Service(name.into()),
             Subject::Names,
@@ -520,7 +664,9 @@ impl Index {
     }
 
     fn remove_node(&mut self, key: &NodeKey, touched: &mut Touched) {
-        let Some(node) = self.nodes.remove(key) else { return };
+        let Some(node) = self.nodes.remove(key) else {
+            return;
+        };
         if node.is_member() {
             self.kept_nodes.remove(&node.name);
         }
@@ -529,14 +675,23 @@ impl Index {
             self.remove_instance(key, touched);
         }
         self.outputs.retain(|(at, _, _), _| at != key);
-        touched.subjects.extend([Subject::Nodes, Subject::Checks, Subject::Node(Arc::clone(&node.name))]);
+        touched.subjects.extend([
+            Subject::Nodes,
+            Subject::Checks,
+            Subject::Node(Arc::clone(&node.name)),
+        ]);
     }
 
     fn forget_owner(&mut self, owner: &Arc<str>, touched: &mut Touched) {
         self.failed.remove(owner);
         self.external.forget_copies(owner);
         touched.needs_upkeep = true;
-        let keys: Vec<_> = self.nodes.keys().filter(|(_, announcer)| announcer == owner).cloned().collect();
+        let keys: Vec<_> = self
+            .nodes
+            .keys()
+            .filter(|(_, announcer)| announcer == owner)
+            .cloned()
+            .collect();
         for key in &keys {
             self.remove_node(key, touched);
         }
@@ -576,11 +731,20 @@ impl Instance {
 }
 
 /// Returns the events between two versions of an instance. A change of name counts as a replacement.
-fn events_between(before: Option<&Instance>, after: Instance, is_other: bool) -> Vec<InstanceEvent> {
+fn events_between(
+    before: Option<&Instance>,
+    after: Instance,
+    is_other: bool,
+) -> Vec<InstanceEvent> {
     let health = |instance: &Instance| Health::worst(&instance.service.checks);
-    let replaced = before.filter(|instance| instance.service.name != after.service.name).cloned();
+    let replaced = before
+        .filter(|instance| instance.service.name != after.service.name)
+        .cloned();
     let is_healthy_otherwise = before.is_some_and(|before| health(before) != health(&after));
-    let mut events: Vec<_> = replaced.map(InstanceEvent::Deregistered).into_iter().collect();
+    let mut events: Vec<_> = replaced
+        .map(InstanceEvent::Deregistered)
+        .into_iter()
+        .collect();
     if is_other {
         events.push(InstanceEvent::Registered(after.clone()));
     }
@@ -592,8 +756,20 @@ fn events_between(before: Option<&Instance>, after: Instance, is_other: bool) ->
 
 /// A hash of the states of checks. Their outputs do not count.
 fn digest_of(checks: &[Check]) -> u64 {
-    let states = checks.iter().map(|check| Check { output: String::new(), ..check.clone() }).collect();
-    digest(&Record::Node(NodeRecord { checks: states, ..NodeRecord::default() }).encode())
+    let states = checks
+        .iter()
+        .map(|check| Check {
+            output: String::new(),
+            ..check.clone()
+        })
+        .collect();
+    digest(
+        &Record::Node(NodeRecord {
+            checks: states,
+            ..NodeRecord::default()
+        })
+        .encode(),
+    )
 }
 
 #[cfg(test)]
@@ -606,20 +782,40 @@ mod tests {
         let mut config = thane_core::Config::lan(name, SocketAddr::from(([10, 0, 0, 1], 7946)));
         config.tags = [("rack".to_owned(), "r1".to_owned())].into();
         let node = thane_core::Node::new(config, 7.into(), thane_core::Time::ZERO).unwrap();
-        Change::Member(Member { status, ..node.local() })
+        Change::Member(Member {
+            status,
+            ..node.local()
+        })
     }
 
     fn service(id: &str, name: &str, health: Health, output: &str) -> Change {
-        let check = Check { id: "c".to_owned(), health, output: output.to_owned(), ..Check::default() };
-        let service =
-            Service { id: id.to_owned(), name: name.to_owned(), checks: vec![check], ..Service::default() };
+        let check = Check {
+            id: "c".to_owned(),
+            health,
+            output: output.to_owned(),
+            ..Check::default()
+        };
+        let service = Service {
+            id: id.to_owned(),
+            name: name.to_owned(),
+            checks: vec![check],
+            ..Service::default()
+        };
         let id = RecordId::service(id).encode();
         let record = Record::Service(service).encode();
-        Change::Written { owner: "a".into(), id, record }
+        Change::Written {
+            owner: "a".into(),
+            id,
+            record,
+        }
     }
 
     fn touched(index: &mut Index, change: Change) -> Vec<Subject> {
-        let changed = index.apply(vec![change], 5).subjects.into_iter().map(|(subject, _)| subject);
+        let changed = index
+            .apply(vec![change], 5)
+            .subjects
+            .into_iter()
+            .map(|(subject, _)| subject);
         changed.filter(|subject| *subject != Subject::Any).collect()
     }
 
@@ -634,8 +830,14 @@ mod tests {
             touched(index, service("1", "Web", Health::Passing, "at 5")),
             [Subject::Names, Subject::Checks, node.clone(), web.clone()]
         );
-        assert_eq!(touched(index, service("1", "Web", Health::Passing, "at 6")), []);
-        assert_eq!(index.service("WEB").next().unwrap().service.checks[0].output, "at 6");
+        assert_eq!(
+            touched(index, service("1", "Web", Health::Passing, "at 6")),
+            []
+        );
+        assert_eq!(
+            index.service("WEB").next().unwrap().service.checks[0].output,
+            "at 6"
+        );
         assert_eq!(
             touched(index, service("1", "Web", Health::Critical, "")),
             [Subject::Checks, node.clone(), web.clone()]
@@ -645,13 +847,28 @@ mod tests {
             [Subject::Names, node.clone(), db.clone(), web.clone()],
             "watchers of the old name are woken too"
         );
-        assert_eq!((index.service("web").count(), index.service("db").count()), (0, 1));
-        assert_eq!(touched(index, member("a", Status::Failed)), [Subject::Checks, node.clone(), db.clone()]);
-        assert_eq!(index.service("db").next().unwrap().health(), Health::Critical);
+        assert_eq!(
+            (index.service("web").count(), index.service("db").count()),
+            (0, 1)
+        );
+        assert_eq!(
+            touched(index, member("a", Status::Failed)),
+            [Subject::Checks, node.clone(), db.clone()]
+        );
+        assert_eq!(
+            index.service("db").next().unwrap().health(),
+            Health::Critical
+        );
         let before = index.changed(&db);
         assert_eq!(
             touched(index, Change::MemberGone("a".into())),
-            [Subject::Names, Subject::Nodes, Subject::Checks, node, db.clone()]
+            [
+                Subject::Names,
+                Subject::Nodes,
+                Subject::Checks,
+                node,
+                db.clone()
+            ]
         );
         assert!(index.changed(&db) > before && index.services().next().is_none());
         assert_eq!(index.changed(&Subject::service("none")), 3);
@@ -668,14 +885,31 @@ mod tests {
                 }
                 InstanceEvent::Deregistered(it) => format!("{} deregistered", it.service.name),
             };
-            index.apply(vec![change], 1).events.iter().map(word).collect()
+            index
+                .apply(vec![change], 1)
+                .events
+                .iter()
+                .map(word)
+                .collect()
         };
         told(member("a", Status::Alive));
-        assert_eq!(told(service("1", "web", Health::Passing, "at 5")), ["web registered"]);
+        assert_eq!(
+            told(service("1", "web", Health::Passing, "at 5")),
+            ["web registered"]
+        );
         assert!(told(service("1", "web", Health::Passing, "at 6")).is_empty());
-        assert_eq!(told(service("1", "web", Health::Critical, "")), ["web critical"]);
-        assert!(told(member("a", Status::Failed)).is_empty(), "the instance's own checks are unchanged");
-        assert_eq!(told(service("1", "db", Health::Critical, "")), ["web deregistered", "db registered"]);
+        assert_eq!(
+            told(service("1", "web", Health::Critical, "")),
+            ["web critical"]
+        );
+        assert!(
+            told(member("a", Status::Failed)).is_empty(),
+            "the instance's own checks are unchanged"
+        );
+        assert_eq!(
+            told(service("1", "db", Health::Critical, "")),
+            ["web deregistered", "db registered"]
+        );
         assert_eq!(told(Change::MemberGone("a".into())), ["db deregistered"]);
     }
 
@@ -683,30 +917,70 @@ mod tests {
     fn a_machine_without_an_agent_has_services_too() {
         let index = &mut Index::new(0);
         let id = |service: &str| {
-            RecordId { node: "ext".to_owned(), service: service.to_owned(), ..RecordId::default() }.encode()
+            RecordId {
+                node: "ext".to_owned(),
+                service: service.to_owned(),
+                ..RecordId::default()
+            }
+            .encode()
         };
-        let node = NodeRecord { address: "10.9.9.9".to_owned(), ..NodeRecord::default() };
-        let mail = Service { id: "e1".to_owned(), name: "mail".to_owned(), ..Service::default() };
+        let node = NodeRecord {
+            address: "10.9.9.9".to_owned(),
+            ..NodeRecord::default()
+        };
+        let mail = Service {
+            id: "e1".to_owned(),
+            name: "mail".to_owned(),
+            ..Service::default()
+        };
         let written = |service: &str, record: Record| {
             let id = id(service);
             let record = record.encode();
-            Change::Written { owner: "a".into(), id, record }
+            Change::Written {
+                owner: "a".into(),
+                id,
+                record,
+            }
         };
-        index.apply(vec![written("", Record::Node(node)), written("e1", Record::Service(mail))], 1);
+        index.apply(
+            vec![
+                written("", Record::Node(node)),
+                written("e1", Record::Service(mail)),
+            ],
+            1,
+        );
         assert_eq!(index.service("mail").next().unwrap().address(), "10.9.9.9");
         assert!(!index.node("ext").unwrap().is_member());
-        touched(index, Change::Removed { owner: "a".into(), id: id("") });
+        touched(
+            index,
+            Change::Removed {
+                owner: "a".into(),
+                id: id(""),
+            },
+        );
         assert!(index.node("ext").is_none() && index.instances().next().is_none());
     }
 
     #[test]
     fn a_long_output_joins_its_check_whichever_comes_first() {
         let output = |text: &str| {
-            let id = RecordId { service: "1".to_owned(), check: "c".to_owned(), ..RecordId::default() };
+            let id = RecordId {
+                service: "1".to_owned(),
+                check: "c".to_owned(),
+                ..RecordId::default()
+            };
             let record = Record::Output(text.to_owned()).encode();
-            Change::Written { owner: "a".into(), id: id.encode(), record }
+            Change::Written {
+                owner: "a".into(),
+                id: id.encode(),
+                record,
+            }
         };
-        let shown = |index: &Index| index.service("web").next().unwrap().service.checks[0].output.clone();
+        let shown = |index: &Index| {
+            index.service("web").next().unwrap().service.checks[0]
+                .output
+                .clone()
+        };
         let index = &mut Index::new(0);
         index.apply(vec![member("a", Status::Alive), output("long")], 1);
         index.apply(vec![service("1", "web", Health::Critical, "")], 2);

@@ -32,7 +32,10 @@ pub(super) struct Writer<'a, T> {
 
 impl<T: Clone + Default> Slots<T> {
     pub(super) fn new(value: T) -> Self {
-        Self { copies: [RwLock::new(value), RwLock::default()], ..Self::default() }
+        Self {
+            copies: [RwLock::new(value), RwLock::default()],
+            ..Self::default()
+        }
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, T> {
@@ -46,7 +49,10 @@ impl<T: Clone + Default> Slots<T> {
     }
 
     pub(super) fn writer(&self) -> Writer<'_, T> {
-        Writer { of: self, _exclusive: lock(&self.writing) }
+        Writer {
+            of: self,
+            _exclusive: lock(&self.writing),
+        }
     }
 
     fn try_write(&self, slot: usize) -> Option<RwLockWriteGuard<'_, T>> {
@@ -65,7 +71,11 @@ impl<T: Clone + Default> Writer<'_, T> {
         let current = slots.current.load(Ordering::Acquire);
         let spare = 1 - current;
         // Frees an outdated copy once its last reader has finished.
-        drop(slots.try_write(spare).map(|mut outdated| std::mem::take(&mut *outdated)));
+        drop(
+            slots
+                .try_write(spare)
+                .map(|mut outdated| std::mem::take(&mut *outdated)),
+        );
         let mut attempts = 0_u32;
         loop {
             if let Some(mut value) = slots.try_write(current) {
@@ -95,11 +105,17 @@ mod tests {
         for next in 2..6 {
             let slow = slots.read();
             slots.writer().change(|values| values.push(next));
-            assert_eq!((slow.last(), slots.read().last()), (Some(&(next - 1)), Some(&next)));
+            assert_eq!(
+                (slow.last(), slots.read().last()),
+                (Some(&(next - 1)), Some(&next))
+            );
         }
         slots.writer().change(|values| values.push(6));
         assert_eq!(*slots.read(), [1, 2, 3, 4, 5, 6]);
-        let copies = slots.copies.iter().filter(|slot| !slot.read().unwrap().is_empty());
+        let copies = slots
+            .copies
+            .iter()
+            .filter(|slot| !slot.read().unwrap().is_empty());
         assert_eq!(copies.count(), 1, "the outdated copy is freed");
     }
 

@@ -46,14 +46,19 @@ impl Peers {
             let has = |layer| capabilities.has(Capabilities::layer(layer));
             if has(services::NUMBER) && !has(SYSTEM_NUMBER) {
                 earlier.insert(member.name, member.status);
-            } else if has(SYSTEM_NUMBER) && matches!(member.status, Status::Alive | Status::Leaving) {
+            } else if has(SYSTEM_NUMBER) && matches!(member.status, Status::Alive | Status::Leaving)
+            {
                 // A holder that does not support calls cannot receive forwarded changes, so it ranks last.
                 order.push((!has(calls::NUMBER), member.name));
             }
         }
         order.sort_unstable();
         let rank = order.iter().take_while(|(_, name)| **name != *own).count();
-        Self { earlier, candidates: order.into_iter().map(|(_, name)| name).collect(), rank }
+        Self {
+            earlier,
+            candidates: order.into_iter().map(|(_, name)| name).collect(),
+            rank,
+        }
     }
 }
 
@@ -68,17 +73,26 @@ pub(super) struct Holder {
 
 impl Holder {
     /// Returns the changes that bring this member's copies up to date, grouped by node.
-    pub(super) fn review(&mut self, index: &Index, own: &str, peers: &Peers, now: Time) -> Vec<Changes> {
+    pub(super) fn review(
+        &mut self,
+        index: &Index,
+        own: &str,
+        peers: &Peers,
+        now: Time,
+    ) -> Vec<Changes> {
         let all_copies = index.external().copies();
         let delay = TURN.saturating_mul(u32::try_from(peers.rank).unwrap_or(u32::MAX));
         let was_vacant = std::mem::take(&mut self.vacant);
         self.is_waiting = false;
 
         let mut wanted = BTreeMap::new();
-        let needed = (!peers.earlier.is_empty()).then(|| index.nodes().filter(|node| node.is_external()));
+        let needed =
+            (!peers.earlier.is_empty()).then(|| index.nodes().filter(|node| node.is_external()));
         for node in needed.into_iter().flatten() {
             let holders = all_copies.get(&*node.name).into_iter().flatten();
-            let live_holder = holders.clone().find(|(member, _)| peers.candidates.contains(*member));
+            let live_holder = holders
+                .clone()
+                .find(|(member, _)| peers.candidates.contains(*member));
             let is_ours = if let Some((holder, _)) = live_holder {
                 **holder == *own
             } else {
@@ -88,9 +102,13 @@ impl Holder {
                 now.since(since) >= delay
             };
             if is_ours {
-                let abandoned =
-                    holders.filter(|(member, _)| index.has_failed(member)).map(|(_, copies)| copies);
-                wanted.insert(&*node.name, without(copies_of(index, node), &abandoned.collect::<Vec<_>>()));
+                let abandoned = holders
+                    .filter(|(member, _)| index.has_failed(member))
+                    .map(|(_, copies)| copies);
+                wanted.insert(
+                    &*node.name,
+                    without(copies_of(index, node), &abandoned.collect::<Vec<_>>()),
+                );
             }
         }
 
@@ -98,16 +116,23 @@ impl Holder {
         for node in all_copies.keys().filter(|node| held(node).is_some()) {
             wanted.entry(node).or_default();
         }
-        let changes = wanted.into_iter().map(|(node, wanted)| difference(node, held(node), wanted));
+        let changes = wanted
+            .into_iter()
+            .map(|(node, wanted)| difference(node, held(node), wanted));
         changes.filter(|changes| !changes.is_empty()).collect()
     }
 }
 
 /// The encoded copies of a node and its services, by service ID.
 pub(super) fn copies_of(index: &Index, node: &Node) -> BTreeMap<String, Bytes> {
-    let about =
-        NodeRecord { address: node.address.clone(), meta: node.meta.clone(), checks: node.checks.clone() };
-    let services = index.on_node(node).map(|instance| Service::clone(&instance.service));
+    let about = NodeRecord {
+        address: node.address.clone(),
+        meta: node.meta.clone(),
+        checks: node.checks.clone(),
+    };
+    let services = index
+        .on_node(node)
+        .map(|instance| Service::clone(&instance.service));
     let services = services.map(|service| (service.id.clone(), Record::Service(service)));
     let records = services.chain([(String::new(), Record::Node(about))]);
     records.map(|(id, record)| (id, encode(record))).collect()
@@ -118,14 +143,21 @@ fn encode(mut record: Record) -> Bytes {
     if whole.len() <= RECORD_BYTES_MAX {
         return whole;
     }
-    record.checks_mut().iter_mut().for_each(|check| check.output.clear());
+    record
+        .checks_mut()
+        .iter_mut()
+        .for_each(|check| check.output.clear());
     record.encode_as_copy()
 }
 
 /// Omits the copies that a failed holder has already announced. Earlier releases keep that holder's copies, and would
 /// list both sets of copies.
 fn without(mut copies: BTreeMap<String, Bytes>, abandoned: &[&Copies]) -> BTreeMap<String, Bytes> {
-    let is_known = |id: &str, copy: &[u8]| abandoned.iter().any(|known| known.get(id) == Some(&digest(copy)));
+    let is_known = |id: &str, copy: &[u8]| {
+        abandoned
+            .iter()
+            .any(|known| known.get(id) == Some(&digest(copy)))
+    };
     copies.retain(|id, copy| id.is_empty() || !is_known(id, copy));
     if copies.iter().all(|(id, copy)| is_known(id, copy)) {
         copies.clear();
@@ -133,12 +165,24 @@ fn without(mut copies: BTreeMap<String, Bytes>, abandoned: &[&Copies]) -> BTreeM
     copies
 }
 
-pub(super) fn difference(node: &str, held: Option<&Copies>, wanted: BTreeMap<String, Bytes>) -> Changes {
-    let record_id = |service| RecordId { node: node.to_owned(), service, check: String::new() };
-    let obsolete = held.into_iter().flat_map(Copies::keys).filter(|id| !wanted.contains_key(*id));
+pub(super) fn difference(
+    node: &str,
+    held: Option<&Copies>,
+    wanted: BTreeMap<String, Bytes>,
+) -> Changes {
+    let record_id = |service| RecordId {
+        node: node.to_owned(),
+        service,
+        check: String::new(),
+    };
+    let obsolete = held
+        .into_iter()
+        .flat_map(Copies::keys)
+        .filter(|id| !wanted.contains_key(*id));
     let mut changes: Changes = obsolete.map(|id| (record_id(id.clone()), None)).collect();
-    let outdated =
-        wanted.into_iter().filter(|(id, copy)| held.and_then(|held| held.get(id)) != Some(&digest(copy)));
+    let outdated = wanted
+        .into_iter()
+        .filter(|(id, copy)| held.and_then(|held| held.get(id)) != Some(&digest(copy)));
     changes.extend(outdated.map(|(id, copy)| (record_id(id), Some(copy))));
     changes
 }

@@ -130,7 +130,11 @@ impl Stamped {
 
     /// Creates an item that refers to no checks.
     pub(crate) fn new(stamp: u64, item: Item) -> Self {
-        Self { stamp, item, checks: Vec::new() }
+        Self {
+            stamp,
+            item,
+            checks: Vec::new(),
+        }
     }
 
     /// Returns the winner among an entry's readable values. The result refers to the checks of all those values.
@@ -142,11 +146,16 @@ impl Stamped {
             .filter(|stamped| *stamped.item.key() == *entry.key)
             .inspect(|stamped| checks.extend(stamped.checks.iter().cloned()))
             .max_by_key(|stamped| stamped.stamp)?;
-        Some(Self { checks: checks.into_iter().collect(), ..winner })
+        Some(Self {
+            checks: checks.into_iter().collect(),
+            ..winner
+        })
     }
 
     pub(crate) fn decode(value: &Bytes) -> Option<Self> {
-        wire::decode(value).ok().map(|Versioned { stamped, .. }| stamped)
+        wire::decode(value)
+            .ok()
+            .map(|Versioned { stamped, .. }| stamped)
     }
 
     pub(crate) fn put(self) -> Edit {
@@ -154,12 +163,21 @@ impl Stamped {
     }
 
     pub(crate) fn encode(self) -> Bytes {
-        wire::encode(&Versioned { version: VERSION, stamped: self }).into()
+        wire::encode(&Versioned {
+            version: VERSION,
+            stamped: self,
+        })
+        .into()
     }
 }
 
 pub(crate) fn edit(key: String, action: Action) -> Edit {
-    Edit { key, action, expects: None, lasts: None }
+    Edit {
+        key,
+        action,
+        expects: None,
+        lasts: None,
+    }
 }
 
 pub(crate) fn key(node: &str, part: &Part) -> String {
@@ -171,7 +189,12 @@ pub(crate) fn node_prefix(node: &str) -> String {
 }
 
 pub(crate) fn removal_key(owner: &str, node: &str, part: &Part) -> String {
-    format!("{}{}/{}", removals_prefix(owner), segment(node), suffix(part))
+    format!(
+        "{}{}/{}",
+        removals_prefix(owner),
+        segment(node),
+        suffix(part)
+    )
 }
 
 pub(crate) fn removals_prefix(owner: &str) -> String {
@@ -184,7 +207,11 @@ pub(crate) fn receipt_key(member: &str) -> String {
 
 /// The service with this ID, or the node if the ID is empty.
 pub(crate) fn parent(service: &str) -> Part {
-    if service.is_empty() { Part::Node } else { Part::Service(service.to_owned()) }
+    if service.is_empty() {
+        Part::Node
+    } else {
+        Part::Service(service.to_owned())
+    }
 }
 
 fn suffix(part: &Part) -> String {

@@ -31,15 +31,29 @@ pub(super) struct Plan<'a> {
 
 impl<'a> Plan<'a> {
     pub(super) fn new(index: &'a Index, now: u64, removal_lease: Duration) -> Self {
-        Self { index, records: index.external(), now, removal_lease, edits: Vec::new() }
+        Self {
+            index,
+            records: index.external(),
+            now,
+            removal_lease,
+            edits: Vec::new(),
+        }
     }
 
     /// Unchanged items are written too, so that a registration outlives a deregistration that this member has not seen yet.
     pub(super) fn register(&mut self, registration: Registration) -> Result<(), ExternalError> {
-        let Registration { node, keeps_node, service, checks } = registration.completed()?;
+        let Registration {
+            node,
+            keeps_node,
+            service,
+            checks,
+        } = registration.completed()?;
         let name = node.name.clone();
         let records = self.records;
-        let service_ids = checks.iter().map(|check| &check.service_id).filter(|id| !id.is_empty());
+        let service_ids = checks
+            .iter()
+            .map(|check| &check.service_id)
+            .filter(|id| !id.is_empty());
         for id in service_ids {
             if service.as_ref().is_none_or(|service| service.id != *id)
                 && records.service(&name, id).is_none()
@@ -51,7 +65,9 @@ impl<'a> Plan<'a> {
         let unchanged = present.filter(|_| keeps_node);
         if unchanged.is_none()
             && node.address.is_empty()
-            && service.as_ref().is_none_or(|service| service.address.is_empty())
+            && service
+                .as_ref()
+                .is_none_or(|service| service.address.is_empty())
         {
             return Err(ExternalError::Invalid(format!(
                 "the node {name:?} is not registered; give its address"
@@ -62,8 +78,9 @@ impl<'a> Plan<'a> {
         if present.is_none() {
             self.delete_checks(&name, "");
         }
-        if let Some(service) =
-            service.as_ref().filter(|service| records.service(&name, &service.id).is_none())
+        if let Some(service) = service
+            .as_ref()
+            .filter(|service| records.service(&name, &service.id).is_none())
         {
             self.delete_checks(&name, &service.id);
         }
@@ -71,13 +88,26 @@ impl<'a> Plan<'a> {
         // Rewrite a service that gains a check, so that it refers to the check. Keep the old stamp, so that a
         // concurrent change to the service wins.
         let is_new = |new: &&ExternalCheck| {
-            records.parents_naming(&name, &new.check.id).all(|parent| parent != new.service_id)
+            records
+                .parents_naming(&name, &new.check.id)
+                .all(|parent| parent != new.service_id)
         };
-        let extended: BTreeSet<_> = checks.iter().filter(is_new).map(|new| new.service_id.as_str()).collect();
+        let extended: BTreeSet<_> = checks
+            .iter()
+            .filter(is_new)
+            .map(|new| new.service_id.as_str())
+            .collect();
         let is_replaced = |id: &str| service.as_ref().is_some_and(|service| service.id == id);
-        let repeated = extended.iter().filter(|id| !id.is_empty() && !is_replaced(id));
+        let repeated = extended
+            .iter()
+            .filter(|id| !id.is_empty() && !is_replaced(id));
         parents.extend(repeated.filter_map(|id| records.get(&name, &item::parent(id)).cloned()));
-        parents.extend(service.map(|service| self.stamped(Item::Service { node: name.clone(), service })));
+        parents.extend(service.map(|service| {
+            self.stamped(Item::Service {
+                node: name.clone(),
+                service,
+            })
+        }));
 
         if let Some(unchanged) = unchanged {
             // Likewise, rewrite the node so that it continues to exist for its new parts.
@@ -86,16 +116,26 @@ impl<'a> Plan<'a> {
             }
         } else {
             // As in Consul, a known ID under a new name replaces the old node.
-            for former in records.names_with_id(&node.id).filter(|former| *former != name) {
+            for former in records
+                .names_with_id(&node.id)
+                .filter(|former| *former != name)
+            {
                 self.delete(former, &Part::Node);
             }
             // The node may have been registered through another member a moment ago.
             let node = Item::Node(node);
-            let node = if keeps_node { Stamped::new(Stamped::PROVISIONAL, node) } else { self.stamped(node) };
+            let node = if keeps_node {
+                Stamped::new(Stamped::PROVISIONAL, node)
+            } else {
+                self.stamped(node)
+            };
             self.put_parent(node, &checks);
         }
         for check in &checks {
-            self.put(Item::Check { node: name.clone(), check: check.clone() });
+            self.put(Item::Check {
+                node: name.clone(),
+                check: check.clone(),
+            });
         }
         for parent in parents {
             self.put_parent(parent, &checks);
@@ -114,15 +154,26 @@ impl<'a> Plan<'a> {
         }
 
         // A member that has started since the failure has none of the failed member's records, and may not even know its name.
-        let is_unknown = index.node(name).is_none() && records.count_removals(REMOVALS_MAX) < REMOVALS_MAX;
+        let is_unknown =
+            index.node(name).is_none() && records.count_removals(REMOVALS_MAX) < REMOVALS_MAX;
         if is_unknown || index.has_failed(name) {
             // Without this health check, the services of a dead machine would appear healthy.
             let is_liveness = matches!(part, Part::Check(id) if id == MEMBER_CHECK);
-            self.hide(name, name, if is_liveness { Part::Node } else { part.clone() }, self.now);
+            self.hide(
+                name,
+                name,
+                if is_liveness {
+                    Part::Node
+                } else {
+                    part.clone()
+                },
+                self.now,
+            );
         }
         for owner in index.failed_members().filter(|owner| owner != name) {
-            let is_announced =
-                index.nodes_named(name).any(|node| *node.owner == *owner && index.has_part(node, part));
+            let is_announced = index
+                .nodes_named(name)
+                .any(|node| *node.owner == *owner && index.has_part(node, part));
             if is_announced || records.has_removal(owner, name, &Part::Node) {
                 self.hide(owner, name, part.clone(), self.now);
             }
@@ -133,11 +184,16 @@ impl<'a> Plan<'a> {
     pub(super) fn adopt(&mut self, name: &str) {
         let index = self.index;
         let records = self.records;
-        for node in index.nodes_named(name).filter(|node| !node.is_member() && index.has_failed(&node.owner))
+        for node in index
+            .nodes_named(name)
+            .filter(|node| !node.is_member() && index.has_failed(&node.owner))
         {
             let items = items_of(index, node, Stamped::ADOPTED);
-            self.edits
-                .extend(items.filter(|stamped| records.at_key_of(&stamped.item).is_none()).map(Stamped::put));
+            self.edits.extend(
+                items
+                    .filter(|stamped| records.at_key_of(&stamped.item).is_none())
+                    .map(Stamped::put),
+            );
             self.hide(&node.owner, name, Part::Node, Stamped::ADOPTED);
         }
     }
@@ -147,11 +203,16 @@ impl<'a> Plan<'a> {
     pub(super) fn hand_back(&mut self) {
         let index = self.index;
         let records = self.records;
-        let announced = index.nodes().filter(|node| !node.is_member() && !node.is_external());
+        let announced = index
+            .nodes()
+            .filter(|node| !node.is_member() && !node.is_external());
         for node in announced.filter(|node| !index.has_failed(&node.owner)) {
             for service in records.services(&node.name) {
                 let items = stored_items(records, &node.name, &Part::Service(service.id.clone()));
-                if items.iter().all(|stamped| stamped.stamp == Stamped::ADOPTED) {
+                if items
+                    .iter()
+                    .all(|stamped| stamped.stamp == Stamped::ADOPTED)
+                {
                     self.delete_items(&items);
                 }
             }
@@ -168,23 +229,32 @@ impl<'a> Plan<'a> {
             if stamp != Stamped::ADOPTED {
                 // A service that was registered since then still needs its node.
                 let is_in_use = *part == Part::Node
-                    && records.on_node(node).any(|other| other.stamp != Stamped::IMPORTED);
-                deregistered.extend(stored_items(records, node, part).into_iter().filter(|stamped| {
-                    stamped.stamp == Stamped::IMPORTED
-                        && !(is_in_use && matches!(stamped.item, Item::Node(_)))
-                }));
+                    && records
+                        .on_node(node)
+                        .any(|other| other.stamp != Stamped::IMPORTED);
+                deregistered.extend(stored_items(records, node, part).into_iter().filter(
+                    |stamped| {
+                        stamped.stamp == Stamped::IMPORTED
+                            && !(is_in_use && matches!(stamped.item, Item::Node(_)))
+                    },
+                ));
             }
         }
         self.delete_items(&deregistered);
         for (_, Removal { node, part, .. }) in records.removals_of(owner) {
-            self.edits.push(item::edit(item::removal_key(owner, node, part), Action::Delete));
+            self.edits.push(item::edit(
+                item::removal_key(owner, node, part),
+                Action::Delete,
+            ));
         }
     }
 
     /// Stamps an item so that it wins over the current value, even if this member's clock is behind.
     fn stamped(&self, item: Item) -> Stamped {
-        let after_present =
-            self.records.at_key_of(&item).map_or(0, |present| present.stamp.saturating_add(1));
+        let after_present = self
+            .records
+            .at_key_of(&item)
+            .map_or(0, |present| present.stamp.saturating_add(1));
         Stamped::new(self.now.max(after_present), item)
     }
 
@@ -195,29 +265,48 @@ impl<'a> Plan<'a> {
     /// Writes a node or service with the IDs of the checks that it has once `new` are registered.
     fn put_parent(&mut self, parent: Stamped, new: &[ExternalCheck]) {
         let records = self.records;
-        let Some((node, service)) = parent.item.as_parent() else { return };
+        let Some((node, service)) = parent.item.as_parent() else {
+            return;
+        };
         let present = records.at_key_of(&parent.item);
         let is_new = |id: &str| new.iter().any(|new| new.check.id == id);
 
         let mut checks = BTreeSet::new();
         if present.is_some() {
-            let stored = records.checks(node, service).map(|external| &external.check.id);
+            let stored = records
+                .checks(node, service)
+                .map(|external| &external.check.id);
             checks.extend(
-                stored.chain(records.missing_checks(node, service)).filter(|id| !is_new(id)).cloned(),
+                stored
+                    .chain(records.missing_checks(node, service))
+                    .filter(|id| !is_new(id))
+                    .cloned(),
             );
         }
-        checks.extend(new.iter().filter(|new| new.service_id == service).map(|new| new.check.id.clone()));
+        checks.extend(
+            new.iter()
+                .filter(|new| new.service_id == service)
+                .map(|new| new.check.id.clone()),
+        );
 
-        let obsolete =
-            present.into_iter().flat_map(|present| tombstones_of(records, present)).filter(|tombstone| {
-                tombstone
-                    .item
-                    .as_check()
-                    .is_some_and(|(_, id)| !is_new(id) && records.parents_naming(node, id).count() == 1)
+        let obsolete = present
+            .into_iter()
+            .flat_map(|present| tombstones_of(records, present))
+            .filter(|tombstone| {
+                tombstone.item.as_check().is_some_and(|(_, id)| {
+                    !is_new(id) && records.parents_naming(node, id).count() == 1
+                })
             });
-        let deletions: Vec<_> =
-            obsolete.map(|tombstone| item::edit(tombstone.item.key(), Action::Delete)).collect();
-        self.edits.push(Stamped { checks: checks.into_iter().collect(), ..parent }.put());
+        let deletions: Vec<_> = obsolete
+            .map(|tombstone| item::edit(tombstone.item.key(), Action::Delete))
+            .collect();
+        self.edits.push(
+            Stamped {
+                checks: checks.into_iter().collect(),
+                ..parent
+            }
+            .put(),
+        );
         self.edits.extend(deletions);
     }
 
@@ -227,7 +316,10 @@ impl<'a> Plan<'a> {
             && items.is_empty()
             && self.records.parents_naming(node, id).next().is_some()
         {
-            self.put(Item::Tombstone { node: node.to_owned(), check: id.clone() });
+            self.put(Item::Tombstone {
+                node: node.to_owned(),
+                check: id.clone(),
+            });
         }
         self.delete_items(&items);
     }
@@ -235,13 +327,21 @@ impl<'a> Plan<'a> {
     /// Leaves a tombstone for each check that a remaining node or service names.
     fn delete_items(&mut self, items: &[&Stamped]) {
         let records = self.records;
-        let deleted: BTreeSet<_> = items.iter().filter_map(|stamped| stamped.item.as_parent()).collect();
+        let deleted: BTreeSet<_> = items
+            .iter()
+            .filter_map(|stamped| stamped.item.as_parent())
+            .collect();
         for Stamped { item, .. } in items {
             let still_named = item.as_check().filter(|&(node, id)| {
-                records.parents_naming(node, id).any(|service| !deleted.contains(&(node, service)))
+                records
+                    .parents_naming(node, id)
+                    .any(|service| !deleted.contains(&(node, service)))
             });
             match still_named {
-                Some((node, id)) => self.put(Item::Tombstone { node: node.to_owned(), check: id.to_owned() }),
+                Some((node, id)) => self.put(Item::Tombstone {
+                    node: node.to_owned(),
+                    check: id.to_owned(),
+                }),
                 None => self.edits.push(item::edit(item.key(), Action::Delete)),
             }
         }
@@ -254,15 +354,28 @@ impl<'a> Plan<'a> {
     }
 
     fn hide(&mut self, owner: &str, node: &str, part: Part, stamp: u64) {
-        let item = Item::Removal(Removal { owner: owner.to_owned(), node: node.to_owned(), part });
-        self.edits.push(Edit { lasts: Some(self.removal_lease), ..Stamped::new(stamp, item).put() });
+        let item = Item::Removal(Removal {
+            owner: owner.to_owned(),
+            node: node.to_owned(),
+            part,
+        });
+        self.edits.push(Edit {
+            lasts: Some(self.removal_lease),
+            ..Stamped::new(stamp, item).put()
+        });
     }
 }
 
 /// The tombstones of the checks that a node or service names.
-fn tombstones_of<'a>(records: &'a Records, parent: &'a Stamped) -> impl Iterator<Item = &'a Stamped> {
+fn tombstones_of<'a>(
+    records: &'a Records,
+    parent: &'a Stamped,
+) -> impl Iterator<Item = &'a Stamped> {
     let (node, _) = parent.item.as_parent().unwrap_or_default();
-    let named = parent.checks.iter().filter_map(move |id| records.get(node, &Part::Check(id.clone())));
+    let named = parent
+        .checks
+        .iter()
+        .filter_map(move |id| records.get(node, &Part::Check(id.clone())));
     named.filter(|stamped| matches!(stamped.item, Item::Tombstone { .. }))
 }
 
@@ -271,9 +384,13 @@ fn stored_items<'a>(records: &'a Records, node: &str, part: &Part) -> Vec<&'a St
     let mut items: Vec<_> = match part {
         Part::Node => records.on_node(node).collect(),
         Part::Service(id) if !id.is_empty() => {
-            let checks = records.checks(node, id).map(|external| Part::Check(external.check.id.clone()));
-            let tombstones =
-                records.get(node, part).into_iter().flat_map(|service| tombstones_of(records, service));
+            let checks = records
+                .checks(node, id)
+                .map(|external| Part::Check(external.check.id.clone()));
+            let tombstones = records
+                .get(node, part)
+                .into_iter()
+                .flat_map(|service| tombstones_of(records, service));
             checks
                 .chain([part.clone()])
                 .filter_map(|part| records.get(node, &part))
@@ -299,7 +416,13 @@ pub(super) fn items_of<'a>(
     let checks_of = move |service_id: &'a str, checks: &'a [Check]| {
         checks.iter().map(move |check| {
             let check = ExternalCheck::new(service_id.to_owned(), check.clone());
-            Stamped::new(stamp, Item::Check { node: node.name.to_string(), check })
+            Stamped::new(
+                stamp,
+                Item::Check {
+                    node: node.name.to_string(),
+                    check,
+                },
+            )
         })
     };
     let parent = move |item, checks: &[Check]| Stamped {
@@ -307,15 +430,30 @@ pub(super) fn items_of<'a>(
         item,
         checks: checks.iter().map(|check| check.id.clone()).collect(),
     };
-    let about = ExternalNode { meta: node.meta.clone(), ..ExternalNode::new(&node.name, &node.address) };
+    let about = ExternalNode {
+        meta: node.meta.clone(),
+        ..ExternalNode::new(&node.name, &node.address)
+    };
     // The catalog synthesizes a node without an address for services whose node record is missing.
     let about = (!node.address.is_empty()).then(|| parent(Item::Node(about), &node.checks));
     let services = index.on_node(node).flat_map(move |instance| {
         let Service { id, checks, .. } = &*instance.service;
-        let service = Service { checks: Vec::new(), ..Service::clone(&instance.service) };
-        checks_of(id, checks).chain([parent(Item::Service { node: node.name.to_string(), service }, checks)])
+        let service = Service {
+            checks: Vec::new(),
+            ..Service::clone(&instance.service)
+        };
+        checks_of(id, checks).chain([parent(
+            Item::Service {
+                node: node.name.to_string(),
+                service,
+            },
+            checks,
+        )])
     });
-    about.into_iter().chain(checks_of("", &node.checks)).chain(services)
+    about
+        .into_iter()
+        .chain(checks_of("", &node.checks))
+        .chain(services)
 }
 
 impl Registration {

@@ -43,12 +43,15 @@ impl Records {
     }
 
     pub(crate) fn node(&self, name: &str) -> Option<&ExternalNode> {
-        let Item::Node(node) = &self.get(name, &Part::Node)?.item else { return None };
+        let Item::Node(node) = &self.get(name, &Part::Node)?.item else {
+            return None;
+        };
         Some(node)
     }
 
     pub(crate) fn service(&self, node: &str, id: &str) -> Option<&Service> {
-        let Item::Service { service, .. } = &self.get(node, &Part::Service(id.to_owned()))?.item else {
+        let Item::Service { service, .. } = &self.get(node, &Part::Service(id.to_owned()))?.item
+        else {
             return None;
         };
         Some(service)
@@ -67,10 +70,11 @@ impl Records {
     }
 
     pub(crate) fn services(&self, node: &str) -> impl Iterator<Item = &Service> + use<'_> {
-        self.on_node(node).filter_map(|stamped| match &stamped.item {
-            Item::Service { service, .. } => Some(service),
-            _ => None,
-        })
+        self.on_node(node)
+            .filter_map(|stamped| match &stamped.item {
+                Item::Service { service, .. } => Some(service),
+                _ => None,
+            })
     }
 
     /// The checks of a service, ordered by ID. With an empty `service`, the checks of the node itself.
@@ -91,7 +95,10 @@ impl Records {
         node: &'a str,
         service: &str,
     ) -> impl Iterator<Item = &'a String> + use<'a> {
-        let named = self.get(node, &item::parent(service)).into_iter().flat_map(|parent| &parent.checks);
+        let named = self
+            .get(node, &item::parent(service))
+            .into_iter()
+            .flat_map(|parent| &parent.checks);
         named.filter(move |id| self.get(node, &Part::Check((*id).clone())).is_none())
     }
 
@@ -110,11 +117,14 @@ impl Records {
     /// The names of the nodes with this ID. There are several only after concurrent registrations.
     pub(crate) fn names_with_id<'a>(&'a self, id: &'a str) -> impl Iterator<Item = &'a str> {
         let from_id = self.ids.range((id.to_owned(), String::new())..);
-        from_id.take_while(move |(found, _)| found == id).map(|(_, name)| name.as_str())
+        from_id
+            .take_while(move |(found, _)| found == id)
+            .map(|(_, name)| name.as_str())
     }
 
     pub(crate) fn has_removal(&self, owner: &str, node: &str, part: &Part) -> bool {
-        self.items.contains_key(item::removal_key(owner, node, part).as_str())
+        self.items
+            .contains_key(item::removal_key(owner, node, part).as_str())
     }
 
     /// The number of removals, counted up to `limit`.
@@ -123,22 +133,32 @@ impl Records {
     }
 
     /// The removals that concern a member, with their stamps.
-    pub(crate) fn removals_of(&self, owner: &str) -> impl Iterator<Item = (u64, &Removal)> + use<'_> {
-        self.under(item::removals_prefix(owner)).filter_map(|stamped| match &stamped.item {
-            Item::Removal(removal) => Some((stamped.stamp, removal)),
-            _ => None,
-        })
+    pub(crate) fn removals_of(
+        &self,
+        owner: &str,
+    ) -> impl Iterator<Item = (u64, &Removal)> + use<'_> {
+        self.under(item::removals_prefix(owner))
+            .filter_map(|stamped| match &stamped.item {
+                Item::Removal(removal) => Some((stamped.stamp, removal)),
+                _ => None,
+            })
     }
 
     fn under(&self, prefix: String) -> impl Iterator<Item = &Stamped> {
-        let from_prefix = self.items.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
-        from_prefix.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, stamped)| stamped)
+        let from_prefix = self
+            .items
+            .range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+        from_prefix
+            .take_while(move |(key, _)| key.starts_with(&prefix))
+            .map(|(_, stamped)| stamped)
     }
 
     /// Applies an update of the system store. Returns the former and the new form of each item that has changed.
     pub(crate) fn apply(&mut self, update: Update) -> Vec<Item> {
         match update {
-            Update::Is(entry) if entry.key.starts_with(PREFIX) || entry.key.starts_with(REMOVALS) => {
+            Update::Is(entry)
+                if entry.key.starts_with(PREFIX) || entry.key.starts_with(REMOVALS) =>
+            {
                 let stamped = Stamped::of(&entry);
                 if stamped.is_none() {
                     tracing::warn!(target: "thane::serf", kind = "external_record_unreadable", "ignored the catalog record {:?}, which this release cannot read", entry.key);
@@ -198,14 +218,24 @@ impl Records {
     /// Records the hash of a member's copy, or that it has none. Returns whether it had one before.
     pub(crate) fn set_copy(&mut self, owner: &Arc<str>, id: &RecordId, hash: Option<u64>) -> bool {
         if let Some(hash) = hash {
-            let copies =
-                self.copies.entry(id.node.clone()).or_default().entry(Arc::clone(owner)).or_default();
+            let copies = self
+                .copies
+                .entry(id.node.clone())
+                .or_default()
+                .entry(Arc::clone(owner))
+                .or_default();
             return copies.insert(id.service.clone(), hash).is_some();
         }
-        let Some(holders) = self.copies.get_mut(&id.node).filter(|_| id.check.is_empty()) else {
+        let Some(holders) = self
+            .copies
+            .get_mut(&id.node)
+            .filter(|_| id.check.is_empty())
+        else {
             return false;
         };
-        let had_copy = holders.get_mut(owner).is_some_and(|copies| copies.remove(&id.service).is_some());
+        let had_copy = holders
+            .get_mut(owner)
+            .is_some_and(|copies| copies.remove(&id.service).is_some());
         holders.retain(|_, copies| !copies.is_empty());
         if holders.is_empty() {
             self.copies.remove(&id.node);
@@ -227,9 +257,16 @@ fn id_entry(node: &ExternalNode) -> (String, String) {
 
 fn named_entries(parent: &Stamped) -> impl Iterator<Item = (String, String, String)> + '_ {
     let (node, service) = parent.item.as_parent().unwrap_or_default();
-    parent.checks.iter().map(move |check| (node.to_owned(), check.clone(), service.to_owned()))
+    parent
+        .checks
+        .iter()
+        .map(move |check| (node.to_owned(), check.clone(), service.to_owned()))
 }
 
 fn check_entry(node: &str, external: &ExternalCheck) -> (String, String, String) {
-    (node.to_owned(), external.service_id.clone(), external.check.id.clone())
+    (
+        node.to_owned(),
+        external.service_id.clone(),
+        external.check.id.clone(),
+    )
 }

@@ -30,8 +30,14 @@ impl Replica {
         let store = Kv::system();
         let watch = store.view().watch("").unwrap();
         let core =
-            thane_core::Node::with_layers(config, 7.into(), Time::ZERO, vec![Box::new(store)]).unwrap();
-        Self { core, watch, index: Index::default(), records: BTreeMap::new() }
+            thane_core::Node::with_layers(config, 7.into(), Time::ZERO, vec![Box::new(store)])
+                .unwrap();
+        Self {
+            core,
+            watch,
+            index: Index::default(),
+            records: BTreeMap::new(),
+        }
     }
 
     fn apply(&mut self, changes: Vec<Change>) {
@@ -41,15 +47,26 @@ impl Replica {
             updates.push(update);
         }
         let records_of = |member: &str| {
-            let records = self.records.iter().filter(|((owner, _), _)| **owner == *member);
-            records.map(|((_, id), record)| (Arc::clone(id), record.clone())).collect()
+            let records = self
+                .records
+                .iter()
+                .filter(|((owner, _), _)| **owner == *member);
+            records
+                .map(|((_, id), record)| (Arc::clone(id), record.clone()))
+                .collect()
         };
         self.index.apply_all(changes, updates, records_of, 1);
     }
 
     fn write(&mut self, edits: Vec<Edit>) {
         let command = KvCommand::Write { now: 1000, edits }.encode();
-        let answer = self.core.handle(Time::ZERO, Input::Layer { layer: SYSTEM_NUMBER, command });
+        let answer = self.core.handle(
+            Time::ZERO,
+            Input::Layer {
+                layer: SYSTEM_NUMBER,
+                command,
+            },
+        );
         assert!(matches!(answer, Answer::Layer(Ok(_))), "{answer:?}");
         self.apply(Vec::new());
     }
@@ -71,7 +88,11 @@ impl Replica {
     }
 
     fn member(&self, name: &str, status: Status) -> Member {
-        Member { name: name.into(), status, ..self.core.local() }
+        Member {
+            name: name.into(),
+            status,
+            ..self.core.local()
+        }
     }
 
     fn set_status(&mut self, name: &str, status: Status) {
@@ -94,30 +115,57 @@ impl Replica {
 
     /// Makes `owner` announce a service. An empty `node` means the owner itself.
     fn announce(&mut self, owner: &str, node: &str, service: Service) {
-        let id = |service: &str| RecordId { node: node.to_owned(), ..RecordId::service(service) };
-        let about = NodeRecord { address: "192.0.2.1".to_owned(), ..NodeRecord::default() };
+        let id = |service: &str| RecordId {
+            node: node.to_owned(),
+            ..RecordId::service(service)
+        };
+        let about = NodeRecord {
+            address: "192.0.2.1".to_owned(),
+            ..NodeRecord::default()
+        };
         self.set_record(owner, &id(""), Some(Record::Node(about).encode()));
-        self.set_record(owner, &id(&service.id.clone()), Some(Record::Service(service).encode()));
+        self.set_record(
+            owner,
+            &id(&service.id.clone()),
+            Some(Record::Service(service).encode()),
+        );
     }
 
     /// Each instance as `node/ID:port`, followed by its checks.
     fn shown(&self) -> Vec<String> {
         let describe = |instance: &crate::services::Instance| {
-            let checks = instance.service.checks.iter().map(|check| format!(" {}", check.id));
+            let checks = instance
+                .service
+                .checks
+                .iter()
+                .map(|check| format!(" {}", check.id));
             let Service { id, port, .. } = &*instance.service;
-            format!("{}/{id}:{port}{}", instance.node.name, checks.collect::<Vec<_>>().concat())
+            format!(
+                "{}/{id}:{port}{}",
+                instance.node.name,
+                checks.collect::<Vec<_>>().concat()
+            )
         };
         self.index.instances().map(describe).collect()
     }
 
     fn passing(&self) -> usize {
-        self.index.instances().filter(|instance| instance.health() == Health::Passing).count()
+        self.index
+            .instances()
+            .filter(|instance| instance.health() == Health::Passing)
+            .count()
     }
 
     /// The edits with which `old` would import a node after its upgrade.
     fn import_of(&self, name: &str) -> Vec<Edit> {
-        let node = self.index.nodes_named(name).find(|node| &*node.owner == "old").unwrap();
-        plan::items_of(&self.index, node, Stamped::IMPORTED).map(Stamped::put).collect()
+        let node = self
+            .index
+            .nodes_named(name)
+            .find(|node| &*node.owner == "old")
+            .unwrap();
+        plan::items_of(&self.index, node, Stamped::IMPORTED)
+            .map(Stamped::put)
+            .collect()
     }
 
     /// Lets `own` update its copies, and returns the IDs of those that it has changed.
@@ -129,11 +177,21 @@ impl Replica {
         now: Time,
     ) -> Vec<String> {
         let with_capabilities = |&(name, status): &(&str, Status)| {
-            let system = if name == "old" { Capabilities::NONE } else { Capabilities::layer(SYSTEM_NUMBER) };
-            (self.member(name, status), system | Capabilities::layer(services::NUMBER))
+            let system = if name == "old" {
+                Capabilities::NONE
+            } else {
+                Capabilities::layer(SYSTEM_NUMBER)
+            };
+            (
+                self.member(name, status),
+                system | Capabilities::layer(services::NUMBER),
+            )
         };
         let peers = Peers::new(own, members.iter().map(with_capabilities));
-        let changes = holder.review(&self.index, own, &peers, now).into_iter().flatten();
+        let changes = holder
+            .review(&self.index, own, &peers, now)
+            .into_iter()
+            .flatten();
         let apply = |(id, copy): (RecordId, Option<Bytes>)| {
             let sign = if copy.is_some() { '+' } else { '-' };
             self.set_record(own, &id, copy);
@@ -144,44 +202,82 @@ impl Replica {
 }
 
 fn service(id: &str, port: i64) -> Service {
-    Service { id: id.to_owned(), name: id.to_owned(), port, ..Service::default() }
+    Service {
+        id: id.to_owned(),
+        name: id.to_owned(),
+        port,
+        ..Service::default()
+    }
 }
 
 fn check(id: &str) -> Check {
-    Check { id: id.to_owned(), health: Health::Passing, ..Check::default() }
+    Check {
+        id: id.to_owned(),
+        health: Health::Passing,
+        ..Check::default()
+    }
 }
 
 fn registration(node: &str, service: Service, checks: &[&str]) -> Registration {
-    let checks = checks.iter().map(|id| ExternalCheck::new(service.id.clone(), check(id))).collect();
-    Registration { service: Some(service), checks, ..Registration::new(ExternalNode::new(node, "192.0.2.7")) }
+    let checks = checks
+        .iter()
+        .map(|id| ExternalCheck::new(service.id.clone(), check(id)))
+        .collect();
+    Registration {
+        service: Some(service),
+        checks,
+        ..Registration::new(ExternalNode::new(node, "192.0.2.7"))
+    }
 }
 
 fn check_only(node: &str, service: &str, id: &str) -> Registration {
     let checks = vec![ExternalCheck::new(service.to_owned(), check(id))];
-    Registration { keeps_node: true, checks, ..Registration::new(ExternalNode::new(node, "")) }
+    Registration {
+        keeps_node: true,
+        checks,
+        ..Registration::new(ExternalNode::new(node, ""))
+    }
 }
 
 #[test]
 fn values_of_the_first_version_are_still_read() {
     let node = b"\x01\x07\x01\xa2db\xa0\xa1h\x81\xa3wan\xa1w\x80\x80";
     let tagged_addresses = [("wan".to_owned(), "w".to_owned())].into();
-    let item = Item::Node(ExternalNode { tagged_addresses, ..ExternalNode::new("db", "h") });
+    let item = Item::Node(ExternalNode {
+        tagged_addresses,
+        ..ExternalNode::new("db", "h")
+    });
     assert_eq!(item.key(), "catalog/db/node");
-    assert_eq!(Stamped::decode(&Bytes::from_static(node)), Some(Stamped::new(7, item)));
+    assert_eq!(
+        Stamped::decode(&Bytes::from_static(node)),
+        Some(Stamped::new(7, item))
+    );
     let removal = b"\x01\x07\x04\xa1a\xa1a\x02\xa3w/1";
     assert_eq!(
-        Stamped::decode(&Bytes::from_static(removal)).unwrap().item.key(),
+        Stamped::decode(&Bytes::from_static(removal))
+            .unwrap()
+            .item
+            .key(),
         "removed/a/a/service/w%2F1"
     );
-    assert_eq!(Stamped::decode(&[b"\x02", &node[1..]].concat().into()), None, "a later version");
+    assert_eq!(
+        Stamped::decode(&[b"\x02", &node[1..]].concat().into()),
+        None,
+        "a later version"
+    );
 }
 
 #[test]
 fn names_with_slashes_and_long_names_stay_apart() {
     let mut replica = Replica::new();
     let long = "é/".repeat(300);
-    let names =
-        ["a".to_owned(), "a/service".to_owned(), "a%2Fservice".to_owned(), long.clone() + "1", long + "2"];
+    let names = [
+        "a".to_owned(),
+        "a/service".to_owned(),
+        "a%2Fservice".to_owned(),
+        long.clone() + "1",
+        long + "2",
+    ];
     for name in &names {
         replica.register(registration(name, service(name, 1), &[name]));
     }
@@ -196,11 +292,24 @@ fn names_with_slashes_and_long_names_stay_apart() {
 fn the_order_in_which_keys_arrive_does_not_matter() {
     let (_, edits) =
         Replica::new().plan(|plan| plan.register(registration("db", service("sql", 1), &["up"])));
-    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+    for order in [
+        [0, 1, 2],
+        [0, 2, 1],
+        [1, 0, 2],
+        [1, 2, 0],
+        [2, 0, 1],
+        [2, 1, 0],
+    ] {
         let mut replica = Replica::new();
         for at in order {
             replica.write(vec![edits[at].clone()]);
-            assert!(replica.index.instances().all(|instance| instance.address() == "192.0.2.7"), "{order:?}");
+            assert!(
+                replica
+                    .index
+                    .instances()
+                    .all(|instance| instance.address() == "192.0.2.7"),
+                "{order:?}"
+            );
         }
         assert_eq!(replica.shown(), ["db/sql:1 up"], "{order:?}");
     }
@@ -214,21 +323,44 @@ fn an_instance_never_passes_without_its_critical_check() {
         let mut origin = Replica::new();
         origin.register(registration("db", service("sql", 1), &[]));
         origin.register(critical);
-        let stored: Vec<_> = origin.index.external().on_node("db").cloned().map(Stamped::put).collect();
-        for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        let stored: Vec<_> = origin
+            .index
+            .external()
+            .on_node("db")
+            .cloned()
+            .map(Stamped::put)
+            .collect();
+        for order in [
+            [0, 1, 2],
+            [0, 2, 1],
+            [1, 0, 2],
+            [1, 2, 0],
+            [2, 0, 1],
+            [2, 1, 0],
+        ] {
             let mut replica = Replica::new();
-            let deletions = order.map(|at| item::edit(stored[at].key.clone(), crate::kv::Action::Delete));
-            for edit in order.map(|at| stored[at].clone()).into_iter().chain(deletions) {
+            let deletions =
+                order.map(|at| item::edit(stored[at].key.clone(), crate::kv::Action::Delete));
+            for edit in order
+                .map(|at| stored[at].clone())
+                .into_iter()
+                .chain(deletions)
+            {
                 replica.write(vec![edit]);
                 assert_eq!(replica.passing(), 0, "{parent:?} {order:?}");
             }
         }
 
-        let (_, concurrent) = origin.plan(|plan| plan.register(registration("db", service("sql", 2), &[])));
+        let (_, concurrent) =
+            origin.plan(|plan| plan.register(registration("db", service("sql", 2), &[])));
         origin.change(|plan| plan.deregister("db", &Part::Node));
         origin.write(concurrent);
         origin.register(registration("db", service("sql", 3), &[]));
-        assert_eq!((origin.shown().len(), origin.passing()), (1, 0), "{parent:?}");
+        assert_eq!(
+            (origin.shown().len(), origin.passing()),
+            (1, 0),
+            "{parent:?}"
+        );
         origin.change(|plan| plan.deregister("db", &Part::Check("down".to_owned())));
         assert_eq!(origin.passing(), 1, "{parent:?}");
     }
@@ -244,14 +376,31 @@ fn a_deregistered_check_stays_gone_and_leaves_nothing_behind() {
     replica.write(concurrent);
     assert_eq!(replica.shown(), ["db/sql:2"]);
     replica.register(update());
-    assert_eq!((replica.passing(), replica.index.external().on_node("db").count()), (1, 2));
+    assert_eq!(
+        (
+            replica.passing(),
+            replica.index.external().on_node("db").count()
+        ),
+        (1, 2)
+    );
 }
 
 #[test]
 fn a_node_that_is_created_in_passing_loses_against_any_registration() {
     let mut replica = Replica::new();
-    replica.register(Registration { keeps_node: true, ..registration("db", service("sql", 1), &[]) });
-    assert_eq!(replica.index.external().get("db", &Part::Node).unwrap().stamp, Stamped::PROVISIONAL);
+    replica.register(Registration {
+        keeps_node: true,
+        ..registration("db", service("sql", 1), &[])
+    });
+    assert_eq!(
+        replica
+            .index
+            .external()
+            .get("db", &Part::Node)
+            .unwrap()
+            .stamp,
+        Stamped::PROVISIONAL
+    );
 }
 
 #[test]
@@ -274,7 +423,11 @@ fn a_member_that_never_knew_a_dead_machine_can_deregister_it() {
     replica.set_status("a", Status::Alive);
     replica.announce("a", "", service("web", 1));
     replica.set_status("a", Status::Failed);
-    replica.write(Replica::new().plan(|plan| plan.deregister("a", &Part::Node)).1);
+    replica.write(
+        Replica::new()
+            .plan(|plan| plan.deregister("a", &Part::Node))
+            .1,
+    );
     assert!(replica.index.node("a").is_none());
 }
 
@@ -297,7 +450,14 @@ fn an_earlier_release_that_returns_has_the_current_value_of_an_adopted_service()
             replica.write(import);
         } else {
             replica.set_status("old", Status::Alive);
-            replica.set_record("old", &RecordId { node: "db".to_owned(), ..RecordId::service("mail") }, None);
+            replica.set_record(
+                "old",
+                &RecordId {
+                    node: "db".to_owned(),
+                    ..RecordId::service("mail")
+                },
+                None,
+            );
             replica.announce("old", "db", service("sql", 7));
         }
         replica.change(|plan| {
@@ -322,7 +482,13 @@ fn a_check_moves_between_services_and_does_not_outlive_its_own() {
     replica.write(concurrent_update);
     assert_eq!(replica.shown(), ["db/a:1"]);
     let refused = replica.plan(|plan| plan.register(check_only("db", "b", "up")));
-    assert_eq!(refused, (Err(ExternalError::UnknownService("b".to_owned())), Vec::new()));
+    assert_eq!(
+        refused,
+        (
+            Err(ExternalError::UnknownService("b".to_owned())),
+            Vec::new()
+        )
+    );
     replica.register(registration("db", service("b", 3), &[]));
     assert_eq!(replica.shown(), ["db/a:1", "db/b:3"]);
 }
@@ -330,21 +496,33 @@ fn a_check_moves_between_services_and_does_not_outlive_its_own() {
 #[test]
 fn a_known_id_under_a_new_name_replaces_the_node() {
     let mut replica = Replica::new();
-    for (name, id) in [("other", ""), ("without-id", ""), ("before", "1"), ("after", "1")] {
+    for (name, id) in [
+        ("other", ""),
+        ("without-id", ""),
+        ("before", "1"),
+        ("after", "1"),
+    ] {
         let mut registration = registration(name, service("sql", 1), &[]);
         registration.node.id = id.to_owned();
         replica.register(registration);
     }
-    assert_eq!(replica.shown(), ["after/sql:1", "other/sql:1", "without-id/sql:1"]);
+    assert_eq!(
+        replica.shown(),
+        ["after/sql:1", "other/sql:1", "without-id/sql:1"]
+    );
 }
 
 #[test]
 fn keys_that_an_overflowed_watch_does_not_repeat_are_gone() {
     let mut replica = Replica::new();
     replica.register(registration("db", service("sql", 1), &[]));
-    replica.index.apply_all(Vec::new(), vec![Update::Again], |_| Vec::new(), 2);
+    replica
+        .index
+        .apply_all(Vec::new(), vec![Update::Again], |_| Vec::new(), 2);
     assert_eq!(replica.shown(), ["db/sql:1"]);
-    replica.index.apply_all(Vec::new(), vec![Update::Complete], |_| Vec::new(), 3);
+    replica
+        .index
+        .apply_all(Vec::new(), vec![Update::Complete], |_| Vec::new(), 3);
     assert!(replica.shown().is_empty() && replica.index.node("db").is_none());
 }
 
@@ -352,10 +530,21 @@ fn keys_that_an_overflowed_watch_does_not_repeat_are_gone() {
 fn the_records_of_a_member_are_hidden_only_while_it_is_failed() {
     let mut replica = Replica::new();
     replica.set_status("a", Status::Alive);
-    replica.announce("a", "", Service { checks: vec![check("up")], ..service("api", 1) });
+    replica.announce(
+        "a",
+        "",
+        Service {
+            checks: vec![check("up")],
+            ..service("api", 1)
+        },
+    );
     replica.announce("a", "", service("web", 2));
     let all = ["a/api:1 up", "a/web:2"];
-    assert_eq!(replica.plan(|plan| plan.deregister("a", &Part::Node)).1, [], "the member is alive");
+    assert_eq!(
+        replica.plan(|plan| plan.deregister("a", &Part::Node)).1,
+        [],
+        "the member is alive"
+    );
 
     replica.set_status("a", Status::Failed);
     for (part, left) in [
@@ -366,7 +555,12 @@ fn the_records_of_a_member_are_hidden_only_while_it_is_failed() {
     ] {
         replica.change(|plan| plan.deregister("a", &part));
         assert_eq!(replica.shown(), left, "{part:?}");
-        assert!(replica.index.instances().all(|instance| instance.health() == Health::Critical));
+        assert!(
+            replica
+                .index
+                .instances()
+                .all(|instance| instance.health() == Health::Critical)
+        );
     }
     assert!(replica.index.node("a").is_none());
 
@@ -374,7 +568,11 @@ fn the_records_of_a_member_are_hidden_only_while_it_is_failed() {
     assert_eq!(replica.shown(), all);
     replica.change(|plan| plan.settle_removals("a"));
     replica.set_status("a", Status::Failed);
-    assert_eq!(replica.shown(), all, "the second failure starts with no removals");
+    assert_eq!(
+        replica.shown(),
+        all,
+        "the second failure starts with no removals"
+    );
 }
 
 #[test]
@@ -415,24 +613,44 @@ fn earlier_releases_get_exactly_one_copy_of_each_service() {
     let start = Time::ZERO;
     replica.register(registration("db", service("sql", 1), &[]));
     assert!(
-        replica.review(a, "a", &[("a", Alive), ("b", Alive)], start).is_empty(),
+        replica
+            .review(a, "a", &[("a", Alive), ("b", Alive)], start)
+            .is_empty(),
         "no member needs copies"
     );
 
     let mixed = [("a", Alive), ("b", Alive), ("old", Alive)];
-    assert!(replica.review(b, "b", &mixed, start).is_empty() && b.is_waiting, "a comes first");
-    assert_eq!(replica.review(b, "b", &mixed, start + TURN), ["+db/", "+db/sql"]);
-    assert!(replica.review(a, "a", &mixed, start + TURN).is_empty(), "b keeps the node");
+    assert!(
+        replica.review(b, "b", &mixed, start).is_empty() && b.is_waiting,
+        "a comes first"
+    );
+    assert_eq!(
+        replica.review(b, "b", &mixed, start + TURN),
+        ["+db/", "+db/sql"]
+    );
+    assert!(
+        replica.review(a, "a", &mixed, start + TURN).is_empty(),
+        "b keeps the node"
+    );
     assert_eq!(replica.shown(), ["db/sql:1"], "this release ignores copies");
 
     replica.set_status("b", Failed);
     let without_b = [("a", Alive), ("b", Failed), ("old", Alive)];
-    assert!(replica.review(a, "a", &without_b, start + TURN).is_empty(), "the copies of b are still listed");
+    assert!(
+        replica.review(a, "a", &without_b, start + TURN).is_empty(),
+        "the copies of b are still listed"
+    );
     replica.register(registration("db", service("mail", 25), &[]));
-    assert_eq!(replica.review(a, "a", &without_b, start + TURN), ["+db/", "+db/mail"]);
+    assert_eq!(
+        replica.review(a, "a", &without_b, start + TURN),
+        ["+db/", "+db/mail"]
+    );
 
     replica.set_status("b", Alive);
-    assert_eq!(replica.review(b, "b", &mixed, start + TURN), ["-db/", "-db/sql"]);
+    assert_eq!(
+        replica.review(b, "b", &mixed, start + TURN),
+        ["-db/", "-db/sql"]
+    );
     assert_eq!(replica.review(a, "a", &mixed, start + TURN), ["+db/sql"]);
     replica.change(|plan| plan.deregister("db", &Part::Service("sql".to_owned())));
     assert_eq!(replica.review(a, "a", &mixed, start + TURN), ["-db/sql"]);

@@ -33,23 +33,37 @@ impl ExternalServices {
         let mut replacements = Vec::new();
         {
             let index = catalog.read();
-            for node in index.nodes().filter(|node| *node.owner == *own && !node.is_member()) {
+            for node in index
+                .nodes()
+                .filter(|node| *node.owner == *own && !node.is_member())
+            {
                 edits.extend(plan::items_of(&index, node, Stamped::IMPORTED).map(Stamped::put));
-                replacements.extend(copies::difference(&node.name, None, copies::copies_of(&index, node)));
+                replacements.extend(copies::difference(
+                    &node.name,
+                    None,
+                    copies::copies_of(&index, node),
+                ));
             }
         }
         let receipt_key = item::receipt_key(own);
         if !replacements.is_empty() {
             // The two writes below are not atomic. After a crash between them, the receipt prevents a second import,
             // which would undo any deregistrations since the first import.
-            let hashes = replacements.iter().filter_map(|(_, copy)| copy.as_deref().map(digest));
+            let hashes = replacements
+                .iter()
+                .filter_map(|(_, copy)| copy.as_deref().map(digest));
             let receipt = Bytes::copy_from_slice(&hashes.fold(0, u64::wrapping_add).to_be_bytes());
-            if system.get(&receipt_key).is_some_and(|entry| entry.value.bytes() == Some(&receipt)) {
+            if system
+                .get(&receipt_key)
+                .is_some_and(|entry| entry.value.bytes() == Some(&receipt))
+            {
                 edits.clear();
             }
             edits.push(item::edit(receipt_key.clone(), Action::Put(receipt)));
             system.persisted(self.write_to_memory(edits).await?).await?;
-            self.services.persisted(self.write_copies(replacements).await?).await?;
+            self.services
+                .persisted(self.write_copies(replacements).await?)
+                .await?;
             tracing::info!(target: "thane::serf", "the external services of this member now belong to the cluster");
         }
         if system.get(&receipt_key).is_some() {
@@ -72,13 +86,21 @@ impl ExternalServices {
                     catalog.upkeep_needed().await;
                 }
                 let is_loaded = self.loaded().await.is_ok();
-                let error = if is_loaded { self.pass(&mut holder).await.err() } else { None };
+                let error = if is_loaded {
+                    self.pass(&mut holder).await.err()
+                } else {
+                    None
+                };
                 if let Some(error) = error.as_ref().filter(|_| error != last_error) {
                     tracing::warn!(target: "thane::serf", kind = "external_upkeep", "earlier releases may see outdated external services: {error}");
                 }
                 last_error = error;
                 tokio::time::sleep(PAUSE).await;
-                let wait = if holder.is_waiting || !is_loaded { TURN } else { INTERVAL };
+                let wait = if holder.is_waiting || !is_loaded {
+                    TURN
+                } else {
+                    INTERVAL
+                };
                 _ = tokio::time::timeout(wait, catalog.upkeep_needed()).await;
             }
         };
@@ -92,7 +114,9 @@ impl ExternalServices {
     async fn pass(&self, holder: &mut Holder) -> Result<(), WriteError> {
         let node = self.node();
         let own = self.node().name();
-        let peers = node.read(|core| Peers::new(&core.config().name, core.member_capabilities())).await;
+        let peers = node
+            .read(|core| Peers::new(&core.config().name, core.member_capabilities()))
+            .await;
         let peers = peers.ok_or(CommandError::Stopped)?;
 
         let changes = holder.review(&self.services.catalog().read(), own, &peers, node.now());
@@ -103,7 +127,10 @@ impl ExternalServices {
         }
 
         // Members on earlier releases cannot clean up their own removals.
-        let revived = peers.earlier.iter().filter(|(_, status)| peers.rank == 0 && **status == Status::Alive);
+        let revived = peers
+            .earlier
+            .iter()
+            .filter(|(_, status)| peers.rank == 0 && **status == Status::Alive);
         let owners: Vec<_> = revived.map(|(name, _)| &**name).chain([own]).collect();
         let settled = self.change(|plan| {
             for owner in owners {
@@ -120,7 +147,11 @@ impl ExternalServices {
     /// Returns the write number to wait on for the copies to be durable.
     async fn write_copies(&self, changes: Changes) -> Result<u64, WriteError> {
         let view = &self.services.directory().view;
-        let own = |id, record| OwnRecord { id, record, private: Bytes::new() };
+        let own = |id, record| OwnRecord {
+            id,
+            record,
+            private: Bytes::new(),
+        };
         let mut records = Vec::new();
         for (id, copy) in changes {
             let id = id.encode();

@@ -82,8 +82,15 @@ pub struct Failover {
 impl Definition {
     /// A query with this name, for the healthy instances of a service.
     pub fn new(name: &str, service: &str) -> Self {
-        let service = ServiceQuery { name: service.to_owned(), ..ServiceQuery::default() };
-        Self { name: name.to_owned(), service, ..Self::default() }
+        let service = ServiceQuery {
+            name: service.to_owned(),
+            ..ServiceQuery::default()
+        };
+        Self {
+            name: name.to_owned(),
+            service,
+            ..Self::default()
+        }
     }
 
     /// The name that no other query may have, in lowercase.
@@ -93,8 +100,13 @@ impl Definition {
 
     /// The messages are Consul's, where it has the same rule. (Consul: `prepared_query_endpoint.go`, parseQuery.)
     pub(super) fn validate(&self) -> Result<(), Error> {
-        let invalid = |reason: &str| Err(Error::invalid(format!("Invalid prepared query: {reason}")));
-        let Failover { nearest, cells, targets } = &self.service.failover;
+        let invalid =
+            |reason: &str| Err(Error::invalid(format!("Invalid prepared query: {reason}")));
+        let Failover {
+            nearest,
+            cells,
+            targets,
+        } = &self.service.failover;
         if self.claimed_name().is_none() && self.session.is_none() {
             return invalid("Must be bound to a session, or have a name");
         }
@@ -111,7 +123,10 @@ impl Definition {
             return invalid("Targets cannot be populated with NearestN or Datacenters");
         }
         if self.dns_ttl.is_some_and(|ttl| ttl > DNS_TTL_MAX) {
-            return invalid(&format!("The DNS TTL exceeds the maximum of {} seconds", DNS_TTL_MAX.as_secs()));
+            return invalid(&format!(
+                "The DNS TTL exceeds the maximum of {} seconds",
+                DNS_TTL_MAX.as_secs()
+            ));
         }
         if let Some(template) = &self.template {
             Expander::new(template)?.expand(self, &self.name)?;
@@ -123,15 +138,33 @@ impl Definition {
 impl ServiceQuery {
     /// Returns whether an instance of the service is healthy enough, and has the tags and the metadata.
     pub(super) fn matches(&self, Instance { node, service, .. }: &Instance) -> bool {
-        let worst = if self.only_passing { Health::Passing } else { Health::Warning };
-        let is_acceptable = |check: &Check| check.health <= worst || self.ignored_checks.contains(&check.id);
-        let has_tag =
-            |wanted: &str| service.tags.iter().any(|tag| tag.to_lowercase() == wanted.to_lowercase());
-        let fits_tag = |tag: &String| tag.strip_prefix('!').map_or_else(|| has_tag(tag), |tag| !has_tag(tag));
+        let worst = if self.only_passing {
+            Health::Passing
+        } else {
+            Health::Warning
+        };
+        let is_acceptable =
+            |check: &Check| check.health <= worst || self.ignored_checks.contains(&check.id);
+        let has_tag = |wanted: &str| {
+            service
+                .tags
+                .iter()
+                .any(|tag| tag.to_lowercase() == wanted.to_lowercase())
+        };
+        let fits_tag = |tag: &String| {
+            tag.strip_prefix('!')
+                .map_or_else(|| has_tag(tag), |tag| !has_tag(tag))
+        };
         !self.connect
             && node.checks.iter().chain(&service.checks).all(is_acceptable)
             && self.tags.iter().all(fits_tag)
-            && self.node_meta.iter().all(|(key, value)| node.meta.get(key) == Some(value))
-            && self.service_meta.iter().all(|(key, value)| service.meta.get(key) == Some(value))
+            && self
+                .node_meta
+                .iter()
+                .all(|(key, value)| node.meta.get(key) == Some(value))
+            && self
+                .service_meta
+                .iter()
+                .all(|(key, value)| service.meta.get(key) == Some(value))
     }
 }

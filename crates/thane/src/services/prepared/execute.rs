@@ -48,7 +48,12 @@ impl Options {
 #[expect(deprecated, reason = "a field cannot have two names")]
 impl Default for Options {
     fn default() -> Self {
-        Self { near: String::new(), origin: Origin::Local, limit: None, patience: Duration::from_secs(10) }
+        Self {
+            near: String::new(),
+            origin: Origin::Local,
+            limit: None,
+            patience: Duration::from_secs(10),
+        }
     }
 }
 
@@ -116,7 +121,8 @@ impl PreparedQueries {
     /// [`ErrorKind::NotFound`](crate::ErrorKind::NotFound) if there is no such query. [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable)
     /// if no instance was found and a cell is unreachable or loading: an empty result means that every cell has responded.
     pub async fn execute(&self, id_or_name: &str, options: &Options) -> Result<Outcome, Error> {
-        self.execute_resolved(&self.resolve(id_or_name).await?, options, |_| true).await
+        self.execute_resolved(&self.resolve(id_or_name).await?, options, |_| true)
+            .await
     }
 
     /// Executes a query that [`PreparedQueries::resolve`] has returned, as if only the instances that pass `is_visible` existed.
@@ -129,7 +135,9 @@ impl PreparedQueries {
         options: &Options,
         is_visible: impl Fn(&Instance) -> bool + Sync,
     ) -> Result<Outcome, Error> {
-        let result = self.search(&query.definition.service, options, is_visible).await;
+        let result = self
+            .search(&query.definition.service, options, is_visible)
+            .await;
         let mut tally = lock(&self.shared().tally);
         match &result {
             Ok(outcome) if outcome.matches.is_empty() => tally.empty += 1,
@@ -152,35 +160,63 @@ impl PreparedQueries {
         is_visible: impl Fn(&Instance) -> bool + Sync,
     ) -> Result<Outcome, Error> {
         let services = self.node.services();
-        let (matches, last_resort) = select(&*services.catalog().read_loaded()?, query, &is_visible);
+        let (matches, last_resort) =
+            select(&*services.catalog().read_loaded()?, query, &is_visible);
         let mut outcome = if matches.is_empty() {
             #[expect(deprecated, reason = "a field cannot have two names")]
             let timeout = options.patience;
-            let has_last_resort = last_resort.as_ref().is_ok_and(|matches| !matches.is_empty());
-            let timeout = if has_last_resort { timeout.min(LAST_RESORT_AFTER) } else { timeout };
+            let has_last_resort = last_resort
+                .as_ref()
+                .is_ok_and(|matches| !matches.is_empty());
+            let timeout = if has_last_resort {
+                timeout.min(LAST_RESORT_AFTER)
+            } else {
+                timeout
+            };
             match Box::pin(self.fail_over(query, timeout, &is_visible)).await {
                 Ok(outcome) if !outcome.matches.is_empty() => outcome,
-                _ if has_last_resort => Outcome { matches: last_resort?, cell: None, failovers: 0 },
+                _ if has_last_resort => Outcome {
+                    matches: last_resort?,
+                    cell: None,
+                    failovers: 0,
+                },
                 nothing => last_resort.and(nothing)?,
             }
         } else {
-            Outcome { matches, cell: None, failovers: 0 }
+            Outcome {
+                matches,
+                cell: None,
+                failovers: 0,
+            }
         };
         // Coordinates of different cells cannot be compared.
         let is_sortable = outcome.cell.is_none() && outcome.matches.len() > 1;
-        let near = if options.near.is_empty() { &query.near } else { &options.near };
-        let center = is_sortable.then(|| self.center(near, options.origin)).flatten();
+        let near = if options.near.is_empty() {
+            &query.near
+        } else {
+            &options.near
+        };
+        let center = is_sortable
+            .then(|| self.center(near, options.origin))
+            .flatten();
         let mut distances = BTreeMap::new();
         if let Some(center) = center {
             distances = self.node.round_trips(&center).await;
             distances.insert(center.into(), Duration::ZERO);
         }
         let shuffle = RandomState::new();
-        outcome.matches.sort_by_cached_key(|Match { instance: Instance { node, service, .. }, .. }| {
-            let distance = distances.get(&node.name).copied().unwrap_or(Duration::MAX);
-            (distance, shuffle.hash_one((&node.name, &service.id)))
-        });
-        outcome.matches.truncate(options.limit.unwrap_or(usize::MAX));
+        outcome.matches.sort_by_cached_key(
+            |Match {
+                 instance: Instance { node, service, .. },
+                 ..
+             }| {
+                let distance = distances.get(&node.name).copied().unwrap_or(Duration::MAX);
+                (distance, shuffle.hash_one((&node.name, &service.id)))
+            },
+        );
+        outcome
+            .matches
+            .truncate(options.limit.unwrap_or(usize::MAX));
         Ok(outcome)
     }
 
@@ -194,7 +230,8 @@ impl PreparedQueries {
                 let address = ip.to_canonical().to_string();
                 let index = services.catalog().read();
                 let node = index.nodes().find(|node| node.address == address);
-                node.map(|node| node.name.to_string()).or_else(|| ip.to_canonical().is_loopback().then(own))
+                node.map(|node| node.name.to_string())
+                    .or_else(|| ip.to_canonical().is_loopback().then(own))
             }
             ("_agent" | "_ip", _) => Some(own()),
             (name, _) => Some(name.to_owned()),
@@ -218,17 +255,25 @@ impl PreparedQueries {
                     let queries = self.clone();
                     let cell = cells[position].clone();
                     let query = query.clone();
-                    let lookup = async move { (position, queries.select_in(&cell, &query, timeout).await) };
+                    let lookup =
+                        async move { (position, queries.select_in(&cell, &query, timeout).await) };
                     lookups.spawn_on(lookup, &self.node.inner.runtime);
                 }
                 Step::Wait(until) => {
                     let wait = until.saturating_sub(started.elapsed());
-                    let Some(ended) = self.node.within(wait, lookups.join_next()).await else { continue };
-                    let (position, mut result) =
-                        ended.and_then(Result::ok).ok_or(crate::CommandError::Stopped)?;
+                    let Some(ended) = self.node.within(wait, lookups.join_next()).await else {
+                        continue;
+                    };
+                    let (position, mut result) = ended
+                        .and_then(Result::ok)
+                        .ok_or(crate::CommandError::Stopped)?;
                     let response = result.as_mut().map_or(Response::Failure, |matches| {
                         matches.retain(|found| is_visible(&found.instance));
-                        if matches.is_empty() { Response::NoInstances } else { Response::Instances }
+                        if matches.is_empty() {
+                            Response::NoInstances
+                        } else {
+                            Response::Instances
+                        }
                     });
                     search.responded(position, response);
                     responses.insert(position, result);
@@ -242,12 +287,18 @@ impl PreparedQueries {
                     });
                 }
                 Step::Nothing => {
-                    return Ok(Outcome { matches: Vec::new(), failovers: cells.len(), cell: cells.pop() });
+                    return Ok(Outcome {
+                        matches: Vec::new(),
+                        failovers: cells.len(),
+                        cell: cells.pop(),
+                    });
                 }
                 Step::Unknown(position) => {
                     let error = responses.remove(&position).and_then(Result::err);
-                    let reason =
-                        error.map_or_else(|| "no response in time".to_owned(), |error| error.to_string());
+                    let reason = error.map_or_else(
+                        || "no response in time".to_owned(),
+                        |error| error.to_string(),
+                    );
                     return Err(Error::unavailable(format!(
                         "found no instance of {}, but the cell {} could not be checked: {reason}",
                         query.name, cells[position]
@@ -266,7 +317,10 @@ pub(super) fn select(
 ) -> (Vec<Match>, Result<Vec<Match>, Error>) {
     let is_wanted = |instance: &Instance| query.matches(instance) && is_visible(instance);
     let (reachable, last_known) = index.partition(index.service(&query.name), is_wanted);
-    (to_matches(index, reachable), index.conclusive(to_matches(index, last_known)))
+    (
+        to_matches(index, reachable),
+        index.conclusive(to_matches(index, last_known)),
+    )
 }
 
 fn to_matches(index: &Index, instances: Vec<Cow<'_, Instance>>) -> Vec<Match> {

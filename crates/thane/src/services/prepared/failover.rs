@@ -42,7 +42,11 @@ pub(super) enum Step {
 
 impl Search {
     pub(super) fn new(cells: usize, deadline: Duration) -> Self {
-        Self { cells, deadline, attempts: Vec::new() }
+        Self {
+            cells,
+            deadline,
+            attempts: Vec::new(),
+        }
     }
 
     pub(super) fn responded(&mut self, cell: usize, response: Response) {
@@ -52,12 +56,22 @@ impl Search {
     pub(super) fn next(&mut self, now: Duration) -> Step {
         let attempts = &self.attempts;
         let last_pending = |before: usize| {
-            attempts[..before].iter().rfind(|(_, response)| response.is_none()).map(|(queried, _)| *queried)
+            attempts[..before]
+                .iter()
+                .rfind(|(_, response)| response.is_none())
+                .map(|(queried, _)| *queried)
         };
-        if let Some(found) = attempts.iter().position(|(_, response)| *response == Some(Response::Instances))
+        if let Some(found) = attempts
+            .iter()
+            .position(|(_, response)| *response == Some(Response::Instances))
         {
-            let until = last_pending(found).map_or(now, |queried| (queried + PRECEDENCE).min(self.deadline));
-            return if now < until { Step::Wait(until) } else { Step::Use(found) };
+            let until = last_pending(found)
+                .map_or(now, |queried| (queried + PRECEDENCE).min(self.deadline));
+            return if now < until {
+                Step::Wait(until)
+            } else {
+                Step::Use(found)
+            };
         }
         if now < self.deadline {
             if attempts.len() < self.cells {
@@ -75,8 +89,11 @@ impl Search {
                 return Step::Wait(self.deadline);
             }
         }
-        let is_empty = |cell: &usize| matches!(attempts.get(*cell), Some((_, Some(Response::NoInstances))));
-        (0..self.cells).find(|cell| !is_empty(cell)).map_or(Step::Nothing, Step::Unknown)
+        let is_empty =
+            |cell: &usize| matches!(attempts.get(*cell), Some((_, Some(Response::NoInstances))));
+        (0..self.cells)
+            .find(|cell| !is_empty(cell))
+            .map_or(Step::Nothing, Step::Unknown)
     }
 }
 
@@ -100,7 +117,9 @@ mod tests {
                 Step::Wait(until) => {
                     assert!(until > now, "{cells:?}: a busy loop at {now:?}");
                     now = until;
-                    if let Some((at, cell)) = in_flight.first().copied().filter(|(at, _)| *at <= until) {
+                    if let Some((at, cell)) =
+                        in_flight.first().copied().filter(|(at, _)| *at <= until)
+                    {
                         in_flight.pop_first();
                         now = at;
                         search.responded(cell, cells[cell].0);
@@ -114,21 +133,34 @@ mod tests {
     #[test]
     fn every_combination_of_three_cells_has_a_truthful_result_in_time() {
         let delays = [10, 700, 1900, 2600, 60_000].map(Duration::from_millis);
-        let responses = [Response::Instances, Response::NoInstances, Response::Failure];
-        let behaviors: Vec<Behavior> =
-            responses.iter().flat_map(|response| delays.map(|delay| (*response, delay))).collect();
+        let responses = [
+            Response::Instances,
+            Response::NoInstances,
+            Response::Failure,
+        ];
+        let behaviors: Vec<Behavior> = responses
+            .iter()
+            .flat_map(|response| delays.map(|delay| (*response, delay)))
+            .collect();
         let count = behaviors.len();
         for number in 0..count.pow(3) {
-            let cells =
-                [number, number / count, number / count / count].map(|digit| behaviors[digit % count]);
+            let cells = [number, number / count, number / count / count]
+                .map(|digit| behaviors[digit % count]);
             let (result, took, _) = simulate(&cells);
             let has_instances_within = |limit: Duration| {
-                cells.iter().position(|(response, delay)| *response == Response::Instances && *delay < limit)
+                cells.iter().position(|(response, delay)| {
+                    *response == Response::Instances && *delay < limit
+                })
             };
-            let are_all_empty =
-                cells.iter().all(|(response, delay)| *response == Response::NoInstances && *delay < DEADLINE);
+            let are_all_empty = cells
+                .iter()
+                .all(|(response, delay)| *response == Response::NoInstances && *delay < DEADLINE);
             assert!(took <= DEADLINE, "{cells:?} took {took:?}");
-            assert_eq!(result == Step::Nothing, are_all_empty, "{cells:?}: {result:?}");
+            assert_eq!(
+                result == Step::Nothing,
+                are_all_empty,
+                "{cells:?}: {result:?}"
+            );
             if let Step::Use(cell) = result {
                 assert_eq!(cells[cell].0, Response::Instances, "{cells:?}");
                 assert!(

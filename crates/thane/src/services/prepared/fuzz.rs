@@ -17,14 +17,22 @@ pub fn fuzz(input: &[u8]) {
     }
     if let Some(matches) = remote::decode(&input) {
         let encoded = remote::encode(&matches);
-        assert_eq!(remote::decode(&encoded).map(|matches| remote::encode(&matches)), Some(encoded));
+        assert_eq!(
+            remote::decode(&encoded).map(|matches| remote::encode(&matches)),
+            Some(encoded)
+        );
     }
-    let Some(stored) = Stored::decode(&input) else { return };
+    let Some(stored) = Stored::decode(&input) else {
+        return;
+    };
     let definition = &stored.definition;
     if definition.validate().is_ok()
         && let Some(Ok(expander)) = definition.template.as_ref().map(Expander::new)
     {
-        _ = expander.expand(definition, &format!("{}-web-é", definition.name.to_uppercase()));
+        _ = expander.expand(
+            definition,
+            &format!("{}-web-é", definition.name.to_uppercase()),
+        );
     }
     if let Ok(encoded) = stored.clone().encode() {
         assert_eq!(Stored::decode(&encoded), Some(stored));

@@ -64,7 +64,12 @@ impl Definition {
     /// If the definition is invalid or too large.
     pub fn encode(self) -> Result<Bytes, Error> {
         self.validate()?;
-        Stored { created: 0, modified: 0, definition: self }.encode()
+        Stored {
+            created: 0,
+            modified: 0,
+            definition: self,
+        }
+        .encode()
     }
 
     /// Decodes the result of [`Definition::encode`]. Returns `None` if the bytes are malformed.
@@ -75,11 +80,34 @@ impl Definition {
 
 impl Stored {
     pub(super) fn encode(self) -> Result<Bytes, Error> {
-        let Self { created, modified, definition } = self;
-        let Definition { name, session, token_hash, template, service, dns_ttl } = definition;
+        let Self {
+            created,
+            modified,
+            definition,
+        } = self;
+        let Definition {
+            name,
+            session,
+            token_hash,
+            template,
+            service,
+            dns_ttl,
+        } = definition;
         let ttl_nanos = dns_ttl.map(|ttl| u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX));
-        let fields = Fields { created, modified, name, service, session, template, token_hash, ttl_nanos };
-        let value = Bytes::from(wire::encode(&Versioned { version: VERSION, fields }));
+        let fields = Fields {
+            created,
+            modified,
+            name,
+            service,
+            session,
+            template,
+            token_hash,
+            ttl_nanos,
+        };
+        let value = Bytes::from(wire::encode(&Versioned {
+            version: VERSION,
+            fields,
+        }));
         // The decoder limits the length of lists, and a query that no member can read must not be acknowledged.
         if value.len() > QUERY_BYTES_MAX || Self::decode(&value).is_none() {
             return Err(Error::invalid(format!(
@@ -96,12 +124,28 @@ impl Stored {
             return None;
         }
         let Versioned { fields, .. } = wire::decode(value).ok()?;
-        let Fields { created, modified, name, service, session, template, token_hash, ttl_nanos } = fields;
+        let Fields {
+            created,
+            modified,
+            name,
+            service,
+            session,
+            template,
+            token_hash,
+            ttl_nanos,
+        } = fields;
         let dns_ttl = ttl_nanos.map(Duration::from_nanos);
         Some(Self {
             created,
             modified,
-            definition: Definition { name, session, token_hash, template, service, dns_ttl },
+            definition: Definition {
+                name,
+                session,
+                token_hash,
+                template,
+                service,
+                dns_ttl,
+            },
         })
     }
 }

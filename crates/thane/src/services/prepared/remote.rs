@@ -29,8 +29,12 @@ const MEASUREMENT_BACKGROUND: Duration = Duration::from_secs(10);
 
 /// Fetches all instances of a service from a cell that runs a release without prepared queries. The arguments are the cell, the service
 /// and the timeout.
-pub type Fallback =
-    fn(Cells, String, String, Duration) -> Pin<Box<dyn Future<Output = Result<Vec<Match>, Error>> + Send>>;
+pub type Fallback = fn(
+    Cells,
+    String,
+    String,
+    Duration,
+) -> Pin<Box<dyn Future<Output = Result<Vec<Match>, Error>> + Send>>;
 
 /// The cells that responded to the last measurement, nearest first.
 #[derive(Debug, Default)]
@@ -68,25 +72,60 @@ wire! {
 
 impl Encoded {
     fn of(Match { instance, external }: &Match) -> Self {
-        let catalog::Node { name, owner, address, meta, checks, .. } = catalog::Node::clone(&instance.node);
+        let catalog::Node {
+            name,
+            owner,
+            address,
+            meta,
+            checks,
+            ..
+        } = catalog::Node::clone(&instance.node);
         Self {
             changed: instance.changed,
             created: instance.created,
             external: external.as_ref().map(wire::encode),
             name: name.to_string(),
-            node: Record::Node(NodeRecord { address, meta, checks }).encode().into(),
+            node: Record::Node(NodeRecord {
+                address,
+                meta,
+                checks,
+            })
+            .encode()
+            .into(),
             owner: owner.to_string(),
             service: Record::Service((*instance.service).clone()).encode().into(),
         }
     }
 
     fn decode(self) -> Option<Match> {
-        let Self { changed, created, external, name, node, owner, service } = self;
-        let records = (Record::decode(&node.into()).ok()?, Record::decode(&service.into()).ok()?);
-        let (Record::Node(NodeRecord { address, meta, checks }), Record::Service(service)) = records else {
+        let Self {
+            changed,
+            created,
+            external,
+            name,
+            node,
+            owner,
+            service,
+        } = self;
+        let records = (
+            Record::decode(&node.into()).ok()?,
+            Record::decode(&service.into()).ok()?,
+        );
+        let (
+            Record::Node(NodeRecord {
+                address,
+                meta,
+                checks,
+            }),
+            Record::Service(service),
+        ) = records
+        else {
             return None;
         };
-        let external = external.map(|bytes| wire::decode(&Bytes::from(bytes))).transpose().ok()?;
+        let external = external
+            .map(|bytes| wire::decode(&Bytes::from(bytes)))
+            .transpose()
+            .ok()?;
         let name = name.into();
         let owner = owner.into();
         let digest = 0;
@@ -103,14 +142,24 @@ impl Encoded {
             health_digest,
         });
         Some(Match::new(
-            Instance { node, service: Arc::new(service), created, changed, digest, health_digest },
+            Instance {
+                node,
+                service: Arc::new(service),
+                created,
+                changed,
+                digest,
+                health_digest,
+            },
             external,
         ))
     }
 }
 
 pub(super) fn encode(matches: &[Match]) -> Bytes {
-    wire::encode(&Selection { matches: matches.iter().map(Encoded::of).collect() }).into()
+    wire::encode(&Selection {
+        matches: matches.iter().map(Encoded::of).collect(),
+    })
+    .into()
 }
 
 pub(super) fn decode(response: &Bytes) -> Option<Vec<Match>> {
@@ -120,14 +169,26 @@ pub(super) fn decode(response: &Bytes) -> Option<Vec<Match>> {
 
 /// Handles a request from another cell. A member without a complete catalog declines, so that the caller tries another contact.
 pub(crate) async fn serve(node: &Node, request: &Bytes) -> Result<Bytes, CallError> {
-    let query =
-        wire::decode(request).map_err(|error| CallError::Failed(format!("invalid query: {error}")))?;
+    let query = wire::decode(request)
+        .map_err(|error| CallError::Failed(format!("invalid query: {error}")))?;
     let declined = |reason: &str| CallError::Unreached(format!("{} {reason}", node.name()));
     let services = node.services();
-    services.status().await.map_err(|_no_layer| declined("runs without services"))?;
-    let authorizer = services.prepared_queries().shared().authorizer.get().cloned().unwrap_or_default();
+    services
+        .status()
+        .await
+        .map_err(|_no_layer| declined("runs without services"))?;
+    let authorizer = services
+        .prepared_queries()
+        .shared()
+        .authorizer
+        .get()
+        .cloned()
+        .unwrap_or_default();
     let principal = authorizer
-        .dns(&Origin { interface: Interface::Cell, client: Client::Unknown })
+        .dns(&Origin {
+            interface: Interface::Cell,
+            client: Client::Unknown,
+        })
         .map_err(|_loading| declined("is still loading its DNS policy"))?;
     let matches = {
         let index = services.catalog().read_loaded();
@@ -135,12 +196,21 @@ pub(crate) async fn serve(node: &Node, request: &Bytes) -> Result<Bytes, CallErr
         match select(&index, &query, |instance| principal.sees_instance(instance)) {
             (reachable, _) if !reachable.is_empty() => reachable,
             // Instances that are merely unreachable count. Those on failed members must not win over a healthy cell.
-            (_, Ok(silent)) if !silent.iter().any(|it| index.has_failed(&it.instance.node.name)) => silent,
+            (_, Ok(silent))
+                if !silent
+                    .iter()
+                    .any(|it| index.has_failed(&it.instance.node.name)) =>
+            {
+                silent
+            }
             _ => return Err(declined(CUT_OFF)),
         }
     };
     if matches.is_empty() {
-        node.cells().confirm_absence().await.map_err(CallError::Unreached)?;
+        node.cells()
+            .confirm_absence()
+            .await
+            .map_err(CallError::Unreached)?;
     }
     Ok(encode(&matches))
 }
@@ -165,10 +235,13 @@ impl PreparedQueries {
         timeout: Duration,
     ) -> Result<Vec<Match>, Error> {
         let cells = self.node.cells();
-        let result = cells.call_repeatable(cell, service::INSTANCES, wire::encode(query), timeout).await;
+        let result = cells
+            .call_repeatable(cell, service::INSTANCES, wire::encode(query), timeout)
+            .await;
         // Skip the fallback if the contact is cut off from its cell. It would only return the same instances, marked as
         // failed.
-        if let (Err(CallError::Unreached(reason)), Some(fallback)) = (&result, self.shared().fallback.get())
+        if let (Err(CallError::Unreached(reason)), Some(fallback)) =
+            (&result, self.shared().fallback.get())
             && !is_cut_off(reason)
         {
             let mut matches = fallback(cells, cell.to_owned(), query.name.clone(), timeout).await?;
@@ -188,19 +261,33 @@ impl PreparedQueries {
         let Some(own) = cells.own().filter(|_| *failover != Failover::default()) else {
             return Ok(Vec::new());
         };
-        let mut known = self.node.within(timeout, cells.all()).await.unwrap_or(Err(FleetError::NotFound))?;
+        let mut known = self
+            .node
+            .within(timeout, cells.all())
+            .await
+            .unwrap_or(Err(FleetError::NotFound))?;
         known.retain(|cell| *cell != own.name);
-        let nearest = if failover.nearest > 0 { self.ranking().await } else { Vec::new() };
+        let nearest = if failover.nearest > 0 {
+            self.ranking().await
+        } else {
+            Vec::new()
+        };
         Ok(order(failover, &known, &nearest))
     }
 
     async fn ranking(&self) -> Vec<String> {
         // Held during the first measurement, so that concurrent queries share it.
         let mut ranking = self.shared().ranking.0.lock().await;
-        let mut measured = match ranking.take().filter(|measured| measured.at.elapsed() < RANKING_AGE_MAX) {
+        let mut measured = match ranking
+            .take()
+            .filter(|measured| measured.at.elapsed() < RANKING_AGE_MAX)
+        {
             Some(measured) => measured,
             // Distant cells cannot respond within this short measurement, so a longer measurement follows immediately.
-            None => Measured { refresh_at: Instant::now(), ..self.measure(MEASUREMENT_BLOCKING).await },
+            None => Measured {
+                refresh_at: Instant::now(),
+                ..self.measure(MEASUREMENT_BLOCKING).await
+            },
         };
         if measured.refresh_at <= Instant::now() {
             measured.refresh_at = Instant::now() + RANKING_AGE;
@@ -214,15 +301,31 @@ impl PreparedQueries {
     }
 
     async fn measure(&self, timeout: Duration) -> Measured {
-        let cells = self.node.cells().nearest(timeout).await.into_iter().map(|(cell, _)| cell).collect();
-        Measured { at: Instant::now(), refresh_at: Instant::now() + RANKING_AGE, cells }
+        let cells = self
+            .node
+            .cells()
+            .nearest(timeout)
+            .await
+            .into_iter()
+            .map(|(cell, _)| cell)
+            .collect();
+        Measured {
+            at: Instant::now(),
+            refresh_at: Instant::now() + RANKING_AGE,
+            cells,
+        }
     }
 }
 
 /// Cells without a measurement rank last. They are not omitted, because they may have instances.
 pub(super) fn order(failover: &Failover, known: &[String], nearest: &[String]) -> Vec<String> {
     let mut ranked: Vec<&String> = known.iter().collect();
-    ranked.sort_by_cached_key(|cell| nearest.iter().position(|near| near == *cell).unwrap_or(usize::MAX));
+    ranked.sort_by_cached_key(|cell| {
+        nearest
+            .iter()
+            .position(|near| near == *cell)
+            .unwrap_or(usize::MAX)
+    });
     ranked.truncate(failover.nearest as usize);
     for name in failover.cells.iter().chain(&failover.targets) {
         let cell = known.iter().find(|cell| cell.eq_ignore_ascii_case(name));

@@ -41,8 +41,9 @@ impl Table {
     /// Applies the store's changes since the last call.
     pub(super) fn refresh(&mut self, store: &View, now: u64) -> Result<(), Error> {
         let watch = self.watch.take().or_else(|| store.watch(PREFIX));
-        let mut watch =
-            watch.ok_or_else(|| Error::overloaded("the system store has too many watches; retry later"))?;
+        let mut watch = watch.ok_or_else(|| {
+            Error::overloaded("the system store has too many watches; retry later")
+        })?;
         let changed = now.max(self.changed + 1);
         while let Poll::Ready(Some(update)) = watch.poll(&mut Context::from_waker(Waker::noop())) {
             self.changed = changed;
@@ -75,9 +76,18 @@ impl Table {
         }
         let Some(stored) = stored else { return };
         if let Some(name) = stored.definition.claimed_name() {
-            self.by_name.entry(name).or_default().insert((stored.modified, id.to_owned()));
+            self.by_name
+                .entry(name)
+                .or_default()
+                .insert((stored.modified, id.to_owned()));
         }
-        self.by_id.insert(id.to_owned(), Arc::new(Row { stored, expander: OnceLock::new() }));
+        self.by_id.insert(
+            id.to_owned(),
+            Arc::new(Row {
+                stored,
+                expander: OnceLock::new(),
+            }),
+        );
     }
 
     pub(super) fn len(&self) -> usize {
@@ -90,10 +100,22 @@ impl Table {
     }
 
     pub(super) fn get(&self, id: &str) -> Option<PreparedQuery> {
-        let Stored { created, modified, definition } = self.by_id.get(id)?.stored.clone();
-        let holder = definition.claimed_name().and_then(|name| self.holder(&name));
+        let Stored {
+            created,
+            modified,
+            definition,
+        } = self.by_id.get(id)?.stored.clone();
+        let holder = definition
+            .claimed_name()
+            .and_then(|name| self.holder(&name));
         let is_shadowed = holder.is_some_and(|(_, holder)| holder != id);
-        Some(PreparedQuery { id: id.to_owned(), definition, created, modified, is_shadowed })
+        Some(PreparedQuery {
+            id: id.to_owned(),
+            definition,
+            created,
+            modified,
+            is_shadowed,
+        })
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = PreparedQuery> {
@@ -102,7 +124,10 @@ impl Table {
 
     /// Returns the IDs of the queries that have a session, each with that session.
     pub(super) fn bound_to_sessions(&self) -> Vec<(String, SessionId)> {
-        self.by_id.iter().filter_map(|(id, row)| Some((id.clone(), row.stored.definition.session?))).collect()
+        self.by_id
+            .iter()
+            .filter_map(|(id, row)| Some((id.clone(), row.stored.definition.session?)))
+            .collect()
     }
 
     fn holder(&self, name: &str) -> Option<&(u64, String)> {
@@ -111,7 +136,10 @@ impl Table {
 
     /// The latest modification time of any query with this definition's name.
     pub(super) fn last_claim(&self, definition: &Definition) -> u64 {
-        definition.claimed_name().and_then(|name| self.holder(&name)).map_or(0, |(modified, _)| *modified)
+        definition
+            .claimed_name()
+            .and_then(|name| self.holder(&name))
+            .map_or(0, |(modified, _)| *modified)
     }
 
     /// A query may keep its `present` name even if another query has the same name.
@@ -120,7 +148,9 @@ impl Table {
         definition: &Definition,
         present: Option<&Definition>,
     ) -> Result<(), Error> {
-        let Some(name) = definition.claimed_name() else { return Ok(()) };
+        let Some(name) = definition.claimed_name() else {
+            return Ok(());
+        };
         let conflict = if present.and_then(Definition::claimed_name).as_ref() == Some(&name) {
             return Ok(());
         } else if self.by_id.contains_key(&name) {
@@ -137,21 +167,32 @@ impl Table {
 
     pub(super) fn resolve(&self, id_or_name: &str) -> Result<Resolved, Error> {
         let wanted = id_or_name.to_ascii_lowercase();
-        let is_template =
-            |id: &str| self.by_id.get(id).is_some_and(|row| row.stored.definition.template.is_some());
+        let is_template = |id: &str| {
+            self.by_id
+                .get(id)
+                .is_some_and(|row| row.stored.definition.template.is_some())
+        };
         let named = |name: &str| self.holder(name).map(|(_, id)| id.as_str());
         let id = if is_template(&wanted) {
-            return Err(Error::invalid("prepared query templates can only be resolved by name, not by ID"));
+            return Err(Error::invalid(
+                "prepared query templates can only be resolved by name, not by ID",
+            ));
         } else if self.by_id.contains_key(&wanted) {
             Some(wanted.as_str())
         } else if (1..=NAME_BYTES_MAX).contains(&wanted.len()) {
-            let prefixes = (0..wanted.len()).rev().filter_map(|length| wanted.get(..length));
+            let prefixes = (0..wanted.len())
+                .rev()
+                .filter_map(|length| wanted.get(..length));
             named(&wanted).or_else(|| prefixes.filter_map(named).find(|id| is_template(id)))
         } else {
             None
         };
-        let resolved =
-            id.and_then(|id| Some(Resolved { query: self.get(id)?, row: Arc::clone(self.by_id.get(id)?) }));
+        let resolved = id.and_then(|id| {
+            Some(Resolved {
+                query: self.get(id)?,
+                row: Arc::clone(self.by_id.get(id)?),
+            })
+        });
         resolved.ok_or_else(|| Error::not_found("Query not found"))
     }
 }
@@ -160,8 +201,11 @@ impl Resolved {
     pub(super) fn expand(self, name: &str) -> Result<PreparedQuery, Error> {
         let Self { mut query, row } = self;
         if let Some(template) = &query.definition.template {
-            let expander =
-                row.expander.get_or_init(|| Expander::new(template)).as_ref().map_err(Error::clone)?;
+            let expander = row
+                .expander
+                .get_or_init(|| Expander::new(template))
+                .as_ref()
+                .map_err(Error::clone)?;
             query.definition.service = expander.expand(&query.definition, name)?;
         }
         Ok(query)

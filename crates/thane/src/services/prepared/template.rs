@@ -20,14 +20,31 @@ struct Variables<'a> {
 impl Expander {
     pub(super) fn new(template: &Template) -> Result<Self, Error> {
         let pattern = (!template.regexp.is_empty()).then(|| Pattern::capturing(&template.regexp));
-        let pattern = pattern.transpose().map_err(|error| invalid(&format!("Bad Regexp: {error}")))?;
-        Ok(Self { pattern, remove_empty_tags: template.remove_empty_tags })
+        let pattern = pattern
+            .transpose()
+            .map_err(|error| invalid(&format!("Bad Regexp: {error}")))?;
+        Ok(Self {
+            pattern,
+            remove_empty_tags: template.remove_empty_tags,
+        })
     }
 
     /// Returns the template's selection for a name that starts with the template's name, ignoring case.
-    pub(super) fn expand(&self, definition: &Definition, name: &str) -> Result<ServiceQuery, Error> {
-        let groups = self.pattern.as_ref().map(|pattern| pattern.groups(name)).unwrap_or_default();
-        let variables = Variables { full: name, prefix: &definition.name, groups };
+    pub(super) fn expand(
+        &self,
+        definition: &Definition,
+        name: &str,
+    ) -> Result<ServiceQuery, Error> {
+        let groups = self
+            .pattern
+            .as_ref()
+            .map(|pattern| pattern.groups(name))
+            .unwrap_or_default();
+        let variables = Variables {
+            full: name,
+            prefix: &definition.name,
+            groups,
+        };
         let mut query = definition.service.clone();
         let strings = [&mut query.name, &mut query.near]
             .into_iter()
@@ -54,7 +71,8 @@ impl Variables<'_> {
         while let Some((literal, after)) = rest.split_once('$') {
             expanded.push_str(literal);
             if let Some(inside) = after.strip_prefix('{') {
-                let unclosed = || invalid(&format!("Bad format '{text}': a closing brace is missing"));
+                let unclosed =
+                    || invalid(&format!("Bad format '{text}': a closing brace is missing"));
                 let (expression, after) = inside.split_once('}').ok_or_else(unclosed)?;
                 expanded.push_str(self.value(expression.trim()).ok_or_else(|| {
                     invalid(&format!(
@@ -80,9 +98,17 @@ impl Variables<'_> {
             // Thane has no network segments.
             "agent.segment" => Some(""),
             call => {
-                let argument =
-                    call.strip_prefix("match")?.trim_start().strip_prefix('(')?.strip_suffix(')')?;
-                Some(self.groups.get(argument.trim().parse::<usize>().ok()?).copied().unwrap_or_default())
+                let argument = call
+                    .strip_prefix("match")?
+                    .trim_start()
+                    .strip_prefix('(')?
+                    .strip_suffix(')')?;
+                Some(
+                    self.groups
+                        .get(argument.trim().parse::<usize>().ok()?)
+                        .copied()
+                        .unwrap_or_default(),
+                )
             }
         }
     }

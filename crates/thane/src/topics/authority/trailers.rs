@@ -58,7 +58,14 @@ fn decode_with<M: Wire, T: Wire>(bytes: &Bytes) -> Result<(M, Option<T>), Decode
     let r = &mut Reader::of(bytes);
     let message = M::read(r, "message")?;
     // A refusal has a different trailer, which affects only the caller's error kind.
-    Ok((message, if r.is_empty() { None } else { T::read(r, "trailer").ok() }))
+    Ok((
+        message,
+        if r.is_empty() {
+            None
+        } else {
+            T::read(r, "trailer").ok()
+        },
+    ))
 }
 
 impl Hints {
@@ -107,31 +114,57 @@ mod tests {
 
     #[test]
     fn a_decoder_without_trailers_reads_the_plain_message() {
-        let position = Position { epoch: 3, revision: 9 };
+        let position = Position {
+            epoch: 3,
+            revision: 9,
+        };
         let hints = Hints {
             replica: Some(position),
             highest_revision: 12,
             unreachable: Some("a".into()),
             ..Hints::default()
         };
-        let question = Question::Follow { position, wait_ms: 5 };
+        let question = Question::Follow {
+            position,
+            wait_ms: 5,
+        };
         let bytes = hints.after(&question);
         assert_eq!(bytes[..], [8, 3, 9, 5, 3, 9, 12, 0xa1, b'a']);
         assert_eq!(Question::decode(&bytes).as_ref(), Ok(&question));
         assert_eq!(Hints::split(&bytes), Ok((question.clone(), hints.clone())));
-        let hints = Hints { applies_large: true, ..hints };
-        assert_eq!(Hints::split(&hints.after(&question)), Ok((question.clone(), hints)));
-        assert_eq!(Hints::split(&question.encode()), Ok((question, Hints::default())));
+        let hints = Hints {
+            applies_large: true,
+            ..hints
+        };
+        assert_eq!(
+            Hints::split(&hints.after(&question)),
+            Ok((question.clone(), hints))
+        );
+        assert_eq!(
+            Hints::split(&question.encode()),
+            Ok((question, Hints::default()))
+        );
         assert_eq!(relayed(&relay(&bytes)).as_ref(), Some(&bytes));
         assert_eq!(relayed(&bytes), None);
-        assert!(Question::decode(&relay(&bytes)).is_err(), "an older leader must reject a relayed question");
+        assert!(
+            Question::decode(&relay(&bytes)).is_err(),
+            "an older leader must reject a relayed question"
+        );
 
-        let assurance = Assurance { leader: "b".into(), revision: 9, age_ms: 40, is_diverged: false };
+        let assurance = Assurance {
+            leader: "b".into(),
+            revision: 9,
+            age_ms: 40,
+            is_diverged: false,
+        };
         let answer = Answer::Ends(vec![10]);
         let bytes = assurance.after(&answer);
         assert_eq!(bytes[..], [2, 0x91, 10, 0xa1, b'b', 9, 40, 0xc2]);
         assert_eq!(Answer::decode(&bytes).as_ref(), Ok(&answer));
-        assert_eq!(Assurance::split(&bytes), Ok((answer.clone(), Some(assurance))));
+        assert_eq!(
+            Assurance::split(&bytes),
+            Ok((answer.clone(), Some(assurance)))
+        );
         assert_eq!(Assurance::split(&answer.encode()), Ok((answer, None)));
     }
 }

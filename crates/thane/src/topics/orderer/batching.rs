@@ -36,13 +36,17 @@ impl Batching {
 
     /// Records that `callers` have just received their responses, while `queued` other proposals were waiting.
     pub fn responded(&mut self, callers: usize, queued: usize, now: Instant) {
-        self.expected = self.waits_for(callers).then_some((callers + queued, now + WAIT_MAX));
+        self.expected = self
+            .waits_for(callers)
+            .then_some((callers + queued, now + WAIT_MAX));
         self.to_skip = self.to_skip.saturating_sub(1);
     }
 
     /// Returns until when a batch of this size waits for another proposal.
     fn deadline(&self, size: usize) -> Option<Instant> {
-        self.expected.filter(|(expected, _)| size < *expected).map(|(_, deadline)| deadline)
+        self.expected
+            .filter(|(expected, _)| size < *expected)
+            .map(|(_, deadline)| deadline)
     }
 
     /// Returns another proposal for a batch of this size, or `None` if the batch should leave. It waits at least until `due`.
@@ -53,7 +57,9 @@ impl Batching {
         due: Option<Instant>,
     ) -> Option<T> {
         match (queue.try_recv(), self.deadline(size).max(due)) {
-            (Err(_), Some(until)) if Instant::now() < until => timeout_at(until, queue.recv()).await.ok()?,
+            (Err(_), Some(until)) if Instant::now() < until => {
+                timeout_at(until, queue.recv()).await.ok()?
+            }
             (queued, _) => queued.ok(),
         }
     }
@@ -82,7 +88,10 @@ mod tests {
         batching.responded(1, 0, now);
         assert_eq!(batching.deadline(1), None);
         batching.responded(3, 2, now);
-        assert_eq!((batching.deadline(4), batching.deadline(5)), (Some(now + WAIT_MAX), None));
+        assert_eq!(
+            (batching.deadline(4), batching.deadline(5)),
+            (Some(now + WAIT_MAX), None)
+        );
     }
 
     #[test]

@@ -25,7 +25,8 @@ pub(super) type Routed = (Sender, Arc<Card>, Proposal<Waiting>);
 
 /// Sends batches to one group, one at a time.
 pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::Receiver<Routed>) {
-    let size = |proposal: &Proposal<Waiting>| proposal.item.payloads.iter().map(Bytes::len).sum::<usize>();
+    let size =
+        |proposal: &Proposal<Waiting>| proposal.item.payloads.iter().map(Bytes::len).sum::<usize>();
     let is_command = |proposal: &Proposal<Waiting>| proposal.item.topic == KEYS_TOPIC;
     let mut client = None;
     let mut next = None;
@@ -34,14 +35,18 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
         if next.is_none() {
             next = waiting.recv().await;
         }
-        let Some((sender, card, first)) = next.take() else { return };
+        let Some((sender, card, first)) = next.take() else {
+            return;
+        };
         let mut bytes = size(&first);
         let mut messages = first.item.payloads.len();
         let send_by = |proposal: &Proposal<Waiting>| proposal.since + proposal.caller.slack;
         let mut due = send_by(&first);
         let mut batch = Vec::with_capacity(BATCH_MESSAGES_MAX.min(1 + waiting.len()));
         batch.push(first);
-        while let Some((sender, card, proposal)) = batching.next(&mut waiting, batch.len(), Some(due)).await {
+        while let Some((sender, card, proposal)) =
+            batching.next(&mut waiting, batch.len(), Some(due)).await
+        {
             due = due.min(send_by(&proposal));
             bytes += size(&proposal);
             messages += proposal.item.payloads.len();
@@ -56,10 +61,17 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
         let Some(inner) = node.upgrade() else { return };
         let client = client.get_or_insert_with(|| Client::new(group, sender.clone()));
         // A caller with slack is about to wait for a lock.
-        let callers = batch.iter().filter(|proposal| proposal.caller.slack.is_zero()).count();
+        let callers = batch
+            .iter()
+            .filter(|proposal| proposal.caller.slack.is_zero())
+            .count();
         batching.sent(batch.len());
         client.order(&Node { inner }, sender, &card, batch).await;
-        batching.responded(callers, waiting.len() + usize::from(next.is_some()), Instant::now());
+        batching.responded(
+            callers,
+            waiting.len() + usize::from(next.is_some()),
+            Instant::now(),
+        );
     }
 }
 
@@ -76,30 +88,46 @@ struct Client {
 
 impl Client {
     fn new(group: u32, sender: Sender) -> Self {
-        Self { group, proposer: Proposer::new(sender), distrust: None, checked: BTreeMap::new() }
+        Self {
+            group,
+            proposer: Proposer::new(sender),
+            distrust: None,
+            checked: BTreeMap::new(),
+        }
     }
 
     /// Gets messages sequenced, and responds to their publishers.
-    async fn order(&mut self, node: &Node, sender: Sender, card: &Card, batch: Vec<Proposal<Waiting>>) {
+    async fn order(
+        &mut self,
+        node: &Node,
+        sender: Sender,
+        card: &Card,
+        batch: Vec<Proposal<Waiting>>,
+    ) {
         let known_ends = if self.is_reuse_check_due(&batch) || self.distrusts_key(node).await {
-            self.ends(node, batch.iter().map(|it| it.item.topic).collect()).await
+            self.ends(node, batch.iter().map(|it| it.item.topic).collect())
+                .await
         } else {
             BTreeMap::new()
         };
         self.proposer.propose(sender, card.voters.clone(), batch);
         loop {
             self.proposer.set_marks(node.marks());
-            let action = self.proposer.poll(Instant::now(), node.highest_revision(), || entropy(node));
+            let action = self
+                .proposer
+                .poll(Instant::now(), node.highest_revision(), || entropy(node));
             let Some(action) = action else { return };
             match action {
                 Action::Call(voter, request) => {
-                    let response =
-                        node.call_voter(&voter, &card.voters, self.group, request, CALL_TIMEOUT).await;
+                    let response = node
+                        .call_voter(&voter, &card.voters, self.group, request, CALL_TIMEOUT)
+                        .await;
                     self.proposer.receive(Instant::now(), voter, response);
                 }
                 Action::ReplaceSender(sender) => {
                     let replaced = replace_sender(node, &sender).await;
-                    self.proposer.continue_as(Instant::now(), replaced.map_err(Error::from));
+                    self.proposer
+                        .continue_as(Instant::now(), replaced.map_err(Error::from));
                 }
                 Action::Reconnect(voters) => node.reconnect(voters).await,
                 Action::Pause => {
@@ -113,7 +141,12 @@ impl Client {
                 }
                 Action::PublishUnordered(proposals) => {
                     for Proposal { item, caller, .. } in proposals {
-                        Waiting { payloads: item.payloads, ..caller }.publish_unordered(node).await;
+                        Waiting {
+                            payloads: item.payloads,
+                            ..caller
+                        }
+                        .publish_unordered(node)
+                        .await;
                     }
                 }
                 Action::Fail(proposals, error) => {
@@ -157,7 +190,11 @@ impl Client {
                     name(self.group)
                 )
             } else {
-                caller.end(Ok(Published { sender: sender.clone(), first, group: Some(self.group) }));
+                caller.end(Ok(Published {
+                    sender: sender.clone(),
+                    first,
+                    group: Some(self.group),
+                }));
                 continue;
             };
             caller.end(Err(node.layer_error(Error::in_doubt(problem))));
@@ -170,7 +207,11 @@ impl Client {
         let now = Instant::now();
         self.checked.retain(|_, at| now - *at < CHECK_INTERVAL);
         let before = self.checked.len();
-        for topic in batch.iter().map(|it| it.item.topic).filter(|topic| *topic != KEYS_TOPIC) {
+        for topic in batch
+            .iter()
+            .map(|it| it.item.topic)
+            .filter(|topic| *topic != KEYS_TOPIC)
+        {
             self.checked.entry(topic).or_insert(now);
         }
         self.checked.len() > before
@@ -183,7 +224,13 @@ impl Client {
             Some((at, distrusts)) if at.elapsed() < CHECK_INTERVAL => distrusts,
             _ => {
                 let past = node.tell_from_authority(Request::Past(self.group)).await;
-                let distrusts = matches!(past, Ok(Reply::Past(Past { is_doubted: true, .. })));
+                let distrusts = matches!(
+                    past,
+                    Ok(Reply::Past(Past {
+                        is_doubted: true,
+                        ..
+                    }))
+                );
                 self.distrust = Some((Instant::now(), distrusts));
                 distrusts
             }
@@ -194,16 +241,22 @@ impl Client {
     async fn ends(&self, node: &Node, topics: Vec<u64>) -> BTreeMap<u64, u64> {
         let request = Request::Progress(topics.iter().map(|topic| (self.group, *topic)).collect());
         match node.tell_from_authority(request).await {
-            Ok(Reply::Progress(progress)) => {
-                topics.into_iter().zip(progress.iter().map(|it| it.told)).collect()
-            }
+            Ok(Reply::Progress(progress)) => topics
+                .into_iter()
+                .zip(progress.iter().map(|it| it.told))
+                .collect(),
             _ => BTreeMap::new(),
         }
     }
 
     /// Waits until this member has all of the topic's messages before this number. Returns false on timeout.
     async fn delivers(&self, node: &Node, topic: u64, end: u64, until: Instant) -> bool {
-        while self.ends(node, vec![topic]).await.get(&topic).is_some_and(|known| *known < end) {
+        while self
+            .ends(node, vec![topic])
+            .await
+            .get(&topic)
+            .is_some_and(|known| *known < end)
+        {
             if Instant::now() > until {
                 return false;
             }
@@ -224,6 +277,10 @@ fn entropy(node: &Node) -> u32 {
 /// Switches to a new publisher identity.
 async fn replace_sender(node: &Node, before: &Sender) -> Result<Sender, CommandError> {
     // 0 means that there is no publisher yet.
-    node.tell_from_authority(Request::Renew { before: before.life, life: entropy(node).max(1) }).await?;
+    node.tell_from_authority(Request::Renew {
+        before: before.life,
+        life: entropy(node).max(1),
+    })
+    .await?;
     Ok(node.routes(Vec::new()).await?.0)
 }

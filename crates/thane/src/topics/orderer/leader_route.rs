@@ -70,7 +70,15 @@ impl LeaderRoute {
     ) -> (String, Bytes) {
         let voter = self.choose(voters, now);
         let unreachable = self.unreachable.clone();
-        (voter, Hints { highest_revision, unreachable, ..Hints::default() }.after(question))
+        (
+            voter,
+            Hints {
+                highest_revision,
+                unreachable,
+                ..Hints::default()
+            }
+            .after(question),
+        )
     }
 
     /// Interprets the response to the last request. Returns `None` if the question must be sent again immediately.
@@ -91,9 +99,13 @@ impl LeaderRoute {
             self.leader = None;
         }
         let (result, tried) = match (result, self.no_quorum.take()) {
-            (Err(Failed::Silent { may_have_arrived: false, .. }), Some((report, tried))) => {
-                (Ok(report), tried + 1)
-            }
+            (
+                Err(Failed::Silent {
+                    may_have_arrived: false,
+                    ..
+                }),
+                Some((report, tried)),
+            ) => (Ok(report), tried + 1),
             (result, earlier) => (result, earlier.map_or(1, |(_, tried)| tried + 1)),
         };
         match result {
@@ -112,17 +124,24 @@ impl LeaderRoute {
         response: Result<Bytes, CallError>,
     ) -> Result<Answer, Failed> {
         let referrer = self.referrer.take();
-        let unknown = |problem| Failed::Silent { problem, may_have_arrived: true };
+        let unknown = |problem| Failed::Silent {
+            problem,
+            may_have_arrived: true,
+        };
         let answer = match response {
             Ok(bytes) if bytes == Answer::UNKNOWN => {
-                return Err(unknown(format!("{voter} does not know whether the request was committed")));
+                return Err(unknown(format!(
+                    "{voter} does not know whether the request was committed"
+                )));
             }
-            Ok(bytes) => {
-                Answer::decode_or_refusal(&bytes).map_err(|error| unknown(format!("{voter}: {error}")))?
-            }
+            Ok(bytes) => Answer::decode_or_refusal(&bytes)
+                .map_err(|error| unknown(format!("{voter}: {error}")))?,
             Err(CallError::Busy(_)) => return Ok(Answer::Busy),
             Err(error) => {
-                let first = Silence { avoided_until: now, next: AVOID_FOR };
+                let first = Silence {
+                    avoided_until: now,
+                    next: AVOID_FOR,
+                };
                 let silence = self.silent.entry(voter.clone()).or_insert(first);
                 if silence.avoided_until <= now {
                     silence.avoided_until = now + silence.next.advance();
@@ -140,8 +159,12 @@ impl LeaderRoute {
     }
 
     fn choose(&mut self, voters: &[String], now: Instant) -> String {
-        self.silent.retain(|_, silence| now < silence.avoided_until + REMEMBERED_FOR);
-        self.unreachable = self.unreachable.take().filter(|voter| self.avoids(voter, now));
+        self.silent
+            .retain(|_, silence| now < silence.avoided_until + REMEMBERED_FOR);
+        self.unreachable = self
+            .unreachable
+            .take()
+            .filter(|voter| self.avoids(voter, now));
         let has_choice = voters.iter().any(|voter| !self.avoids(voter, now));
         let is_marked = |voter: &String| has_choice && self.marks.contains(voter.as_str());
         // Another voter relays to a marked leader or names its successor. If it declines to relay, the leader is tried.
@@ -162,7 +185,10 @@ impl LeaderRoute {
     /// Whether this voter is marked as unreachable, or has recently failed to respond.
     pub(super) fn avoids(&self, voter: &str, now: Instant) -> bool {
         self.marks.contains(voter)
-            || self.silent.get(voter).is_some_and(|silence| now < silence.avoided_until)
+            || self
+                .silent
+                .get(voter)
+                .is_some_and(|silence| now < silence.avoided_until)
     }
 
     fn responded(&mut self, now: Instant, voter: String, answer: Option<&Answer>) {
@@ -194,13 +220,30 @@ mod tests {
         let voters = ["a", "b", "c"].map(str::to_owned);
         let now = Instant::now();
         let mut route = LeaderRoute::default();
-        route.receive(now, &voters, "b".into(), Err(CallError::NoAnswer("b".into())));
-        assert_eq!([(); 4].map(|()| route.choose(&voters, now)), ["c", "a", "c", "a"]);
+        route.receive(
+            now,
+            &voters,
+            "b".into(),
+            Err(CallError::NoAnswer("b".into())),
+        );
+        assert_eq!(
+            [(); 4].map(|()| route.choose(&voters, now)),
+            ["c", "a", "c", "a"]
+        );
         route.responded(now, "a".into(), Some(&Answer::Led(Some("b".into()))));
         assert_eq!(route.choose(&voters, now), "b");
         assert_eq!(route.choose(&voters, now + 2 * AVOID_FOR.delay()), "b");
-        route.receive(now, &voters, "a".into(), Err(CallError::NoAnswer("a".into())));
-        assert_eq!(route.choose(&voters[..1], now), "a", "a single voter has no substitute");
+        route.receive(
+            now,
+            &voters,
+            "a".into(),
+            Err(CallError::NoAnswer("a".into())),
+        );
+        assert_eq!(
+            route.choose(&voters[..1], now),
+            "a",
+            "a single voter has no substitute"
+        );
     }
 
     #[test]
@@ -233,7 +276,12 @@ mod tests {
         let voters = ["a".to_owned()];
         let now = Instant::now();
         let mut route = LeaderRoute::default();
-        route.receive(now, &voters, "stranger".into(), Ok(Answer::Refused("stopped".into()).encode()));
+        route.receive(
+            now,
+            &voters,
+            "stranger".into(),
+            Ok(Answer::Refused("stopped".into()).encode()),
+        );
         assert_eq!(route.choose(&voters, now), "a");
     }
 
@@ -243,13 +291,25 @@ mod tests {
         let now = Instant::now();
         let mut route = LeaderRoute::default();
         let mut receive = |response| route.receive(now, &voters, "a".into(), response);
-        let no_quorum = || Ok(Answer::NoQuorum { reached: 1, voters: 3 }.encode());
+        let no_quorum = || {
+            Ok(Answer::NoQuorum {
+                reached: 1,
+                voters: 3,
+            }
+            .encode())
+        };
         let down = || Err(CallError::NotSent("down".into()));
         assert!(receive(no_quorum()).is_none() && receive(down()).is_none());
         assert!(matches!(receive(down()), Some(Ok(Answer::NoQuorum { .. }))));
         assert!(receive(no_quorum()).is_none());
         let timeout = receive(Err(CallError::NoAnswer("b".into())));
-        assert!(matches!(timeout, Some(Err(Failed::Silent { may_have_arrived: true, .. }))));
+        assert!(matches!(
+            timeout,
+            Some(Err(Failed::Silent {
+                may_have_arrived: true,
+                ..
+            }))
+        ));
     }
 
     fn marks(names: &[&str]) -> Marks {
@@ -263,8 +323,16 @@ mod tests {
         let mut route = LeaderRoute::default();
         route.set_marks(marks(&["a", "b"]));
         assert_eq!([(); 2].map(|()| route.choose(&voters, now)), ["c", "c"]);
-        route.receive(now, &voters, "c".into(), Err(CallError::NoAnswer("c".into())));
-        assert_eq!([(); 3].map(|()| route.choose(&voters, now)), ["a", "b", "a"]);
+        route.receive(
+            now,
+            &voters,
+            "c".into(),
+            Err(CallError::NoAnswer("c".into())),
+        );
+        assert_eq!(
+            [(); 3].map(|()| route.choose(&voters, now)),
+            ["a", "b", "a"]
+        );
     }
 
     #[test]

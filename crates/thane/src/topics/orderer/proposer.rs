@@ -44,7 +44,11 @@ pub(super) fn no_quorum(reached: u32, voters: u32) -> Error {
 
 /// Marks an error as in doubt if an earlier attempt at the same request may have been executed.
 pub(super) fn in_doubt_if(is_in_doubt: bool, error: Error) -> Error {
-    if is_in_doubt { error.with_kind(ErrorKind::InDoubt) } else { error }
+    if is_in_doubt {
+        error.with_kind(ErrorKind::InDoubt)
+    } else {
+        error
+    }
 }
 
 /// The messages of one caller, or its command for the consistent keys.
@@ -146,7 +150,10 @@ impl<T> Proposer<T> {
     pub fn propose(&mut self, sender: Sender, voters: Vec<String>, batch: Vec<Proposal<T>>) {
         assert!(self.batch.is_empty(), "a batch is still in progress");
         self.set_sender(sender);
-        self.attempts = Attempts { since: batch.iter().map(|it| it.since).min(), ..Attempts::default() };
+        self.attempts = Attempts {
+            since: batch.iter().map(|it| it.since).min(),
+            ..Attempts::default()
+        };
         self.voters = voters;
         self.batch = batch;
     }
@@ -184,28 +191,53 @@ impl<T> Proposer<T> {
             self.number = self.number.wrapping_add(1 + u64::from(entropy()));
         }
         // A publisher's first request has no messages, so nothing is lost if its request number was used before.
-        let proposals = if self.is_registered { &self.batch[..] } else { &[] };
+        let proposals = if self.is_registered {
+            &self.batch[..]
+        } else {
+            &[]
+        };
         let merge = |run: &[Proposal<T>]| {
             let mut payloads = Vec::with_capacity(run.len());
-            payloads.extend(run.iter().flat_map(|proposal| &proposal.item.payloads).cloned());
-            Item { payloads, ..run[0].item }
+            payloads.extend(
+                run.iter()
+                    .flat_map(|proposal| &proposal.item.payloads)
+                    .cloned(),
+            );
+            Item {
+                payloads,
+                ..run[0].item
+            }
         };
         let items: Vec<Item> = runs(proposals).map(merge).collect();
         let sender = self.sender.clone();
         let number = self.number;
         let is_again = self.attempts.is_in_doubt;
         let question = if items.iter().any(|item| item.topic == KEYS_TOPIC) {
-            Question::Decide { sender, number, is_again, items }
+            Question::Decide {
+                sender,
+                number,
+                is_again,
+                items,
+            }
         } else {
-            Question::Publish { sender, number, is_again, items }
+            Question::Publish {
+                sender,
+                number,
+                is_again,
+                items,
+            }
         };
-        let (voter, request) = self.route.request(now, &self.voters, &question, highest_revision);
+        let (voter, request) = self
+            .route
+            .request(now, &self.voters, &question, highest_revision);
         Some(Action::Call(voter, request))
     }
 
     /// Handles the result of [`Action::Call`].
     pub fn receive(&mut self, now: Instant, voter: String, response: Result<Bytes, CallError>) {
-        let Some(result) = self.route.receive(now, &self.voters, voter, response) else { return };
+        let Some(result) = self.route.receive(now, &self.voters, voter, response) else {
+            return;
+        };
         self.attempts.is_in_doubt &= !self.forgets_doubt;
         match result {
             Ok(Answer::Published { .. }) if !self.is_registered => {
@@ -257,7 +289,10 @@ impl<T> Proposer<T> {
         match sender {
             Ok(sender) => {
                 self.set_sender(sender);
-                self.retry(now, &Error::unavailable("this member has switched to a new publisher identity"));
+                self.retry(
+                    now,
+                    &Error::unavailable("this member has switched to a new publisher identity"),
+                );
             }
             Err(error) => self.fail(error),
         }
@@ -268,12 +303,15 @@ impl<T> Proposer<T> {
     }
 
     fn waited(&self, now: Instant) -> Duration {
-        self.attempts.since.map_or(Duration::ZERO, |since| now - since)
+        self.attempts
+            .since
+            .map_or(Duration::ZERO, |since| now - since)
     }
 
     fn fail(&mut self, error: Error) {
         let error = in_doubt_if(self.attempts.is_in_doubt, error);
-        self.actions.push_back(Action::Fail(mem::take(&mut self.batch), error));
+        self.actions
+            .push_back(Action::Fail(mem::take(&mut self.batch), error));
     }
 
     /// Like [`Proposer::retry`], after an attempt that found no quorum or no voter.
@@ -290,7 +328,10 @@ impl<T> Proposer<T> {
         if self.waited(now) > OUTAGE_TIMEOUT {
             // Messages that can be sent unordered wait until it is certain that this is not just an election.
             let is_in_doubt = self.attempts.is_in_doubt;
-            self.expire(|it| is_in_doubt || it.authority != Authority::Preferred, error);
+            self.expire(
+                |it| is_in_doubt || it.authority != Authority::Preferred,
+                error,
+            );
         }
         self.retry(now, error);
     }
@@ -305,7 +346,8 @@ impl<T> Proposer<T> {
             return;
         }
         if self.has_every_voter_failed() {
-            self.actions.push_back(Action::Reconnect(self.voters.clone()));
+            self.actions
+                .push_back(Action::Reconnect(self.voters.clone()));
         }
         self.attempts.redirects = 0;
         self.actions.push_back(Action::Pause);
@@ -314,8 +356,12 @@ impl<T> Proposer<T> {
     /// Gives up on the order of the messages whose topic allows that, unless they might then be delivered twice.
     fn fall_back(&mut self) {
         let is_in_doubt = self.attempts.is_in_doubt;
-        let unordered: Vec<_> =
-            self.batch.extract_if(.., |it| !is_in_doubt && it.authority == Authority::Preferred).collect();
+        let unordered: Vec<_> = self
+            .batch
+            .extract_if(.., |it| {
+                !is_in_doubt && it.authority == Authority::Preferred
+            })
+            .collect();
         if !unordered.is_empty() {
             self.actions.push_back(Action::PublishUnordered(unordered));
         }
@@ -327,7 +373,9 @@ impl<T> Proposer<T> {
             return;
         }
         let error = if self.attempts.is_in_doubt {
-            Error::in_doubt(format!("{error}; the messages may be published all the same"))
+            Error::in_doubt(format!(
+                "{error}; the messages may be published all the same"
+            ))
         } else {
             error.clone()
         };

@@ -27,7 +27,12 @@ struct Asker<'a> {
 
 impl<'a> Asker<'a> {
     fn new(node: &'a Node, group: u32, card: &'a Card) -> Self {
-        Self { node, group, voters: &card.voters, route: LeaderRoute::default() }
+        Self {
+            node,
+            group,
+            voters: &card.voters,
+            route: LeaderRoute::default(),
+        }
     }
 
     async fn ask(&mut self, question: &Question, timeout: Duration) -> Result<Answer, Failed> {
@@ -35,16 +40,27 @@ impl<'a> Asker<'a> {
             self.route.set_marks(self.node.marks());
             let highest_revision = self.node.highest_revision();
             let (voter, request) =
-                self.route.request(Instant::now(), self.voters, question, highest_revision);
-            let response = self.node.call_voter(&voter, self.voters, self.group, request, timeout).await;
-            if let Some(result) = self.route.receive(Instant::now(), self.voters, voter, response) {
+                self.route
+                    .request(Instant::now(), self.voters, question, highest_revision);
+            let response = self
+                .node
+                .call_voter(&voter, self.voters, self.group, request, timeout)
+                .await;
+            if let Some(result) = self
+                .route
+                .receive(Instant::now(), self.voters, voter, response)
+            {
                 return result;
             }
         }
     }
 
     /// Like [`Asker::ask`], but follows redirects, and tries other voters if one does not respond.
-    async fn ask_leader(&mut self, question: &Question, timeout: Duration) -> Result<Answer, CommandError> {
+    async fn ask_leader(
+        &mut self,
+        question: &Question,
+        timeout: Duration,
+    ) -> Result<Answer, CommandError> {
         let is_change = matches!(question, Question::Change(_));
         // A change may run for longer than the timeout before its leader is replaced.
         let mut first_redirect = None;
@@ -66,7 +82,10 @@ impl<'a> Asker<'a> {
                 Ok(Answer::NoQuorum { reached, voters }) => break no_quorum(reached, voters),
                 Ok(answer) => return Ok(answer),
                 Err(Failed::Refused(error)) => break error,
-                Err(Failed::Silent { problem, may_have_arrived }) => {
+                Err(Failed::Silent {
+                    problem,
+                    may_have_arrived,
+                }) => {
                     is_in_doubt |= is_change && may_have_arrived;
                     failures += 1;
                     if failures >= self.voters.len() {
@@ -85,12 +104,20 @@ impl Node {
     /// # Errors
     /// [`CommandError::Layer`] with a description of the problem.
     #[doc(hidden)]
-    pub async fn ask_authority(&self, group: u32, question: &Question) -> Result<Answer, CommandError> {
-        let Some(card) = self.authority().await? else { return Err(self.no_authority().await) };
+    pub async fn ask_authority(
+        &self,
+        group: u32,
+        question: &Question,
+    ) -> Result<Answer, CommandError> {
+        let Some(card) = self.authority().await? else {
+            return Err(self.no_authority().await);
+        };
         let mut asker = Asker::new(self, group, &card);
         if matches!(question, Question::Change(_)) {
             // Find the leader first, so that only a live leader gets the long timeout.
-            asker.ask_leader(&Question::Ends(Vec::new()), CALL_TIMEOUT).await?;
+            asker
+                .ask_leader(&Question::Ends(Vec::new()), CALL_TIMEOUT)
+                .await?;
             return asker.ask_leader(question, CHANGE_TIMEOUT).await;
         }
         asker.ask_leader(question, CALL_TIMEOUT).await
@@ -113,7 +140,9 @@ impl Topic {
             Some(Route::None(why)) => return Err(self.node.unknown_topic(why)),
             _ => return Ok(()),
         };
-        let Some(card) = card else { return Err(self.node.no_authority().await) };
+        let Some(card) = card else {
+            return Err(self.node.no_authority().await);
+        };
         let until = Instant::now() + TIMEOUT;
         let groups = match shard {
             Shard::Topic => vec![group_of_topic(topic, card.groups)],
@@ -140,17 +169,26 @@ impl Topic {
                 news.borrow_and_update();
                 notifications.pacer.note_read();
                 let progress = Request::Progress(vec![(group, topic)]);
-                let Reply::Progress(progress) = self.node.tell_from_authority(progress).await? else { break };
+                let Reply::Progress(progress) = self.node.tell_from_authority(progress).await?
+                else {
+                    break;
+                };
                 if progress.first().is_none_or(|first| first.told >= end) {
                     break;
                 }
                 // The missing messages never arrive if the topic has been deleted, even if its name is used again.
                 let route = self.node.routes(vec![self.name.to_string()]).await?.2.pop();
-                if !matches!(route, Some(Route::Ordered { topic: current, .. }) if current == topic) {
-                    return Err(self.node.unknown_topic(format!("topic {:?} was deleted", self.name)));
+                if !matches!(route, Some(Route::Ordered { topic: current, .. }) if current == topic)
+                {
+                    return Err(self
+                        .node
+                        .unknown_topic(format!("topic {:?} was deleted", self.name)));
                 }
                 if Instant::now() > until {
-                    let disk = notifications.persisted.as_ref().map(|it| it.borrow().reason.clone());
+                    let disk = notifications
+                        .persisted
+                        .as_ref()
+                        .map(|it| it.borrow().reason.clone());
                     let name = &self.name;
                     return Err(self.node.unavailable(match disk.filter(|reason| !reason.is_empty()) {
                         Some(reason) => {

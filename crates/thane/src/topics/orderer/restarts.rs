@@ -39,7 +39,9 @@ impl Node {
         voters.sort_by_key(|voter| voter.behind);
         for Voter { name, .. } in voters {
             let request = Question::Change(Change::Lead(name.clone())).encode();
-            let response = self.call(self.name(), service(group), request, HANDOVER_TIMEOUT).await;
+            let response = self
+                .call(self.name(), service(group), request, HANDOVER_TIMEOUT)
+                .await;
             match response.as_deref().map(Answer::decode) {
                 Ok(Ok(Answer::Done)) => {
                     return tracing::info!(target: "thane::order", kind = "order_handover", "handed the leadership over to {name}");
@@ -58,13 +60,22 @@ impl Node {
     /// voter.
     pub async fn has_caught_up_as_voter(&self) -> bool {
         for group in 0..self.groups_as_voter().await {
-            let Some(voters) = self.voters_seen_by_leader(group).await else { return false };
+            let Some(voters) = self.voters_seen_by_leader(group).await else {
+                return false;
+            };
             let votes = || voters.iter().filter(|voter| voter.has_vote);
             let has_quorum = votes().filter(|voter| voter.is_reached).count() > votes().count() / 2;
             // While a lost disk is being replaced, the name appears twice.
             let own: Vec<_> = votes().filter(|voter| voter.name == self.name()).collect();
             if !has_quorum
-                || !matches!(own[..], [Voter { is_reached: true, behind: Some(..=BEHIND_MAX), .. }])
+                || !matches!(
+                    own[..],
+                    [Voter {
+                        is_reached: true,
+                        behind: Some(..=BEHIND_MAX),
+                        ..
+                    }]
+                )
             {
                 return false;
             }
@@ -81,12 +92,24 @@ impl Node {
     /// The number of groups, or 0 if this node is not a voter.
     async fn groups_as_voter(&self) -> u32 {
         let card = self.authority().await.ok().flatten();
-        card.filter(|card| card.voters.iter().any(|voter| voter == self.name())).map_or(0, |card| card.groups)
+        card.filter(|card| card.voters.iter().any(|voter| voter == self.name()))
+            .map_or(0, |card| card.groups)
     }
 
     async fn voter_status(&self, voter: &str, group: u32) -> Option<VoterStatus> {
-        let response =
-            self.call(voter, service(group), Question::Status.encode(), STATUS_TIMEOUT).await.ok()?;
-        if let Ok(Answer::Status(status)) = Answer::decode(&response) { Some(*status) } else { None }
+        let response = self
+            .call(
+                voter,
+                service(group),
+                Question::Status.encode(),
+                STATUS_TIMEOUT,
+            )
+            .await
+            .ok()?;
+        if let Ok(Answer::Status(status)) = Answer::decode(&response) {
+            Some(*status)
+        } else {
+            None
+        }
     }
 }

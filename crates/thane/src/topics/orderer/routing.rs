@@ -25,7 +25,11 @@ type Routes = (Sender, Option<Card>, Vec<Route>);
 
 /// The group that orders an unsharded topic.
 pub(super) fn group_of_topic(topic: u64, groups: u32) -> u32 {
-    if topic == KEYS_TOPIC { 0 } else { group_of(&topic.to_be_bytes(), groups) }
+    if topic == KEYS_TOPIC {
+        0
+    } else {
+        group_of(&topic.to_be_bytes(), groups)
+    }
 }
 
 /// Hashes a name to a group.
@@ -36,7 +40,11 @@ fn group_of(name: &[u8], groups: u32) -> u32 {
 impl Node {
     pub(super) async fn routes(&self, topics: Vec<String>) -> Result<Routes, CommandError> {
         match self.tell_from_authority(Request::Routes(topics)).await? {
-            Reply::Routes { sender, card, routes } => Ok((sender, card, routes)),
+            Reply::Routes {
+                sender,
+                card,
+                routes,
+            } => Ok((sender, card, routes)),
             other => Err(unexpected(&other)),
         }
     }
@@ -44,7 +52,13 @@ impl Node {
     /// Gossips messages before they are ordered. Returns the sequence number of the first, or 0 if the topic does not
     /// use this.
     async fn send_ahead(&self, topic: u64, payloads: &[Bytes]) -> u64 {
-        match self.tell_from_authority(Request::Ahead { topic, payloads: payloads.to_vec() }).await {
+        match self
+            .tell_from_authority(Request::Ahead {
+                topic,
+                payloads: payloads.to_vec(),
+            })
+            .await
+        {
             Ok(Reply::Ahead(first)) => first,
             _ => 0,
         }
@@ -67,14 +81,22 @@ impl Lookup {
         redefined.mark_unchanged();
         let (sender, card, routes) = node.routes(names.clone()).await?;
         let routes = names.into_iter().zip(routes).collect();
-        Ok(Self { sender, card: card.map(Arc::new), routes, at: Instant::now(), redefined })
+        Ok(Self {
+            sender,
+            card: card.map(Arc::new),
+            routes,
+            at: Instant::now(),
+            redefined,
+        })
     }
 
     fn covers(&self, calls: &[Waiting]) -> bool {
         self.card.is_some()
             && self.at.elapsed() < LOOKUP_TTL
             && matches!(self.redefined.has_changed(), Ok(false))
-            && calls.iter().all(|call| self.routes.contains_key(&*call.topic))
+            && calls
+                .iter()
+                .all(|call| self.routes.contains_key(&*call.topic))
     }
 }
 
@@ -83,7 +105,11 @@ impl Lookup {
 struct RouteCache(Option<Lookup>);
 
 impl RouteCache {
-    async fn routes_for(&mut self, node: &Node, calls: &[Waiting]) -> Result<&Lookup, CommandError> {
+    async fn routes_for(
+        &mut self,
+        node: &Node,
+        calls: &[Waiting],
+    ) -> Result<&Lookup, CommandError> {
         let lookup = match self.0.take().filter(|lookup| lookup.covers(calls)) {
             Some(lookup) => lookup,
             None => Lookup::new(node, calls).await?,
@@ -100,21 +126,41 @@ pub(super) async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Wai
     let mut is_without: Option<Instant> = None;
     let mut cache = RouteCache::default();
     while !all.is_empty() || waiting.recv_many(&mut all, WAITING_MAX).await > 0 {
-        let Some(handle) = Node::upgrade(&node) else { return };
-        let Lookup { sender, card, routes, .. } = match cache.routes_for(&handle, &all).await {
+        let Some(handle) = Node::upgrade(&node) else {
+            return;
+        };
+        let Lookup {
+            sender,
+            card,
+            routes,
+            ..
+        } = match cache.routes_for(&handle, &all).await {
             Ok(lookup) => lookup,
             Err(error) => {
-                all.drain(..).for_each(|waiting| waiting.end(Err(error.clone())));
+                all.drain(..)
+                    .for_each(|waiting| waiting.end(Err(error.clone())));
                 continue;
             }
         };
-        is_without = if card.is_some() { None } else { is_without.or_else(|| Some(Instant::now())) };
+        is_without = if card.is_some() {
+            None
+        } else {
+            is_without.or_else(|| Some(Instant::now()))
+        };
         let is_without_for = is_without.map_or(Duration::ZERO, |since| since.elapsed());
         // Voters that have just started need a moment to find each other.
         let mut later: Vec<Waiting> = Vec::new();
         for mut from in all.drain(..) {
             match (routes.get(&*from.topic), card) {
-                (Some(Route::Ordered { topic, shard, authority, start }), Some(card)) => {
+                (
+                    Some(Route::Ordered {
+                        topic,
+                        shard,
+                        authority,
+                        start,
+                    }),
+                    Some(card),
+                ) => {
                     let group = match (shard, &from.key) {
                         (Shard::Key, Some(key)) => group_of(key, card.groups),
                         (Shard::Sender, _) => group_of(sender.member.as_bytes(), card.groups),
@@ -124,23 +170,39 @@ pub(super) async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Wai
                         Start::Committed => 0,
                         Start::Optimistic => handle.send_ahead(*topic, &from.payloads).await,
                     };
-                    let item = Item { topic: *topic, ahead, payloads: std::mem::take(&mut from.payloads) };
-                    let proposal = Proposal { item, authority: *authority, since: from.since, caller: from };
+                    let item = Item {
+                        topic: *topic,
+                        ahead,
+                        payloads: std::mem::take(&mut from.payloads),
+                    };
+                    let proposal = Proposal {
+                        item,
+                        authority: *authority,
+                        since: from.since,
+                        caller: from,
+                    };
                     let queue = groups.entry(group).or_insert_with(|| {
                         let (queue, waiting) = mpsc::channel(WAITING_MAX);
                         tokio::spawn(order_all(Weak::clone(&node), group, waiting));
                         queue
                     });
                     // The task exits only when the node stops.
-                    _ = queue.send((sender.clone(), Arc::clone(card), proposal)).await;
+                    _ = queue
+                        .send((sender.clone(), Arc::clone(card), proposal))
+                        .await;
                 }
-                (Some(Route::Ordered { authority: Authority::Preferred, .. }), None)
-                    if is_without_for >= OUTAGE_TIMEOUT =>
-                {
+                (
+                    Some(Route::Ordered {
+                        authority: Authority::Preferred,
+                        ..
+                    }),
+                    None,
+                ) if is_without_for >= OUTAGE_TIMEOUT => {
                     from.publish_unordered(&handle).await;
                 }
                 (Some(Route::Ordered { authority, .. }), None)
-                    if *authority == Authority::Preferred || from.since.elapsed() < OUTAGE_TIMEOUT =>
+                    if *authority == Authority::Preferred
+                        || from.since.elapsed() < OUTAGE_TIMEOUT =>
                 {
                     later.push(from);
                 }

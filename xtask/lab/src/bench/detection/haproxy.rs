@@ -78,7 +78,10 @@ struct Outage {
 }
 
 pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
-    let options = Options { rounds: arguments.value("--rounds", 7)?, rate: arguments.value("--rate", 200)? };
+    let options = Options {
+        rounds: arguments.value("--rounds", 7)?,
+        rate: arguments.value("--rate", 200)?,
+    };
     let program = arguments.value("--program", String::new())?;
     let consul = arguments.value("--consul", String::new())?;
     arguments.finish()?;
@@ -96,42 +99,83 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
         serf::install("haproxy")?;
     }
     let haproxy = find("haproxy").context("`haproxy` is missing; install the package `haproxy`")?;
-    let consul = if consul.is_empty() { clients::program("consul")? } else { find(&consul) };
+    let consul = if consul.is_empty() {
+        clients::program("consul")?
+    } else {
+        find(&consul)
+    };
     let consul = consul.context("cannot find `consul`, which is required for the comparison")?;
-    namespaces::run(&[haproxy, consul, order::program(&program)?], env::args().skip(1))
+    namespaces::run(
+        &[haproxy, consul, order::program(&program)?],
+        env::args().skip(1),
+    )
 }
 
 fn compare(haproxy: &Path, consul: &Path, thane: &Path, options: Options) -> Result<Outcome> {
     lan::prepare()?;
-    println!("==> {} requests per second through HAProxy to {} backends", options.rate, BACKENDS.len());
+    println!(
+        "==> {} requests per second through HAProxy to {} backends",
+        options.rate,
+        BACKENDS.len()
+    );
     let (consul, thane) = concurrently(
-        || Site::start(Product::Consul, consul, haproxy, options)?.measure().context("with Consul"),
-        || Site::start(Product::Thane, thane, haproxy, options)?.measure().context("with Thane"),
+        || {
+            Site::start(Product::Consul, consul, haproxy, options)?
+                .measure()
+                .context("with Consul")
+        },
+        || {
+            Site::start(Product::Thane, thane, haproxy, options)?
+                .measure()
+                .context("with Thane")
+        },
     )?;
-    let title =
-        format!("after a backend's host loses power: median (minimum to maximum) of {}", options.rounds);
+    let title = format!(
+        "after a backend's host loses power: median (minimum to maximum) of {}",
+        options.rounds
+    );
     println!("==> {title:<72}{:>24}{:>24}", "Consul", "Thane");
     let outages = [consul, thane];
-    print_row("requests without a successful response within 1 s", &outages, |it| it.failed as f64);
-    print_row("milliseconds until the last of them was sent", &outages, |it| it.duration.as_secs_f64() * 1e3);
+    print_row(
+        "requests without a successful response within 1 s",
+        &outages,
+        |it| it.failed as f64,
+    );
+    print_row(
+        "milliseconds until the last of them was sent",
+        &outages,
+        |it| it.duration.as_secs_f64() * 1e3,
+    );
     Ok(Outcome::Held)
 }
 
 fn print_row(title: &str, outages: &[Vec<Outage>; 2], figure: fn(&Outage) -> f64) {
-    let [consul, thane] = outages.each_ref().map(|rounds| spread(rounds.iter().map(figure).collect()));
+    let [consul, thane] = outages
+        .each_ref()
+        .map(|rounds| spread(rounds.iter().map(figure).collect()));
     println!("    {title:<72}{consul:>24}{thane:>24}");
 }
 
 fn spread(mut values: Vec<f64>) -> String {
     values.sort_unstable_by(f64::total_cmp);
-    format!("{:.0} ({:.0} to {:.0})", median(&values), values[0], values[values.len() - 1])
+    format!(
+        "{:.0} ({:.0} to {:.0})",
+        median(&values),
+        values[0],
+        values[values.len() - 1]
+    )
 }
 
 /// Returns the configuration that the manual recommends.
 fn recommended_configuration() -> Result<String> {
     let manual = fs::read_to_string(xtask::root().join("docs/how-to/load-balancers.md"))?;
-    let block = manual.split_once("```haproxy\n").and_then(|(_, rest)| rest.split_once("```"));
-    Ok(block.context("the manual has no configuration for HAProxy")?.0.to_owned())
+    let block = manual
+        .split_once("```haproxy\n")
+        .and_then(|(_, rest)| rest.split_once("```"));
+    Ok(block
+        .context("the manual has no configuration for HAProxy")?
+        .0
+        .to_owned())
 }
 
 /// A load balancer, its backends, and an agent on every host.
@@ -148,18 +192,34 @@ struct Site<'a> {
 }
 
 impl<'a> Site<'a> {
-    fn start(product: Product, program: &'a Path, haproxy: &Path, options: Options) -> Result<Self> {
+    fn start(
+        product: Product,
+        program: &'a Path,
+        haproxy: &Path,
+        options: Options,
+    ) -> Result<Self> {
         let lan = Lan::build(product as u8, BACKENDS.end)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let mut site =
-            Self { product, program, options, lan, runtime, agents: Vec::new(), proxies: Vec::new() };
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let mut site = Self {
+            product,
+            program,
+            options,
+            lan,
+            runtime,
+            agents: Vec::new(),
+            proxies: Vec::new(),
+        };
         for host in 0..lan.hosts {
             let agent = site.start_agent(host)?;
             site.agents.push(Some(agent));
         }
         for host in BACKENDS {
-            let respond =
-                format!("http-request return status 200 content-type text/plain string {}\n", name(host));
+            let respond = format!(
+                "http-request return status 200 content-type text/plain string {}\n",
+                name(host)
+            );
             site.start_proxy(haproxy, host, &respond)?;
         }
         site.start_proxy(
@@ -176,14 +236,23 @@ impl<'a> Site<'a> {
 
     fn spawn(&self, host: usize, program: &Path, arguments: &[String]) -> Result<Killed> {
         let mut command = self.lan.place().command(host, program, false);
-        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        Ok(Killed(command.spawn().with_context(|| format!("cannot start {}", program.display()))?))
+        command
+            .args(arguments)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        Ok(Killed(command.spawn().with_context(|| {
+            format!("cannot start {}", program.display())
+        })?))
     }
 
     fn start_proxy(&mut self, haproxy: &Path, host: usize, rules: &str) -> Result<()> {
         let file = self.path(host, ".cfg");
         let global = "global\n  maxconn 4000\n  nbthread 1\n";
-        fs::write(&file, format!("{global}{DEFAULTS}frontend http\n  bind :{PORT}\n  {rules}"))?;
+        fs::write(
+            &file,
+            format!("{global}{DEFAULTS}frontend http\n  bind :{PORT}\n  {rules}"),
+        )?;
         let proxy = self.spawn(host, haproxy, &["-f".to_owned(), file])?;
         self.proxies.push(proxy);
         Ok(())
@@ -201,7 +270,10 @@ impl<'a> Site<'a> {
         ];
         if BACKENDS.contains(&host) {
             let file = self.path(host, ".json");
-            fs::write(&file, format!(r#"{{"service": {{"name": "web", "port": {PORT}}}}}"#))?;
+            fs::write(
+                &file,
+                format!(r#"{{"service": {{"name": "web", "port": {PORT}}}}}"#),
+            )?;
             arguments.push(format!("-config-file={file}"));
         }
         match self.product {
@@ -209,7 +281,10 @@ impl<'a> Site<'a> {
             Product::Consul => arguments.push("-hcl=disable_update_check = true".to_owned()),
         }
         if self.product == Product::Consul && SERVERS.contains(&host) {
-            arguments.extend(["-server".to_owned(), format!("-bootstrap-expect={}", SERVERS.len())]);
+            arguments.extend([
+                "-server".to_owned(),
+                format!("-bootstrap-expect={}", SERVERS.len()),
+            ]);
         }
         self.spawn(host, self.program, &arguments)
     }
@@ -235,7 +310,11 @@ impl<'a> Site<'a> {
     fn wait_until_healthy(&self) -> Result<()> {
         let deadline = Instant::now() + PATIENCE;
         loop {
-            let backends: BTreeSet<_> = self.load(BEFORE)?.into_iter().map(|(_, backend)| backend).collect();
+            let backends: BTreeSet<_> = self
+                .load(BEFORE)?
+                .into_iter()
+                .map(|(_, backend)| backend)
+                .collect();
             if backends.len() == BACKENDS.len() && !backends.contains(&None) {
                 return Ok(());
             }
@@ -252,14 +331,26 @@ impl<'a> Site<'a> {
         self.lan.disconnect(victim)?;
         self.agents[victim] = None;
         let requests = self.load(AFTER)?;
-        let failed: Vec<Instant> =
-            requests.iter().filter(|(_, by)| by.is_none()).map(|(sent, _)| *sent).collect();
-        let duration = failed.iter().max().map_or(Duration::ZERO, |last| *last - began);
-        ensure!(duration + REQUEST_TIMEOUT < AFTER, "requests were still failing after {duration:.1?}");
+        let failed: Vec<Instant> = requests
+            .iter()
+            .filter(|(_, by)| by.is_none())
+            .map(|(sent, _)| *sent)
+            .collect();
+        let duration = failed
+            .iter()
+            .max()
+            .map_or(Duration::ZERO, |last| *last - began);
+        ensure!(
+            duration + REQUEST_TIMEOUT < AFTER,
+            "requests were still failing after {duration:.1?}"
+        );
 
         self.lan.connect(victim)?;
         self.agents[victim] = Some(self.start_agent(victim)?);
-        Ok(Outage { failed: failed.len(), duration })
+        Ok(Outage {
+            failed: failed.len(),
+            duration,
+        })
     }
 
     /// Sends requests at a steady rate. Returns when each was sent, and the backend that served it unless it failed.
@@ -272,9 +363,12 @@ impl<'a> Site<'a> {
             let end = due + span;
             while due < end {
                 sleep_until(due.into()).await;
-                requests.spawn(
-                    async move { (due, timeout(REQUEST_TIMEOUT, get(balancer)).await.ok().flatten()) },
-                );
+                requests.spawn(async move {
+                    (
+                        due,
+                        timeout(REQUEST_TIMEOUT, get(balancer)).await.ok().flatten(),
+                    )
+                });
                 due += interval;
             }
             Ok(requests.join_all().await)
@@ -285,8 +379,17 @@ impl<'a> Site<'a> {
 /// Sends a request on a new connection, and returns the body of a successful response.
 async fn get(address: SocketAddr) -> Option<String> {
     let mut stream = TcpStream::connect(address).await.ok()?;
-    stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n").await.ok()?;
+    stream
+        .write_all(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n")
+        .await
+        .ok()?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await.ok()?;
-    Some(response.strip_prefix("HTTP/1.1 200")?.split_once("\r\n\r\n")?.1.to_owned())
+    Some(
+        response
+            .strip_prefix("HTTP/1.1 200")?
+            .split_once("\r\n\r\n")?
+            .1
+            .to_owned(),
+    )
 }

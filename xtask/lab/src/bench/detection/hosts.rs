@@ -97,24 +97,35 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
     };
     let program = arguments.value("--program", String::new())?;
     arguments.finish()?;
-    ensure!((4..=200).contains(&options.agents), "--agents must be from 4 to 200");
-    ensure!(options.rounds > 0 && !options.idle.is_zero(), "--rounds and --idle must be at least 1");
+    ensure!(
+        (4..=200).contains(&options.agents),
+        "--agents must be from 4 to 200"
+    );
+    ensure!(
+        options.rounds > 0 && !options.idle.is_zero(),
+        "--rounds and --idle must be at least 1"
+    );
     if let Some([serf, thane]) = namespaces::programs().as_deref() {
         return compare(serf, thane, options);
     }
     if !namespaces::are_available() {
         return Ok(Outcome::Unavailable);
     }
-    let serf =
-        serf::find_or_install()?.context("`serf` is not installed, and is required for the comparison")?;
+    let serf = serf::find_or_install()?
+        .context("`serf` is not installed, and is required for the comparison")?;
     namespaces::run(&[serf, order::program(&program)?], env::args().skip(1))
 }
 
 fn compare(serf: &Path, thane: &Path, options: Options) -> Result<Outcome> {
     lan::prepare()?;
-    println!("==> four clusters of {} agents, each agent on its own host", options.agents);
-    let (serf, thane) =
-        concurrently(|| measure(Product::Serf, serf, options), || measure(Product::Thane, thane, options))?;
+    println!(
+        "==> four clusters of {} agents, each agent on its own host",
+        options.agents
+    );
+    let (serf, thane) = concurrently(
+        || measure(Product::Serf, serf, options),
+        || measure(Product::Thane, thane, options),
+    )?;
     report::print_table(&serf, &thane, options);
     Ok(Outcome::held_if(report::print_targets(&serf, &thane)))
 }
@@ -127,7 +138,12 @@ pub(super) fn concurrently<A: Send, B>(
     thread::scope(|scope| {
         let first = scope.spawn(first);
         let second = second();
-        Ok((first.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?, second?))
+        Ok((
+            first
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?,
+            second?,
+        ))
     })
 }
 
@@ -143,7 +159,10 @@ fn measure(product: Product, program: &Path, options: Options) -> Result<Results
 }
 
 fn stalls() -> impl Iterator<Item = Stall> {
-    let timed = PAUSES_MS.map(Stall::Pause).into_iter().chain(BLACKOUTS_MS.map(Stall::Blackout));
+    let timed = PAUSES_MS
+        .map(Stall::Pause)
+        .into_iter()
+        .chain(BLACKOUTS_MS.map(Stall::Blackout));
     timed.chain([Stall::Restart])
 }
 
@@ -165,7 +184,13 @@ impl Cluster {
         let mut herd = Herd::start_with(&vec![program; options.agents], lan.place(), None, flags)?;
         herd.wait_for_all(PATIENCE)?;
         let discovery = has_services.then(|| Discovery::watch(lan, &herd));
-        let mut cluster = Self { product, lan, herd, discovery, rng: SimRng::new(options.seed, "hosts", 0) };
+        let mut cluster = Self {
+            product,
+            lan,
+            herd,
+            discovery,
+            rng: SimRng::new(options.seed, "hosts", 0),
+        };
         cluster.rest(SETTLE)?;
         Ok(cluster)
     }
@@ -185,14 +210,23 @@ impl Cluster {
         sleep(options.idle);
         let bytes_per_agent = (self.lan.bytes_sent()? - before) as f64 / options.agents as f64;
         let idle_bytes_per_second = bytes_per_agent / options.idle.as_secs_f64();
-        let mut results = Results { idle_bytes_per_second, ..Results::default() };
+        let mut results = Results {
+            idle_bytes_per_second,
+            ..Results::default()
+        };
         for round in 1..=options.rounds {
             for loss in [Loss::Killed, Loss::Removed, Loss::Silent] {
-                for (sign, millis) in self.lose(loss).with_context(|| format!("after the fault {loss:?}"))? {
+                for (sign, millis) in self
+                    .lose(loss)
+                    .with_context(|| format!("after the fault {loss:?}"))?
+                {
                     results.times.entry((loss, sign)).or_default().push(millis);
                 }
             }
-            println!("    {:?}: round {round} of {} is complete", self.product, options.rounds);
+            println!(
+                "    {:?}: round {round} of {} is complete",
+                self.product, options.rounds
+            );
         }
         Ok(results)
     }
@@ -225,7 +259,8 @@ impl Cluster {
         self.lan.connect(victim)?;
         self.herd.take_news();
         self.herd.revive(victim)?;
-        self.herd.wait_for_others(victim, &joined(victim), PATIENCE)?;
+        self.herd
+            .wait_for_others(victim, &joined(victim), PATIENCE)?;
         self.rest(REST)?;
         Ok(times)
     }
@@ -240,7 +275,9 @@ impl Cluster {
             let has_failed = news.iter().any(|it| matches!(it.what, What::Failed(_)));
             *alarms.entry((stall, Sign::Failed)).or_default() += usize::from(has_failed);
             if self.discovery.is_some() {
-                let is_out = news.iter().any(|it| matches!(it.what, What::OutOfDiscovery(_)));
+                let is_out = news
+                    .iter()
+                    .any(|it| matches!(it.what, What::OutOfDiscovery(_)));
                 *alarms.entry((stall, Sign::OutOfDiscovery)).or_default() += usize::from(is_out);
             }
         }
@@ -264,7 +301,11 @@ impl Cluster {
                 self.herd.signal(victim, "TERM")?;
                 let deadline = Instant::now() + PATIENCE;
                 while !self.herd.ended().contains(&victim) {
-                    ensure!(Instant::now() < deadline, "{} did not exit after SIGTERM", name(victim));
+                    ensure!(
+                        Instant::now() < deadline,
+                        "{} did not exit after SIGTERM",
+                        name(victim)
+                    );
                     sleep(Duration::from_millis(5));
                 }
                 sleep(MOMENT);

@@ -36,7 +36,10 @@ impl<'a> Report<'a> {
                 held: ratio(thane) <= QUARTER,
             },
             Bar {
-                what: format!("a mixed cluster is no slower than Serf (ratio {:.2})", ratio(mixed)),
+                what: format!(
+                    "a mixed cluster is no slower than Serf (ratio {:.2})",
+                    ratio(mixed)
+                ),
                 held: ratio(mixed) <= 1.0,
             },
         ];
@@ -52,10 +55,17 @@ impl<'a> Report<'a> {
             });
         }
         bars.push(Bar {
-            what: format!("outside the storm, Thane reports no live member as failed: {}", thane.others_told),
+            what: format!(
+                "outside the storm, Thane reports no live member as failed: {}",
+                thane.others_told
+            ),
             held: thane.others_told == 0,
         });
-        Self { clusters, spells, bars }
+        Self {
+            clusters,
+            spells,
+            bars,
+        }
     }
 
     pub(super) fn held(&self) -> bool {
@@ -64,14 +74,32 @@ impl<'a> Report<'a> {
 
     pub(super) fn table(&self) -> String {
         let mut out = String::from("==> detection time in seconds: median (minimum to maximum)\n");
-        let columns = ["killed: first", "killed: all", "paused: first", "paused: all"];
-        _ = writeln!(out, "    {:6}{}", "", columns.map(|column| format!("{column:>27}")).concat());
-        for Cluster { kind, killed, paused, .. } in self.clusters {
+        let columns = [
+            "killed: first",
+            "killed: all",
+            "paused: first",
+            "paused: all",
+        ];
+        _ = writeln!(
+            out,
+            "    {:6}{}",
+            "",
+            columns.map(|column| format!("{column:>27}")).concat()
+        );
+        for Cluster {
+            kind,
+            killed,
+            paused,
+            ..
+        } in self.clusters
+        {
             let figures = [&killed.first, &killed.last, &paused.first, &paused.last];
             _ = writeln!(
                 out,
                 "    {kind:6}{}",
-                figures.map(|seconds| format!("{:>27}", summary(seconds))).concat()
+                figures
+                    .map(|seconds| format!("{:>27}", summary(seconds)))
+                    .concat()
             );
         }
         let stops = self.spells.iter().filter(|spell| !spell.starved).count();
@@ -80,16 +108,46 @@ impl<'a> Report<'a> {
             "==> false alarms while members were paused ({stops} times) and starved ({} times)",
             self.spells.len() - stops
         );
-        let columns = ["of stopped", "of starved", "of well ones", "alarms", "members told", "otherwise"];
-        _ = writeln!(out, "    {:6}{}", "", columns.map(|column| format!("{column:>14}")).concat());
-        for Cluster { kind, alarms, others_told, .. } in self.clusters {
+        let columns = [
+            "of stopped",
+            "of starved",
+            "of well ones",
+            "alarms",
+            "members told",
+            "otherwise",
+        ];
+        _ = writeln!(
+            out,
+            "    {:6}{}",
+            "",
+            columns.map(|column| format!("{column:>14}")).concat()
+        );
+        for Cluster {
+            kind,
+            alarms,
+            others_told,
+            ..
+        } in self.clusters
+        {
             let of = |wanted: Option<bool>| {
-                let starved = |alarm: &&Alarm| alarm.spell.map(|(spell, _)| spell.starved) == wanted;
+                let starved =
+                    |alarm: &&Alarm| alarm.spell.map(|(spell, _)| spell.starved) == wanted;
                 alarms.iter().filter(starved).count()
             };
             let told: usize = alarms.iter().map(|it| it.told_by).sum();
-            let figures = [of(Some(false)), of(Some(true)), of(None), alarms.len(), told, *others_told];
-            _ = writeln!(out, "    {kind:6}{}", figures.map(|count| format!("{count:>14}")).concat());
+            let figures = [
+                of(Some(false)),
+                of(Some(true)),
+                of(None),
+                alarms.len(),
+                told,
+                *others_told,
+            ];
+            _ = writeln!(
+                out,
+                "    {kind:6}{}",
+                figures.map(|count| format!("{count:>14}")).concat()
+            );
         }
         for Cluster { kind, alarms, .. } in self.clusters {
             for alarm in alarms {
@@ -97,7 +155,12 @@ impl<'a> Report<'a> {
             }
         }
         for bar in &self.bars {
-            _ = writeln!(out, "==> {:12} {}", if bar.held { "held" } else { "DID NOT HOLD" }, bar.what);
+            _ = writeln!(
+                out,
+                "==> {:12} {}",
+                if bar.held { "held" } else { "DID NOT HOLD" },
+                bar.what
+            );
         }
         out
     }
@@ -143,7 +206,11 @@ pub(super) fn no_more(ours: usize, serfs: usize) -> bool {
 fn summary(values: &[f64]) -> String {
     let least = values.iter().copied().fold(f64::INFINITY, f64::min);
     let most = values.iter().copied().fold(f64::NEG_INFINITY, f64::max);
-    if values.is_empty() { "-".into() } else { format!("{:.3} ({least:.3} to {most:.3})", median(values)) }
+    if values.is_empty() {
+        "-".into()
+    } else {
+        format!("{:.3} ({least:.3} to {most:.3})", median(values))
+    }
 }
 
 /// The median, or NaN if there are no values.

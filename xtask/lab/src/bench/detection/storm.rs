@@ -51,7 +51,11 @@ pub(super) struct Alarm {
 }
 
 /// Applies identical disruptions to all clusters for the given time, and counts the false alarms.
-pub(super) fn rage(clusters: &mut [Cluster], storm: Duration, rng: &mut SimRng) -> Result<Vec<Spell>> {
+pub(super) fn rage(
+    clusters: &mut [Cluster],
+    storm: Duration,
+    rng: &mut SimRng,
+) -> Result<Vec<Spell>> {
     for cluster in clusters.iter_mut() {
         cluster.herd.take_news();
     }
@@ -72,17 +76,36 @@ pub(super) fn rage(clusters: &mut [Cluster], storm: Duration, rng: &mut SimRng) 
             let starved = rng.below(2) == 0;
             let until = now + rng.span(SPELLS.0, SPELLS.1);
             if !active.iter().any(|spell| spell.victim == victim) {
-                let spell = Spell { victim, starved, from: now, until };
+                let spell = Spell {
+                    victim,
+                    starved,
+                    from: now,
+                    until,
+                };
                 active.push(spell);
                 all.push(spell);
             }
         }
-        let runs =
-            |spell: &&Spell| !spell.starved || !(tick + spell.victim as u32).is_multiple_of(STARVED_TICKS);
-        let wanted: BTreeSet<usize> = active.iter().filter(runs).map(|spell| spell.victim).collect();
+        let runs = |spell: &&Spell| {
+            !spell.starved || !(tick + spell.victim as u32).is_multiple_of(STARVED_TICKS)
+        };
+        let wanted: BTreeSet<usize> = active
+            .iter()
+            .filter(runs)
+            .map(|spell| spell.victim)
+            .collect();
         for victim in wanted.symmetric_difference(&stopped) {
-            let signal = if wanted.contains(victim) { "STOP" } else { "CONT" };
-            signals.send(signal, clusters.iter().filter_map(|cluster| cluster.herd.pid(*victim)))?;
+            let signal = if wanted.contains(victim) {
+                "STOP"
+            } else {
+                "CONT"
+            };
+            signals.send(
+                signal,
+                clusters
+                    .iter()
+                    .filter_map(|cluster| cluster.herd.pid(*victim)),
+            )?;
         }
         stopped = wanted;
         if active.is_empty() && now.duration_since(started) >= storm {
@@ -110,15 +133,17 @@ fn alarms(news: &[News], agents: usize, spells: &[Spell]) -> Vec<Alarm> {
             let first = same[0].agent;
             let at = same[0].at;
             let under = |agent, margin| {
-                let under =
-                    |spell: &&Spell| spell.victim == agent && spell.from <= at && at <= spell.until + margin;
+                let under = |spell: &&Spell| {
+                    spell.victim == agent && spell.from <= at && at <= spell.until + margin
+                };
                 spells.iter().find(under)
             };
             alarms.push(Alarm {
                 victim,
                 judge: first,
                 told_by: same.len(),
-                spell: under(victim, Duration::ZERO).map(|spell| (*spell, at.duration_since(spell.from))),
+                spell: under(victim, Duration::ZERO)
+                    .map(|spell| (*spell, at.duration_since(spell.from))),
                 judge_was_sick: under(first, ONE_ALARM).is_some(),
             });
         }
@@ -128,7 +153,12 @@ fn alarms(news: &[News], agents: usize, spells: &[Spell]) -> Vec<Alarm> {
 
 impl std::fmt::Display for Alarm {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} was reported as failed by {}", name(self.victim), name(self.judge))?;
+        write!(
+            f,
+            "{} was reported as failed by {}",
+            name(self.victim),
+            name(self.judge)
+        )?;
         if self.judge_was_sick {
             f.write_str(" (also disrupted)")?;
         }
@@ -152,15 +182,32 @@ mod tests {
     fn reports_about_the_same_member_count_as_one_alarm() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let news = |agent, victim, seconds| News { at: at(seconds), agent, what: What::Failed(name(victim)) };
-        let spells = [Spell { victim: 1, starved: false, from: at(1), until: at(9) }];
+        let news = |agent, victim, seconds| News {
+            at: at(seconds),
+            agent,
+            what: What::Failed(name(victim)),
+        };
+        let spells = [Spell {
+            victim: 1,
+            starved: false,
+            from: at(1),
+            until: at(9),
+        }];
         let told = [news(2, 1, 7), news(3, 1, 8), news(2, 1, 40), news(1, 0, 12)];
         let alarms = alarms(&told, 4, &spells);
         let of = |alarm: &Alarm| {
-            (alarm.victim, alarm.judge, alarm.told_by, alarm.spell.map(|(_, after)| after.as_secs()))
+            (
+                alarm.victim,
+                alarm.judge,
+                alarm.told_by,
+                alarm.spell.map(|(_, after)| after.as_secs()),
+            )
         };
         let found: Vec<_> = alarms.iter().map(of).collect();
-        assert_eq!(found, [(0, 1, 1, None), (1, 2, 2, Some(6)), (1, 2, 1, None)]);
+        assert_eq!(
+            found,
+            [(0, 1, 1, None), (1, 2, 2, Some(6)), (1, 2, 1, None)]
+        );
         assert!(alarms[0].judge_was_sick && !alarms[1].judge_was_sick);
     }
 }

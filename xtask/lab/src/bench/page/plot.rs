@@ -17,18 +17,31 @@ const RIGHT: f64 = 800.0;
 pub(super) fn overview(figures: &Figures) -> String {
     let good = |figure: &Figure, kind| {
         let ratio = figure.ratio(kind).filter(|ratio| *ratio > 0.0)?;
-        Some(if figure.what.more_is_better { ratio } else { 1.0 / ratio })
+        Some(if figure.what.more_is_better {
+            ratio
+        } else {
+            1.0 / ratio
+        })
     };
     let rows: Vec<(&Figure, [Option<f64>; 2])> = figures
         .iter()
-        .map(|figure| (figure, [good(figure, Kind::Mixed), good(figure, Kind::Thane)]))
+        .map(|figure| {
+            (
+                figure,
+                [good(figure, Kind::Mixed), good(figure, Kind::Thane)],
+            )
+        })
         .filter(|(_, good)| good.iter().any(Option::is_some))
         .collect();
     if rows.is_empty() {
         return String::new();
     }
     // Extend the axis to whole powers of two.
-    let powers = || rows.iter().flat_map(|(_, good)| good.iter().flatten()).map(|it| it.log2());
+    let powers = || {
+        rows.iter()
+            .flat_map(|(_, good)| good.iter().flatten())
+            .map(|it| it.log2())
+    };
     let least = powers().fold(-1.0, f64::min).floor();
     let most = powers().fold(1.0, f64::max).ceil();
     let x = |power: f64| LEFT + (power - least) / (most - least) * (RIGHT - LEFT);
@@ -42,7 +55,11 @@ pub(super) fn overview(figures: &Figures) -> String {
             "<line x1=\"{0:.1}\" x2=\"{0:.1}\" y1=\"{ROW}\" y2=\"{height}\"{class}/>",
             x(power)
         );
-        let times = if power < 0.0 { format!("1/{}", power.abs().exp2()) } else { power.exp2().to_string() };
+        let times = if power < 0.0 {
+            format!("1/{}", power.abs().exp2())
+        } else {
+            power.exp2().to_string()
+        };
         text(&mut out, x(power), ROW * 0.6, "middle", "soft", &times);
         power += 1.0;
     }
@@ -79,7 +96,12 @@ pub(super) fn overview(figures: &Figures) -> String {
 
 /// Plots all samples of one figure, with one row per cluster and a bar at the median.
 pub(super) fn strip(figure: &Figure) -> String {
-    let most = figure.samples.values().flatten().copied().fold(f64::MIN_POSITIVE, f64::max);
+    let most = figure
+        .samples
+        .values()
+        .flatten()
+        .copied()
+        .fold(f64::MIN_POSITIVE, f64::max);
     let x = |value: f64| LEFT + value / most * (RIGHT - LEFT);
     let mut out = open((figure.samples.len() as f64 + 0.6) * ROW);
     text(&mut out, 0.0, ROW * 0.9, "start", "", &name(figure));
@@ -87,9 +109,19 @@ pub(super) fn strip(figure: &Figure) -> String {
         let y = (row as f64 + 0.7) * ROW;
         let class = class(*kind);
         text(&mut out, LEFT - 12.0, y + 4.0, "end", "soft", kind.name());
-        _ = writeln!(out, "<line x1=\"{LEFT}\" x2=\"{RIGHT}\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>");
+        _ = writeln!(
+            out,
+            "<line x1=\"{LEFT}\" x2=\"{RIGHT}\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>"
+        );
         for sample in samples {
-            dot(&mut out, x(*sample), y, 4.0, &format!("sample {class}"), &short(*sample));
+            dot(
+                &mut out,
+                x(*sample),
+                y,
+                4.0,
+                &format!("sample {class}"),
+                &short(*sample),
+            );
         }
         if let Some(summary) = figure.summary(*kind) {
             let at = x(summary.median) - 1.5;
@@ -98,7 +130,14 @@ pub(super) fn strip(figure: &Figure) -> String {
                 "<rect x=\"{at:.1}\" y=\"{:.1}\" width=\"3\" height=\"14\" class=\"{class}\"/>",
                 y - 7.0
             );
-            text(&mut out, RIGHT + 12.0, y + 4.0, "start", "", &short(summary.median));
+            text(
+                &mut out,
+                RIGHT + 12.0,
+                y + 4.0,
+                "start",
+                "",
+                &short(summary.median),
+            );
         }
     }
     out + "</svg>\n"

@@ -53,9 +53,20 @@ const VERSIONS: [u8; 6] = [1, 5, 2, 2, 5, 4];
 pub(in crate::bench) fn measure(kind: Kind, program: &Path, figures: &mut Figures) -> Result<()> {
     let ip = kind.place().ip(0);
     let mut command = Command::new(program);
-    command.arg("agent").arg("-node=alone").arg(format!("-bind={ip}")).arg(format!("-rpc-addr={ip}:7373"));
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let agent = Killed(command.spawn().with_context(|| format!("cannot start {}", program.display()))?);
+    command
+        .arg("agent")
+        .arg("-node=alone")
+        .arg(format!("-bind={ip}"))
+        .arg(format!("-rpc-addr={ip}:7373"));
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    let agent = Killed(
+        command
+            .spawn()
+            .with_context(|| format!("cannot start {}", program.display()))?,
+    );
     let started = Instant::now();
     let mut link = loop {
         match Link::open(ip) {
@@ -69,11 +80,19 @@ pub(in crate::bench) fn measure(kind: Kind, program: &Path, figures: &mut Figure
     let since = Instant::now();
     exchange(ip, &state)?;
     while known(&mut link)? <= CROWD {
-        ensure!(since.elapsed() < PATIENCE, "the agent did not accept a list of {CROWD} members");
+        ensure!(
+            since.elapsed() < PATIENCE,
+            "the agent did not accept a list of {CROWD} members"
+        );
     }
     figures.add(LEARNS, CROWD, kind, since.elapsed().as_secs_f64() * 1e3);
     thread::sleep(SETTLE);
-    figures.add(members::CALLS, CROWD, kind, link.members_a_second(members::SPAN)?);
+    figures.add(
+        members::CALLS,
+        CROWD,
+        kind,
+        link.members_a_second(members::SPAN)?,
+    );
     drop(agent);
     Ok(())
 }
@@ -88,11 +107,13 @@ fn known(link: &mut Link) -> Result<usize> {
 
 /// Sends the state, and reads the agent's state to the end.
 fn exchange(agent: Ipv4Addr, state: &[u8]) -> Result<()> {
-    let mut stream =
-        TcpStream::connect((agent, AGENT_PORT)).context("the agent did not accept the connection")?;
+    let mut stream = TcpStream::connect((agent, AGENT_PORT))
+        .context("the agent did not accept the connection")?;
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.write_all(state)?;
-    stream.read_to_end(&mut Vec::new()).context("the agent did not finish the state exchange")?;
+    stream
+        .read_to_end(&mut Vec::new())
+        .context("the agent did not finish the state exchange")?;
     Ok(())
 }
 
@@ -101,10 +122,14 @@ fn state() -> Vec<u8> {
     let mut records = Vec::new();
     let name = |number: usize| format!("web-{number:08}");
     for number in 0..CROWD {
-        let id = format!("{:012x}", (number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16);
+        let id = format!(
+            "{:012x}",
+            (number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16
+        );
         let tags = [("role", "web"), ("dc", "eu-west-1"), ("id", &id)];
-        let tags: BTreeMap<String, String> =
-            tags.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let tags: BTreeMap<String, String> = tags
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .into();
         // Otherwise unused loopback addresses.
         let [_, _, high, low] = (number as u32).to_be_bytes();
         let member = NodeState {
@@ -142,13 +167,23 @@ pub(in crate::bench) fn answer_pings() -> Result<()> {
     thread::spawn(move || {
         let mut buffer = vec![0; 65_536];
         while let Ok((count, from)) = socket.recv_from(&mut buffer) {
-            let Ok(opened) = codec.open_packet(Bytes::copy_from_slice(&buffer[..count])) else { continue };
+            let Ok(opened) = codec.open_packet(Bytes::copy_from_slice(&buffer[..count])) else {
+                continue;
+            };
             for message in &opened.messages {
-                let Ok(Message::Ping(ping)) = Message::decode(message) else { continue };
+                let Ok(Message::Ping(ping)) = Message::decode(message) else {
+                    continue;
+                };
                 let mut ack = Vec::new();
-                Ack { seq: ping.seq, payload: None }.encode(&mut ack);
+                Ack {
+                    seq: ping.seq,
+                    payload: None,
+                }
+                .encode(&mut ack);
                 // If the ack is lost, the agent retries.
-                socket.send_to(&codec.seal_packet(&[ack], Checksum::Add, [0; 12]), from).ok();
+                socket
+                    .send_to(&codec.seal_packet(&[ack], Checksum::Add, [0; 12]), from)
+                    .ok();
             }
         }
     });

@@ -13,9 +13,18 @@ use std::{
 };
 use thane_wire::rpc::{Record, Request};
 
-const HALF: What = What { part: Part::Event, name: "half have it after", unit: "ms", more_is_better: false };
-pub(in crate::bench) const LAST: What =
-    What { part: Part::Event, name: "all have it after", unit: "ms", more_is_better: false };
+const HALF: What = What {
+    part: Part::Event,
+    name: "half have it after",
+    unit: "ms",
+    more_is_better: false,
+};
+pub(in crate::bench) const LAST: What = What {
+    part: Part::Event,
+    name: "all have it after",
+    unit: "ms",
+    more_is_better: false,
+};
 /// The number of events per cluster, each sent by a different member.
 const EVENTS: usize = 8;
 /// An event that has not reached every member after this long counts as lost.
@@ -35,18 +44,28 @@ pub(in crate::bench) fn measure(cluster: &Cluster, figures: &mut Figures) -> Res
         let mut sender = Link::to(herd.place().rpc(number * agents / EVENTS))?;
         thread::sleep(REST + Duration::from_millis(number as u64 * 27));
         let name = format!("event-{number}");
-        let event = Request::Event { name: name.clone(), payload: Some(vec![b'x'; 64]), coalesce: false };
+        let event = Request::Event {
+            name: name.clone(),
+            payload: Some(vec![b'x'; 64]),
+            coalesce: false,
+        };
         let since = Instant::now();
         sender.ask(&event)?;
         let mut told: BTreeMap<usize, Instant> = BTreeMap::new();
         while told.len() < agents {
-            let Some(next) = ears.next(since + PATIENCE) else { break };
+            let Some(next) = ears.next(since + PATIENCE) else {
+                break;
+            };
             if matches!(next.record, Record::User(event) if event.name == name) {
                 told.entry(next.agent).or_insert(next.at);
             }
         }
         if told.len() < agents {
-            println!("==> {}: {name} reached only {} of {agents} members", cluster.kind.name(), told.len());
+            println!(
+                "==> {}: {name} reached only {} of {agents} members",
+                cluster.kind.name(),
+                told.len()
+            );
             continue;
         }
         let mut after: Vec<Duration> = told.values().map(|at| at.duration_since(since)).collect();

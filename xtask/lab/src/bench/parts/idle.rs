@@ -22,7 +22,12 @@ const EXCHANGES: Duration = Duration::from_secs(30);
 const SETTLE: Duration = Duration::from_secs(35);
 
 const fn what(name: &'static str, unit: &'static str) -> What {
-    What { part: Part::Idle, name, unit, more_is_better: false }
+    What {
+        part: Part::Idle,
+        name,
+        unit,
+        more_is_better: false,
+    }
 }
 
 pub(in crate::bench) const BYTES: What = what("sent by a node", "bytes/s");
@@ -45,7 +50,8 @@ pub(in crate::bench) fn measure(clusters: &[Cluster], figures: &mut Figures) -> 
     for cluster in clusters {
         cluster.settle(SETTLE);
     }
-    succeeds_quietly(Command::new("nft").arg(counters(clusters))).context("cannot count packets")?;
+    succeeds_quietly(Command::new("nft").arg(counters(clusters)))
+        .context("cannot count packets")?;
     let look = || -> Result<Vec<Look>> { clusters.iter().map(Look::at).collect() };
     let before = look()?;
     thread::sleep(window(agents));
@@ -87,13 +93,21 @@ struct Look {
 
 impl Look {
     fn at(cluster: &Cluster) -> Result<Self> {
-        let text = output_of(Command::new("nft").args(["-j", "list", "counters", "table", "inet", "bench"]))?;
-        let counters: Value = serde_json::from_str(&text).context("the output of nft is not JSON")?;
+        let text = output_of(
+            Command::new("nft").args(["-j", "list", "counters", "table", "inet", "bench"]),
+        )?;
+        let counters: Value =
+            serde_json::from_str(&text).context("the output of nft is not JSON")?;
         let [udp, tcp] =
             ["udp", "tcp"].map(|protocol| counter(&counters, &counter_of(cluster.kind, protocol)));
         let missing = "a counter is missing from the output of nft";
         let cpu = cpu_time(pids(cluster))?;
-        Ok(Self { at: Instant::now(), udp: udp.context(missing)?, tcp: tcp.context(missing)?, cpu })
+        Ok(Self {
+            at: Instant::now(),
+            udp: udp.context(missing)?,
+            tcp: tcp.context(missing)?,
+            cpu,
+        })
     }
 }
 
@@ -131,8 +145,14 @@ fn counters(clusters: &[Cluster]) -> String {
 
 fn counter(counters: &Value, name: &str) -> Option<Traffic> {
     let all = counters["nftables"].as_array()?;
-    let found = all.iter().map(|item| &item["counter"]).find(|counter| counter["name"] == name)?;
-    Some(Traffic { packets: found["packets"].as_f64()?, bytes: found["bytes"].as_f64()? })
+    let found = all
+        .iter()
+        .map(|item| &item["counter"])
+        .find(|counter| counter["name"] == name)?;
+    Some(Traffic {
+        packets: found["packets"].as_f64()?,
+        bytes: found["bytes"].as_f64()?,
+    })
 }
 
 #[cfg(test)]
@@ -144,12 +164,21 @@ mod tests {
         let text = r#"{"nftables": [{"metainfo": {"version": "1.1.3"}},
             {"counter": {"family": "inet", "name": "serf_tcp", "table": "bench", "handle": 2, "packets": 3, "bytes": 180}}]}"#;
         let counters = serde_json::from_str(text).unwrap();
-        assert_eq!(counter(&counters, "serf_tcp"), Some(Traffic { packets: 3.0, bytes: 180.0 }));
+        assert_eq!(
+            counter(&counters, "serf_tcp"),
+            Some(Traffic {
+                packets: 3.0,
+                bytes: 180.0
+            })
+        );
         assert_eq!(counter(&counters, "serf_udp"), None);
     }
 
     #[test]
     fn the_window_covers_one_state_exchange_per_member() {
-        assert_eq!([10, 32, 50, 64, 200].map(|agents| window(agents).as_secs()), [30, 30, 60, 60, 120]);
+        assert_eq!(
+            [10, 32, 50, 64, 200].map(|agents| window(agents).as_secs()),
+            [30, 30, 60, 60, 120]
+        );
     }
 }

@@ -8,13 +8,21 @@ use crate::{
 use anyhow::{Context as _, Result};
 use std::{path::Path, time::Duration};
 
-pub(in crate::bench) const ALL_KNOW: What =
-    What { part: Part::Join, name: "all know all after", unit: "s", more_is_better: false };
+pub(in crate::bench) const ALL_KNOW: What = What {
+    part: Part::Join,
+    name: "all know all after",
+    unit: "s",
+    more_is_better: false,
+};
 /// Maximum time to converge.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 /// Starts a cluster, and measures its convergence from the agents' default logs.
-pub(in crate::bench) fn cluster(kind: Kind, programs: &[&Path], figures: &mut Figures) -> Result<Cluster> {
+pub(in crate::bench) fn cluster(
+    kind: Kind,
+    programs: &[&Path],
+    figures: &mut Figures,
+) -> Result<Cluster> {
     cluster_with(kind, programs, None, figures)
 }
 

@@ -14,8 +14,18 @@ use std::{
 };
 use thane_wire::rpc::{KeyEdit, KeyUpdate, KeyUpdates, Request, Response, ResponseBody, WatchKeys};
 
-const HALF: What = What { part: Part::Kv, name: "half have a key after", unit: "ms", more_is_better: false };
-const LAST: What = What { part: Part::Kv, name: "all have a key after", unit: "ms", more_is_better: false };
+const HALF: What = What {
+    part: Part::Kv,
+    name: "half have a key after",
+    unit: "ms",
+    more_is_better: false,
+};
+const LAST: What = What {
+    part: Part::Kv,
+    name: "all have a key after",
+    unit: "ms",
+    more_is_better: false,
+};
 /// The number of keys, each written by a different member.
 const KEYS: usize = 16;
 const BYTES: usize = 64;
@@ -46,12 +56,19 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
         thread::sleep(REST + Duration::from_millis(number as u64 * 27));
         let key: String = format!("bench/{number}");
         let value: Vec<u8> = vec![b'x'; BYTES];
-        let edit: KeyEdit = KeyEdit { key, action: "put".to_owned(), value, ..KeyEdit::default() };
+        let edit: KeyEdit = KeyEdit {
+            key,
+            action: "put".to_owned(),
+            value,
+            ..KeyEdit::default()
+        };
         let since: Instant = Instant::now();
         writer.ask(&Request::WriteKeys(vec![edit]))?;
         let mut after: Vec<Duration> = Vec::new();
         for _ in 0..agents {
-            let at: Instant = told.recv_timeout(WAIT).with_context(|| format!("key {number} was lost"))?;
+            let at: Instant = told
+                .recv_timeout(WAIT)
+                .with_context(|| format!("key {number} was lost"))?;
             after.push(at.duration_since(since));
         }
         after.sort_unstable();
@@ -68,13 +85,27 @@ fn watch(ip: Ipv4Addr, teller: &Sender<Instant>) -> Result<()> {
     let mut watch: u64 = 0;
     loop {
         let wait_ns: u64 = WAIT.as_nanos() as u64;
-        let asked: Request = Request::WatchKeys(WatchKeys { prefix: "bench/".to_owned(), watch, wait_ns });
-        let Response { body: Some(ResponseBody::KeyUpdates(told)), .. } = link.ask(&asked)? else {
+        let asked: Request = Request::WatchKeys(WatchKeys {
+            prefix: "bench/".to_owned(),
+            watch,
+            wait_ns,
+        });
+        let Response {
+            body: Some(ResponseBody::KeyUpdates(told)),
+            ..
+        } = link.ask(&asked)?
+        else {
             bail!("unexpected response to a watch")
         };
-        let KeyUpdates { watch: number, updates } = told;
+        let KeyUpdates {
+            watch: number,
+            updates,
+        } = told;
         watch = number;
-        for _ in updates.iter().filter(|update: &&KeyUpdate| matches!(update, KeyUpdate::Is(_))) {
+        for _ in updates
+            .iter()
+            .filter(|update: &&KeyUpdate| matches!(update, KeyUpdate::Is(_)))
+        {
             teller.send(Instant::now())?;
         }
     }

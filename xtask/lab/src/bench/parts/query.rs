@@ -13,8 +13,12 @@ use std::{
 };
 use thane_wire::rpc::{Query, QueryRecordKind, Record, Request};
 
-const ALL_ANSWER: What =
-    What { part: Part::Query, name: "all have answered after", unit: "ms", more_is_better: false };
+const ALL_ANSWER: What = What {
+    part: Part::Query,
+    name: "all have answered after",
+    unit: "ms",
+    more_is_better: false,
+};
 /// The number of queries per cluster, each sent by a different member.
 const QUERIES: usize = 8;
 /// The query timeout. The measurement does not wait for it to expire.
@@ -41,7 +45,9 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
         asker.ask(&Request::Query(query))?;
         let mut answered: BTreeSet<String> = BTreeSet::new();
         while answered.len() < agents {
-            let Some(Record::Result(record)) = asker.next_record()? else { continue };
+            let Some(Record::Result(record)) = asker.next_record()? else {
+                continue;
+            };
             match record.kind {
                 QueryRecordKind::Ack if !record.from.is_empty() => _ = answered.insert(record.from),
                 QueryRecordKind::Done => break,
@@ -49,8 +55,12 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
             }
         }
         let all = (answered.len() == agents).then(|| since.elapsed().as_secs_f64() * 1e3);
-        let all = all
-            .with_context(|| format!("only {} of {agents} members acknowledged the query", answered.len()))?;
+        let all = all.with_context(|| {
+            format!(
+                "only {} of {agents} members acknowledged the query",
+                answered.len()
+            )
+        })?;
         figures.add(ALL_ANSWER, agents, cluster.kind, all);
     }
     Ok(())

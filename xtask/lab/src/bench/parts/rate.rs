@@ -15,8 +15,12 @@ use std::{
 };
 use thane_wire::rpc::{Record, Request};
 
-const NONE_LOST: What =
-    What { part: Part::Rate, name: "events of one member, none lost", unit: "1/s", more_is_better: true };
+const NONE_LOST: What = What {
+    part: Part::Rate,
+    name: "events of one member, none lost",
+    unit: "1/s",
+    more_is_better: true,
+};
 /// How long each rate is sustained. This is long enough to reveal a backlog.
 const SPAN: Duration = Duration::from_secs(10);
 /// Gossip is considered finished after this long without a delivery.
@@ -42,7 +46,10 @@ struct Trial {
 }
 
 /// Starts a new cluster after any loss, because the old cluster is still busy with the lost events.
-pub(in crate::bench) fn measure(start: impl Fn() -> Result<Cluster>, figures: &mut Figures) -> Result<()> {
+pub(in crate::bench) fn measure(
+    start: impl Fn() -> Result<Cluster>,
+    figures: &mut Figures,
+) -> Result<()> {
     let mut cluster = start()?;
     let agents = cluster.herd.len();
     let kind = cluster.kind;
@@ -92,7 +99,11 @@ fn trial(cluster: &Cluster, pace: f64) -> Result<Trial> {
     let since = Instant::now();
     let mut sent = 0;
     while since.elapsed() < SPAN {
-        let event = Request::Event { name: name.clone(), payload: Some(vec![b'x'; 64]), coalesce: false };
+        let event = Request::Event {
+            name: name.clone(),
+            payload: Some(vec![b'x'; 64]),
+            coalesce: false,
+        };
         sender.ask(&event)?;
         sent += 1;
         let next = since + Duration::from_secs_f64(sent as f64 / pace);
@@ -103,14 +114,23 @@ fn trial(cluster: &Cluster, pace: f64) -> Result<Trial> {
     while delivered.len() < all {
         let few_are_missing = delivered.len() as f64 > (1.0 - REPAIRED) * all as f64;
         let patience = if few_are_missing { REPAIR } else { SILENCE };
-        let Some(told) = ears.next(Instant::now() + patience) else { break };
+        let Some(told) = ears.next(Instant::now() + patience) else {
+            break;
+        };
         if matches!(told.record, Record::User(event) if event.name == name) {
             delivered.push(told.at);
         }
     }
     delivered.sort_unstable();
     let nearly_all = delivered.len() - (delivered.len() as f64 * REPAIRED) as usize;
-    let until = delivered.get(nearly_all.saturating_sub(1)).copied().unwrap_or(since);
+    let until = delivered
+        .get(nearly_all.saturating_sub(1))
+        .copied()
+        .unwrap_or(since);
     let a_second = sent as f64 / until.duration_since(since).as_secs_f64();
-    Ok(Trial { a_second, sent, lost: all - delivered.len() })
+    Ok(Trial {
+        a_second,
+        sent,
+        lost: all - delivered.len(),
+    })
 }

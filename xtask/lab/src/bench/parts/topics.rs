@@ -13,10 +13,18 @@ use std::{
 };
 use thane_wire::rpc::{Message, Publish, ReadTopic, Request, Response, ResponseBody, TopicPart};
 
-const HALF: What =
-    What { part: Part::Topics, name: "half have a message after", unit: "ms", more_is_better: false };
-const LAST: What =
-    What { part: Part::Topics, name: "all have a message after", unit: "ms", more_is_better: false };
+const HALF: What = What {
+    part: Part::Topics,
+    name: "half have a message after",
+    unit: "ms",
+    more_is_better: false,
+};
+const LAST: What = What {
+    part: Part::Topics,
+    name: "all have a message after",
+    unit: "ms",
+    more_is_better: false,
+};
 const RATE: What = What {
     part: Part::Topics,
     name: "messages of one member to all, none lost",
@@ -57,7 +65,12 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
     }
     for (what, token) in [(RATE, "hash"), (SIGNED, "ed25519")] {
         let after: Vec<Duration> = send(cluster, token, token, 0, MANY, TOGETHER)?;
-        figures.add(what, agents, cluster.kind, MANY as f64 / after[agents - 1].as_secs_f64());
+        figures.add(
+            what,
+            agents,
+            cluster.kind,
+            MANY as f64 / after[agents - 1].as_secs_f64(),
+        );
     }
     Ok(())
 }
@@ -74,11 +87,19 @@ fn send(
 ) -> Result<Vec<Duration>> {
     let place = cluster.herd.place();
     let mut sender: Link = Link::to(place.rpc(from))?;
-    let settings: [(&str, String); 3] =
-        [("keep", MANY.to_string()), ("keep-bytes", (1 << 28).to_string()), ("token", token.to_owned())];
-    let settings: BTreeMap<String, String> =
-        settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-    sender.ask(&Request::CreateTopic { name: topic.to_owned(), settings })?;
+    let settings: [(&str, String); 3] = [
+        ("keep", MANY.to_string()),
+        ("keep-bytes", (1 << 28).to_string()),
+        ("token", token.to_owned()),
+    ];
+    let settings: BTreeMap<String, String> = settings
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect();
+    sender.ask(&Request::CreateTopic {
+        name: topic.to_owned(),
+        settings,
+    })?;
     let readers: Vec<thread::JoinHandle<Result<Instant>>> = (0..cluster.herd.len())
         .map(|agent: usize| {
             let ip: std::net::Ipv4Addr = place.rpc(agent);
@@ -91,15 +112,23 @@ fn send(
     let since: Instant = Instant::now();
     for _ in 0..count.div_ceil(together) {
         let messages: Vec<Vec<u8>> = iter::repeat_n(vec![b'x'; BYTES], together).collect();
-        sender.ask(&Request::Publish(Publish { topic: topic.to_owned(), messages, ..Publish::default() }))?;
+        sender.ask(&Request::Publish(Publish {
+            topic: topic.to_owned(),
+            messages,
+            ..Publish::default()
+        }))?;
     }
     let mut after: Vec<Duration> = Vec::new();
     for reader in readers {
-        let Ok(last) = reader.join() else { bail!("a reader panicked") };
+        let Ok(last) = reader.join() else {
+            bail!("a reader panicked")
+        };
         after.push(last?.duration_since(since));
     }
     after.sort_unstable();
-    sender.ask(&Request::DeleteTopic { name: topic.to_owned() })?;
+    sender.ask(&Request::DeleteTopic {
+        name: topic.to_owned(),
+    })?;
     Ok(after)
 }
 
@@ -117,7 +146,10 @@ fn read(link: &mut Link, topic: &str, count: usize) -> Result<Instant> {
             ..ReadTopic::default()
         });
         let part: TopicPart = match link.ask(&request) {
-            Ok(Response { body: Some(ResponseBody::TopicPart(part)), .. }) => part,
+            Ok(Response {
+                body: Some(ResponseBody::TopicPart(part)),
+                ..
+            }) => part,
             Ok(other) => bail!("unexpected response from an agent: {other:?}"),
             // The agent does not know the topic yet.
             Err(_refused) if begun.elapsed() < WAIT => {
@@ -126,11 +158,16 @@ fn read(link: &mut Link, topic: &str, count: usize) -> Result<Instant> {
             }
             Err(refused) => return Err(refused),
         };
-        let missing: Option<&Message> = part.messages.iter().find(|message: &&Message| message.missing > 0);
+        let missing: Option<&Message> = part
+            .messages
+            .iter()
+            .find(|message: &&Message| message.missing > 0);
         if part.messages.is_empty() || missing.is_some() {
             bail!("{left} of {count} messages to {topic} are missing");
         }
-        left = left.checked_sub(part.messages.len()).context("some messages were delivered twice")?;
+        left = left
+            .checked_sub(part.messages.len())
+            .context("some messages were delivered twice")?;
         from = part.cursor;
     }
     Ok(Instant::now())

@@ -42,7 +42,9 @@ pub(in crate::bench) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let program = order::program(&given)?;
     let directory = env::temp_dir().join(format!("thane-bench-acl-{}", std::process::id()));
     fs::create_dir_all(&directory)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     let result = runtime.block_on(compare(&program, &directory, rounds));
     // A leftover temporary directory is harmless.
     fs::remove_dir_all(&directory).ok();
@@ -55,14 +57,23 @@ async fn compare(program: &Path, directory: &Path, rounds: usize) -> Result<()> 
         let directory = directory.join(round.to_string());
         fs::create_dir(&directory)?;
         let subjects = start(program, &directory).await?;
-        for at in (round..).take(subjects.len()).map(|turn| turn % subjects.len()) {
+        for at in (round..)
+            .take(subjects.len())
+            .map(|turn| turn % subjects.len())
+        {
             costs[at].push(cost_of_a_read(&subjects[at]).await?);
         }
     }
-    println!("    {:<28}{:>22}{:>22}", "", "CPU time per read, µs", "relative to no token");
+    println!(
+        "    {:<28}{:>22}{:>22}",
+        "", "CPU time per read, µs", "relative to no token"
+    );
     for (label, own) in LABELS.iter().zip(&costs) {
         let ratio = median(own.iter().zip(&costs[0]).map(|(own, open)| own / open));
-        println!("    {label:<28}{:>22.2}{ratio:>22.3}", median(own.iter().copied()));
+        println!(
+            "    {label:<28}{:>22.2}{ratio:>22.3}",
+            median(own.iter().copied())
+        );
     }
     Ok(())
 }
@@ -70,8 +81,13 @@ async fn compare(program: &Path, directory: &Path, rounds: usize) -> Result<()> 
 async fn start(program: &Path, directory: &Path) -> Result<[Subject; 3]> {
     let thane = |arguments: &[&str]| {
         let mut command = Command::new(program);
-        output_of(command.args(arguments).current_dir(directory).env("SERF_RPC_AUTH", ROOT))
-            .map(|text| text.trim().to_owned())
+        output_of(
+            command
+                .args(arguments)
+                .current_dir(directory)
+                .env("SERF_RPC_AUTH", ROOT),
+        )
+        .map(|text| text.trim().to_owned())
     };
     let public_key = thane(&["operator", "keygen", "operator.key"])?;
     let place = Place::loopback(0);
@@ -87,19 +103,37 @@ async fn start(program: &Path, directory: &Path) -> Result<[Subject; 3]> {
             &format!("-config-file={}", file.display()),
             &format!("-bind={ip}"),
         ]);
-        command.args([format!("-rpc-addr={ip}:7373"), format!("-http-addr={ip}:{HTTP_PORT}")]);
-        let agent =
-            command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().context("cannot start an agent")?;
-        anyhow::Ok(Subject { ip, token: token.to_owned(), agent: Killed(agent) })
+        command.args([
+            format!("-rpc-addr={ip}:7373"),
+            format!("-http-addr={ip}:{HTTP_PORT}"),
+        ]);
+        let agent = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .spawn()
+            .context("cannot start an agent")?;
+        anyhow::Ok(Subject {
+            ip,
+            token: token.to_owned(),
+            agent: Killed(agent),
+        })
     };
     let mut subjects = [
         spawn(0, "", json!({}))?,
         spawn(1, ROOT, json!({ "rpc_auth": ROOT }))?,
-        spawn(2, ROOT, json!({ "rpc_auth": ROOT, "acl": true, "operator_public_keys": [public_key] }))?,
+        spawn(
+            2,
+            ROOT,
+            json!({ "rpc_auth": ROOT, "acl": true, "operator_public_keys": [public_key] }),
+        )?,
     ];
     for subject in &subjects {
         let mut http = Http::connect(subject.ip).await?.with_token(&subject.token);
-        http.register("web", &json!({ "Name": "web", "Port": 80, "Tags": ["v1", "blue"] })).await?;
+        http.register(
+            "web",
+            &json!({ "Name": "web", "Port": 80, "Tags": ["v1", "blue"] }),
+        )
+        .await?;
     }
     let agent = format!("-rpc-addr={}:7373", subjects[2].ip);
     subjects[2].token = thane(&[

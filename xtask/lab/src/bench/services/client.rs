@@ -37,7 +37,9 @@ impl Answer {
     }
 
     pub(super) fn contains(&self, text: &str) -> bool {
-        self.body.windows(text.len()).any(|window| window == text.as_bytes())
+        self.body
+            .windows(text.len())
+            .any(|window| window == text.as_bytes())
     }
 }
 
@@ -58,26 +60,45 @@ impl Http {
         let (requests, connection) = http1::handshake(TokioIo::new(stream)).await?;
         // The task exits when the connection closes.
         tokio::spawn(async move { drop(connection.await) });
-        Ok(Self { requests, host: format!("{ip}:{HTTP_PORT}"), token: String::new() })
+        Ok(Self {
+            requests,
+            host: format!("{ip}:{HTTP_PORT}"),
+            token: String::new(),
+        })
     }
 
     /// Sends this token with every request, unless it is empty.
     pub(super) fn with_token(self, token: &str) -> Self {
-        Self { token: token.to_owned(), ..self }
+        Self {
+            token: token.to_owned(),
+            ..self
+        }
     }
 
     async fn send(&mut self, method: Method, path: &str, body: Bytes) -> Result<Answer> {
-        let mut request = Request::builder().method(method).uri(path).header("host", &self.host);
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("host", &self.host);
         if !self.token.is_empty() {
             request = request.header("x-consul-token", &self.token);
         }
         self.requests.ready().await?;
-        let response = self.requests.send_request(request.body(Full::new(body))?).await?;
+        let response = self
+            .requests
+            .send_request(request.body(Full::new(body))?)
+            .await?;
         let status = response.status();
         let index = response.headers().get("x-consul-index");
-        let index = index.and_then(|index| index.to_str().ok()?.parse().ok()).unwrap_or_default();
+        let index = index
+            .and_then(|index| index.to_str().ok()?.parse().ok())
+            .unwrap_or_default();
         let body = response.into_body().collect().await?.to_bytes();
-        ensure!(status.is_success(), "{path}: {status} {}", String::from_utf8_lossy(&body));
+        ensure!(
+            status.is_success(),
+            "{path}: {status} {}",
+            String::from_utf8_lossy(&body)
+        );
         Ok(Answer { index, body })
     }
 
@@ -88,10 +109,18 @@ impl Http {
     pub(super) async fn register(&mut self, name: &str, definition: &Value) -> Result<()> {
         let begun = Instant::now();
         // Consul rejects the request until it has a leader.
-        while let Err(error) =
-            self.send(Method::PUT, "/v1/agent/service/register", definition.to_string().into()).await
+        while let Err(error) = self
+            .send(
+                Method::PUT,
+                "/v1/agent/service/register",
+                definition.to_string().into(),
+            )
+            .await
         {
-            ensure!(begun.elapsed() < PATIENCE, "cannot register {name}: {error:#}");
+            ensure!(
+                begun.elapsed() < PATIENCE,
+                "cannot register {name}: {error:#}"
+            );
             sleep(Duration::from_millis(50)).await;
         }
         Ok(())
@@ -106,7 +135,11 @@ impl Http {
     pub(super) async fn wait_until(&mut self, path: &str, is_empty: bool) -> Result<()> {
         let begun = Instant::now();
         // Consul returns an error until it has a leader.
-        while !self.get(path).await.is_ok_and(|answer| answer.is_empty() == is_empty) {
+        while !self
+            .get(path)
+            .await
+            .is_ok_and(|answer| answer.is_empty() == is_empty)
+        {
             ensure!(begun.elapsed() < PATIENCE, "{path} did not change in time");
             sleep(Duration::from_millis(1)).await;
         }
@@ -128,7 +161,10 @@ pub(super) async fn ask_dns(ip: Ipv4Addr, name: &str, until: Instant) -> Result<
     while Instant::now() < until {
         socket.send(&question).await?;
         let size = timeout(PATIENCE, socket.recv(&mut answer)).await??;
-        let has_some = Message::from_slice(&answer[..size])?.header_counts().ancount() > 0;
+        let has_some = Message::from_slice(&answer[..size])?
+            .header_counts()
+            .ancount()
+            > 0;
         ensure!(has_some, "DNS returned no records for {name}");
         count += 1;
     }

@@ -22,7 +22,8 @@ const VICTIM: usize = 3;
 const AGENTS: usize = 4;
 
 /// By default, Consul limits each client to 200 connections and checks online for new versions.
-const CONSUL_SETTINGS: &str = "limits { http_max_conns_per_client = 100000 } disable_update_check = true";
+const CONSUL_SETTINGS: &str =
+    "limits { http_max_conns_per_client = 100000 } disable_update_check = true";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -51,7 +52,13 @@ impl Cluster {
     pub(super) fn start(kind: Kind, program: &Path) -> Result<Self> {
         let folder = env::temp_dir().join(format!("thane-bench-services-{}", process::id()));
         let place = Place::loopback(kind as u8);
-        let mut cluster = Self { kind, program: program.to_owned(), place, folder, agents: Vec::new() };
+        let mut cluster = Self {
+            kind,
+            program: program.to_owned(),
+            place,
+            folder,
+            agents: Vec::new(),
+        };
         for agent in 0..AGENTS {
             let started = cluster.spawn(agent)?;
             cluster.agents.push(started);
@@ -65,11 +72,17 @@ impl Cluster {
         let folder = self.folder.join(name(agent));
         // A killed agent restarts without its previous services.
         fs::remove_dir_all(&folder).ok();
-        fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+        fs::create_dir_all(&folder)
+            .with_context(|| format!("cannot create {}", folder.display()))?;
         let mut command = tied_to_us(&self.program);
-        command.arg("agent").arg(format!("-node={}", name(agent))).arg(format!("-bind={ip}"));
+        command
+            .arg("agent")
+            .arg(format!("-node={}", name(agent)))
+            .arg(format!("-bind={ip}"));
         command.arg(format!("-data-dir={}", folder.display()));
-        command.arg(format!("-retry-join={seed}")).arg("-retry-interval=1s");
+        command
+            .arg(format!("-retry-join={seed}"))
+            .arg("-retry-interval=1s");
         match self.kind {
             Kind::Thane => {
                 command.arg(format!("-rpc-addr={ip}:7373"));
@@ -77,14 +90,21 @@ impl Cluster {
                 command.arg(format!("-dns-addr={ip}:{DNS_PORT}"));
             }
             Kind::Consul => {
-                command.arg(format!("-client={ip}")).arg(format!("-hcl={CONSUL_SETTINGS}"));
+                command
+                    .arg(format!("-client={ip}"))
+                    .arg(format!("-hcl={CONSUL_SETTINGS}"));
                 if agent == 0 {
                     command.args(["-server", "-bootstrap-expect=1"]);
                 }
             }
         }
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let child = command.spawn().with_context(|| format!("cannot start {}", self.program.display()))?;
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        let child = command
+            .spawn()
+            .with_context(|| format!("cannot start {}", self.program.display()))?;
         Ok(Killed(child))
     }
 

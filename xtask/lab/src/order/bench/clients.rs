@@ -7,7 +7,9 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
-use thane_wire::rpc::{ChangeSession, ConsistentEdit, Publish, Request, TakeLock, WriteConsistentKeys};
+use thane_wire::rpc::{
+    ChangeSession, ConsistentEdit, Publish, Request, TakeLock, WriteConsistentKeys,
+};
 
 /// The size of a message or a value.
 pub(super) const BYTES: usize = 256;
@@ -69,24 +71,52 @@ impl RpcClient {
         if matches!(work, Work::Lock | Work::Handover) {
             let change = "open".to_owned();
             let lease_ms = lease.as_millis() as u64;
-            session = pipe.call(&ChangeSession { change, lease_ms, ..ChangeSession::default() }).await?;
+            session = pipe
+                .call(&ChangeSession {
+                    change,
+                    lease_ms,
+                    ..ChangeSession::default()
+                })
+                .await?;
         }
-        Ok(Self { pipe, work, id: Id::new(), session })
+        Ok(Self {
+            pipe,
+            work,
+            id: Id::new(),
+            session,
+        })
     }
 
     pub(super) async fn wait_for_lock(&self) -> Result<()> {
         let name = CONTENDED.to_owned();
         let session = self.session.clone();
-        let take = TakeLock { name, session, value: Vec::new(), wait_ns: 30_000_000_000 };
-        ensure!(self.pipe.call(&take).await?.fence > 0, "timed out waiting for the lock");
+        let take = TakeLock {
+            name,
+            session,
+            value: Vec::new(),
+            wait_ns: 30_000_000_000,
+        };
+        ensure!(
+            self.pipe.call(&take).await?.fence > 0,
+            "timed out waiting for the lock"
+        );
         Ok(())
     }
 
     async fn write(&self, action: &str, key: String, value: Vec<u8>) -> Result<()> {
         let action = action.to_owned();
         let session = self.session.clone();
-        let edit = ConsistentEdit { key, action, value, session, expects: None };
-        self.pipe.call(&WriteConsistentKeys { edits: vec![edit] }).await.map(drop)
+        let edit = ConsistentEdit {
+            key,
+            action,
+            value,
+            session,
+            expects: None,
+        };
+        self.pipe
+            .call(&WriteConsistentKeys { edits: vec![edit] })
+            .await
+            .map(drop)
     }
 }
 
@@ -95,17 +125,25 @@ impl Client for RpcClient {
         match self.work {
             Work::Publish => {
                 let messages = vec![value(number).into_bytes()];
-                let publish = Publish { topic: TOPIC.to_owned(), messages, key: Vec::new() };
+                let publish = Publish {
+                    topic: TOPIC.to_owned(),
+                    messages,
+                    key: Vec::new(),
+                };
                 self.pipe.ask(&Request::Publish(publish)).await.map(drop)
             }
-            Work::Put | Work::HttpPut => self.write("put", self.id.key(number), value(number).into()).await,
+            Work::Put | Work::HttpPut => {
+                self.write("put", self.id.key(number), value(number).into())
+                    .await
+            }
             Work::Lock => {
                 self.write("acquire", self.id.lock(), Vec::new()).await?;
                 self.write("release", self.id.lock(), Vec::new()).await
             }
             Work::Handover => {
                 self.wait_for_lock().await?;
-                self.write("release", format!("locks/{CONTENDED}"), Vec::new()).await
+                self.write("release", format!("locks/{CONTENDED}"), Vec::new())
+                    .await
             }
         }
     }
@@ -122,7 +160,11 @@ impl HttpClient {
 impl Client for HttpClient {
     async fn request(&mut self, number: u64) -> Result<()> {
         let path = format!("/v1/kv/{}", self.1.key(number));
-        self.0.send(Method::PUT, &path, value(number)).await?.text().map(drop)
+        self.0
+            .send(Method::PUT, &path, value(number))
+            .await?
+            .text()
+            .map(drop)
     }
 }
 
@@ -146,10 +188,15 @@ impl Client for EtcdClient {
     async fn request(&mut self, number: u64) -> Result<()> {
         let Self { etcd, id, .. } = self;
         match self.work {
-            Work::Publish | Work::Put | Work::HttpPut => etcd.put(&id.key(number), &value(number)).await,
+            Work::Publish | Work::Put | Work::HttpPut => {
+                etcd.put(&id.key(number), &value(number)).await
+            }
             // Like etcd's own library: create a key if it does not exist, and delete it.
             Work::Lock => {
-                ensure!(etcd.create(id.lock().as_bytes()).await?, "the lock is not free");
+                ensure!(
+                    etcd.create(id.lock().as_bytes()).await?,
+                    "the lock is not free"
+                );
                 etcd.delete(id.lock().as_bytes()).await
             }
             Work::Handover => {

@@ -60,7 +60,11 @@ impl Cluster {
         for agent in 0..count {
             wait_until_writable(place.ip(agent)).await?;
         }
-        Ok(Self { place, agents, _folders: folders })
+        Ok(Self {
+            place,
+            agents,
+            _folders: folders,
+        })
     }
 
     pub(super) fn ip(&self, agent: usize) -> Ipv4Addr {
@@ -76,8 +80,15 @@ impl Cluster {
 }
 
 pub(super) async fn wait_until_writable(ip: Ipv4Addr) -> Result<()> {
-    let write = || async { Http::to(ip).await?.put_all([("ready".to_owned(), &b"1"[..])]).await };
-    retry(write).await.with_context(|| format!("the agent at {ip} cannot write"))
+    let write = || async {
+        Http::to(ip)
+            .await?
+            .put_all([("ready".to_owned(), &b"1"[..])])
+            .await
+    };
+    retry(write)
+        .await
+        .with_context(|| format!("the agent at {ip} cannot write"))
 }
 
 fn start_consul(count: usize, place: Place, folders: &Folders) -> Result<Vec<Killed>> {
@@ -88,13 +99,28 @@ fn start_consul(count: usize, place: Place, folders: &Folders) -> Result<Vec<Kil
     let start = |agent| {
         let ip = place.ip(agent);
         let mut command = tied_to_us(&program);
-        command.arg("agent").arg(format!("-node={}", name(agent))).arg("-data-dir").arg(folders.of(agent));
-        command.args([format!("-bind={ip}"), format!("-client={ip}"), format!("-hcl={CONSUL_SETTINGS}")]);
-        command.arg(format!("-retry-join={}", place.ip(0))).arg("-retry-interval=1s");
+        command
+            .arg("agent")
+            .arg(format!("-node={}", name(agent)))
+            .arg("-data-dir")
+            .arg(folders.of(agent));
+        command.args([
+            format!("-bind={ip}"),
+            format!("-client={ip}"),
+            format!("-hcl={CONSUL_SETTINGS}"),
+        ]);
+        command
+            .arg(format!("-retry-join={}", place.ip(0)))
+            .arg("-retry-interval=1s");
         if agent < VOTERS {
-            command.arg("-server").arg(format!("-bootstrap-expect={VOTERS}"));
+            command
+                .arg("-server")
+                .arg(format!("-bootstrap-expect={VOTERS}"));
         }
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
         command.spawn().map(Killed).context("cannot start Consul")
     };
     (0..count).map(start).collect()

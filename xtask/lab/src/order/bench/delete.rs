@@ -41,20 +41,27 @@ pub(super) async fn run(program: &Path, keys: usize) -> Result<()> {
 async fn measure(cluster: &Cluster, count: usize) -> Result<(Duration, Duration)> {
     let mut http = Http::to(cluster.ip(0)).await?;
     for first in (0..count).step_by(BATCH) {
-        http.put_all((first..count.min(first + BATCH)).map(|key| (format!("tree/{key}"), &b"12345678"[..])))
-            .await?;
+        http.put_all(
+            (first..count.min(first + BATCH)).map(|key| (format!("tree/{key}"), &b"12345678"[..])),
+        )
+        .await?;
     }
     let last_key = format!("/v1/kv/tree/{}?stale", count - 1);
     let before = cpu_times_once_applied(cluster, &last_key, StatusCode::OK).await?;
     let started = Instant::now();
-    let response = http.send(Method::DELETE, "/v1/kv/tree/?recurse", String::new()).await?;
+    let response = http
+        .send(Method::DELETE, "/v1/kv/tree/?recurse", String::new())
+        .await?;
     let latency = started.elapsed();
     if let Err(error) = response.text() {
         // A slow deletion can time out and still be applied.
         println!("    the request failed: {error}");
     }
     let after = cpu_times_once_applied(cluster, &last_key, StatusCode::NOT_FOUND).await?;
-    let spent = after.into_iter().zip(before).map(|(after, before)| after.saturating_sub(before));
+    let spent = after
+        .into_iter()
+        .zip(before)
+        .map(|(after, before)| after.saturating_sub(before));
     Ok((spent.max().unwrap_or_default(), latency))
 }
 
@@ -67,11 +74,16 @@ async fn cpu_times_once_applied(
     for voter in 0..VOTERS {
         retry(|| async {
             let status = Http::to(cluster.ip(voter)).await?.get(path).await?.status;
-            ensure!(status == expected, "{path} returned status {status} instead of {expected}");
+            ensure!(
+                status == expected,
+                "{path} returned status {status} instead of {expected}"
+            );
             Ok(())
         })
         .await?;
     }
     sleep(SETTLE).await;
-    (0..VOTERS).map(|voter| cpu_time(cluster.pid(voter).into_iter())).collect()
+    (0..VOTERS)
+        .map(|voter| cpu_time(cluster.pid(voter).into_iter()))
+        .collect()
 }

@@ -39,9 +39,17 @@ struct Measurement {
 }
 
 pub(super) async fn run(program: &Path) -> Result<()> {
-    println!("==> {VOTERS} voters; {WAITERS} waiters open a session, wait for one lock, and end the session");
-    for (system, measurement) in [("Thane", with_thane(program).await?), ("etcd", with_etcd().await?)] {
-        let Measurement { entries: [empty, queued, done], took } = measurement;
+    println!(
+        "==> {VOTERS} voters; {WAITERS} waiters open a session, wait for one lock, and end the session"
+    );
+    for (system, measurement) in [
+        ("Thane", with_thane(program).await?),
+        ("etcd", with_etcd().await?),
+    ] {
+        let Measurement {
+            entries: [empty, queued, done],
+            took,
+        } = measurement;
         println!(
             "    {system:<6} {:>5} log entries: {} to queue up, {} to pass the lock along in {took:.2?}",
             done - empty,
@@ -60,26 +68,46 @@ async fn with_thane(program: &Path) -> Result<Measurement> {
     // Every command increments the revision, even if it is rejected. A write reveals the revision, but is a command too.
     let mut probes = 0;
     let mut entries = async || {
-        let edit =
-            ConsistentEdit { key: format!("probe/{probes}"), action: "put".to_owned(), ..Default::default() };
-        let written = Link::to(leader).await?.call(&WriteConsistentKeys { edits: vec![edit] }).await?;
+        let edit = ConsistentEdit {
+            key: format!("probe/{probes}"),
+            action: "put".to_owned(),
+            ..Default::default()
+        };
+        let written = Link::to(leader)
+            .await?
+            .call(&WriteConsistentKeys { edits: vec![edit] })
+            .await?;
         probes += 1;
-        written.first().map(|key| key.version - probes).context("the write returned no key")
+        written
+            .first()
+            .map(|key| key.version - probes)
+            .context("the write returned no key")
     };
     let wait_for = async |sessions: usize| {
         retry(|| async {
             let open = Link::to(leader).await?.call(&ListSessions).await?;
             let is_held = open.iter().any(|session| !session.locks.is_empty());
-            ensure!(open.len() == sessions && is_held, "{} of {sessions} sessions are open", open.len());
+            ensure!(
+                open.len() == sessions && is_held,
+                "{} of {sessions} sessions are open",
+                open.len()
+            );
             Ok(())
         })
         .await
     };
     let lock = |client: usize, job: &str| {
         let mut command = tied_to_us(program);
-        command.args(["lock", &format!("-lease={LEASE_SECONDS}s"), LOCK, job]).stdin(Stdio::piped());
-        command.env("SERF_RPC_ADDR", format!("{}:{PORT}", ips[client % VOTERS])).env("SERF_RPC_AUTH", TOKEN);
-        command.spawn().map(Killed).context("cannot start `thane lock`")
+        command
+            .args(["lock", &format!("-lease={LEASE_SECONDS}s"), LOCK, job])
+            .stdin(Stdio::piped());
+        command
+            .env("SERF_RPC_ADDR", format!("{}:{PORT}", ips[client % VOTERS]))
+            .env("SERF_RPC_AUTH", TOKEN);
+        command
+            .spawn()
+            .map(Killed)
+            .context("cannot start `thane lock`")
     };
 
     // `cat` holds the lock until its input is closed.
@@ -101,12 +129,17 @@ async fn with_thane(program: &Path) -> Result<Measurement> {
         ensure!(status.success(), "`thane lock` failed with {status}");
     }
     let took = started.elapsed();
-    Ok(Measurement { entries: [empty, queued, entries().await?], took })
+    Ok(Measurement {
+        entries: [empty, queued, entries().await?],
+        took,
+    })
 }
 
 async fn with_etcd() -> Result<Measurement> {
     let folders = Folders::make("queue")?;
-    let ips: Vec<_> = (0..VOTERS).map(|server| Place::loopback(9).ip(server)).collect();
+    let ips: Vec<_> = (0..VOTERS)
+        .map(|server| Place::loopback(9).ip(server))
+        .collect();
     let _servers = etcd::start(&etcd::program()?, &folders.0, &ips)?;
     let leader = etcd::leader(&ips).await?;
 
@@ -130,7 +163,14 @@ async fn with_etcd() -> Result<Measurement> {
     let queued = etcd::log_entries(leader).await?;
     let started = Instant::now();
     holder.revoke_lease(holders_lease).await?;
-    waiters.join_all().await.into_iter().collect::<Result<()>>()?;
+    waiters
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<()>>()?;
     let took = started.elapsed();
-    Ok(Measurement { entries: [empty, queued, etcd::log_entries(leader).await?], took })
+    Ok(Measurement {
+        entries: [empty, queued, etcd::log_entries(leader).await?],
+        took,
+    })
 }

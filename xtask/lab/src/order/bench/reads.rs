@@ -27,7 +27,10 @@ pub(super) async fn run(program: &Path, clients: usize, time: Duration) -> Resul
     for system in [System::Thane(program), System::Consul] {
         let cluster = Cluster::start(system, VOTERS + 1).await?;
         let non_voter = cluster.ip(VOTERS);
-        Http::to(non_voter).await?.put_all([(KEY.to_owned(), &[b'v'; VALUE_BYTES][..])]).await?;
+        Http::to(non_voter)
+            .await?
+            .put_all([(KEY.to_owned(), &[b'v'; VALUE_BYTES][..])])
+            .await?;
         let mut readers = Vec::new();
         for _ in 0..clients {
             readers.push(Reader::connect(non_voter).await?);
@@ -36,7 +39,10 @@ pub(super) async fn run(program: &Path, clients: usize, time: Duration) -> Resul
         print_rate(&format!("{}, {clients} clients", system.name()), rate);
         rates.push(rate.each_second);
     }
-    println!("    Thane serves {:.1} times as many reads as Consul", rates[0] / rates[1]);
+    println!(
+        "    Thane serves {:.1} times as many reads as Consul",
+        rates[0] / rates[1]
+    );
     Ok(())
 }
 
@@ -51,8 +57,13 @@ impl Reader {
     async fn connect(to: Ipv4Addr) -> Result<Self> {
         let stream = TcpStream::connect((to, http::PORT)).await?;
         stream.set_nodelay(true)?;
-        let request = format!("GET /v1/kv/{KEY} HTTP/1.1\r\nHost: {to}\r\nX-Consul-Token: {TOKEN}\r\n\r\n");
-        Ok(Self { stream, request, response: Vec::with_capacity(4096) })
+        let request =
+            format!("GET /v1/kv/{KEY} HTTP/1.1\r\nHost: {to}\r\nX-Consul-Token: {TOKEN}\r\n\r\n");
+        Ok(Self {
+            stream,
+            request,
+            response: Vec::with_capacity(4096),
+        })
     }
 }
 
@@ -61,7 +72,10 @@ impl Client for Reader {
         self.stream.write_all(self.request.as_bytes()).await?;
         self.response.clear();
         loop {
-            ensure!(self.stream.read_buf(&mut self.response).await? > 0, "the agent closed the connection");
+            ensure!(
+                self.stream.read_buf(&mut self.response).await? > 0,
+                "the agent closed the connection"
+            );
             if is_complete(str::from_utf8(&self.response)?)? {
                 return Ok(());
             }
@@ -71,11 +85,21 @@ impl Client for Reader {
 
 /// Whether the whole response has arrived. Fails unless its status is 200, so that errors never count as reads.
 fn is_complete(response: &str) -> Result<bool> {
-    let Some((head, body)) = response.split_once("\r\n\r\n") else { return Ok(false) };
-    ensure!(head.starts_with("HTTP/1.1 200 "), "a read failed: {response}");
+    let Some((head, body)) = response.split_once("\r\n\r\n") else {
+        return Ok(false);
+    };
+    ensure!(
+        head.starts_with("HTTP/1.1 200 "),
+        "a read failed: {response}"
+    );
     let mut headers = head.lines().filter_map(|line| line.split_once(':'));
     let length = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-length"));
-    Ok(body.len() >= length.context("the response has no Content-Length")?.1.trim().parse()?)
+    Ok(body.len()
+        >= length
+            .context("the response has no Content-Length")?
+            .1
+            .trim()
+            .parse()?)
 }
 
 #[cfg(test)]

@@ -36,8 +36,12 @@ pub(super) async fn run(program: &Path) -> Result<()> {
     let folders = Folders::make("replicas")?;
     network::build(agents)?;
     network::come_in()?;
-    let mut herd =
-        Herd::start_with(&vec![program; agents], PLACE, None, Some(folders.flags_with_http(PLACE, VOTERS)))?;
+    let mut herd = Herd::start_with(
+        &vec![program; agents],
+        PLACE,
+        None,
+        Some(folders.flags_with_http(PLACE, VOTERS)),
+    )?;
     herd.wait_for_all(PATIENCE)?;
     for replica in VOTERS..agents {
         // It has no data directory, so it restarts empty.
@@ -54,7 +58,10 @@ pub(super) async fn run(program: &Path) -> Result<()> {
         herd.revive(replica)?;
         readers.spawn(retry(move || async move {
             let mut http = Http::to(PLACE.ip(replica)).await?;
-            http.get(&format!("/v1/kv/data/{}", KEYS - 1)).await?.text().map(drop)
+            http.get(&format!("/v1/kv/data/{}", KEYS - 1))
+                .await?
+                .text()
+                .map(drop)
         }));
         sleep(START_INTERVAL).await;
     }
@@ -66,7 +73,11 @@ pub(super) async fn run(program: &Path) -> Result<()> {
         "    {loaded} replicas serve reads after {took:.1?}; the voters sent {sent:.0} MB, or {:.2} copies per replica",
         sent / megabytes / REPLICAS as f64
     );
-    ensure!(loaded == REPLICAS, "{} replicas did not finish loading", REPLICAS - loaded);
+    ensure!(
+        loaded == REPLICAS,
+        "{} replicas did not finish loading",
+        REPLICAS - loaded
+    );
     Ok(())
 }
 
@@ -76,7 +87,9 @@ async fn fill() -> Result<Http> {
     let mut http = Http::to(PLACE.ip(0)).await?;
     let mut rng = SimRng::new(0, "values", 0);
     for key in 0..KEYS {
-        let value: Vec<_> = (0..VALUE_BYTES / 8).flat_map(|_| rng.u64().to_le_bytes()).collect();
+        let value: Vec<_> = (0..VALUE_BYTES / 8)
+            .flat_map(|_| rng.u64().to_le_bytes())
+            .collect();
         http.put_all([(format!("data/{key}"), &value[..])]).await?;
     }
     for voter in 1..VOTERS {
@@ -87,7 +100,10 @@ async fn fill() -> Result<Http> {
 
 async fn keep_writing(mut http: Http) {
     for beat in 0_u64.. {
-        if let Err(error) = http.put_all([("beat".to_owned(), &beat.to_le_bytes()[..])]).await {
+        if let Err(error) = http
+            .put_all([("beat".to_owned(), &beat.to_le_bytes()[..])])
+            .await
+        {
             println!("    a write failed while the replicas were loading: {error}");
         }
         sleep(WRITE_INTERVAL).await;

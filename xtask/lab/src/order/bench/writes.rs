@@ -86,22 +86,37 @@ pub(super) async fn run(program: &Path, many: usize, time: Duration) -> Result<(
     compare([program, &etcd], &folders, &loads, time).await?;
 
     println!("==> The same, but each sync takes {SLOW_SYNC:?} longer");
-    ensure!(find("strace").is_some() || serf::install("strace")?, "install the package `strace`");
+    ensure!(
+        find("strace").is_some() || serf::install("strace")?,
+        "install the package `strace`"
+    );
     let folders = Folders::make("slow-writes")?;
-    let [program, etcd] = [with_slow_disk(program, &folders)?, with_slow_disk(&etcd, &folders)?];
-    let loads = [(Put, Separate(many)), (Put, OneAtLeader), (Handover, Separate(100))];
+    let [program, etcd] = [
+        with_slow_disk(program, &folders)?,
+        with_slow_disk(&etcd, &folders)?,
+    ];
+    let loads = [
+        (Put, Separate(many)),
+        (Put, OneAtLeader),
+        (Handover, Separate(100)),
+    ];
     compare([&program, &etcd], &folders, &loads, time).await
 }
 
 /// Writes a script that runs a binary under `strace`, which delays its syncs and intercepts no other system call.
 fn with_slow_disk(program: &Path, folders: &Folders) -> Result<PathBuf> {
-    let script = folders.0.join(program.file_name().unwrap_or_default()).with_extension("sh");
+    let script = folders
+        .0
+        .join(program.file_name().unwrap_or_default())
+        .with_extension("sh");
     let program = program.to_string_lossy().replace('\'', r"'\''");
     let delay = SLOW_SYNC.as_micros();
     let syncs = format!("--trace=fsync,fdatasync --inject=fsync,fdatasync:delay_enter={delay}");
     fs::write(
         &script,
-        format!("#!/bin/sh\nexec strace -D -f --seccomp-bpf -o /dev/null {syncs} '{program}' \"$@\"\n"),
+        format!(
+            "#!/bin/sh\nexec strace -D -f --seccomp-bpf -o /dev/null {syncs} '{program}' \"$@\"\n"
+        ),
     )?;
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
     Ok(script)
@@ -114,8 +129,12 @@ async fn compare(
     time: Duration,
 ) -> Result<()> {
     let place = Place::loopback(0);
-    let mut herd =
-        Herd::start_with(&[thane; VOTERS], place, None, Some(folders.flags_with_http(place, VOTERS)))?;
+    let mut herd = Herd::start_with(
+        &[thane; VOTERS],
+        place,
+        None,
+        Some(folders.flags_with_http(place, VOTERS)),
+    )?;
     herd.wait_for_all(PATIENCE)?;
     let mut link = Link::wait_for(place.ip(0)).await?;
     create(&mut link, &[]).await?;
@@ -127,7 +146,10 @@ async fn compare(
     let leader = etcd::leader(&servers).await?;
     servers.sort_by_key(|ip| *ip != leader);
 
-    println!("    {:<42}{:>9}{:>9}{:>7}   p99 in ms", "", "Thane/s", "etcd/s", "ratio");
+    println!(
+        "    {:<42}{:>9}{:>9}{:>7}   p99 in ms",
+        "", "Thane/s", "etcd/s", "ratio"
+    );
     for &(work, clients) in loads {
         let mut ours = Vec::new();
         let mut theirs = Vec::new();
@@ -152,7 +174,11 @@ async fn compare(
     Ok(())
 }
 
-async fn on_thane(work: Work, (connections, count): (Vec<Ipv4Addr>, usize), time: Duration) -> Result<Rate> {
+async fn on_thane(
+    work: Work,
+    (connections, count): (Vec<Ipv4Addr>, usize),
+    time: Duration,
+) -> Result<Rate> {
     if work == Work::HttpPut {
         let mut clients = Vec::new();
         for ip in connections {
@@ -171,7 +197,11 @@ async fn on_thane(work: Work, (connections, count): (Vec<Ipv4Addr>, usize), time
     load(clients, time).await
 }
 
-async fn on_etcd(work: Work, (connections, count): (Vec<Ipv4Addr>, usize), time: Duration) -> Result<Rate> {
+async fn on_etcd(
+    work: Work,
+    (connections, count): (Vec<Ipv4Addr>, usize),
+    time: Duration,
+) -> Result<Rate> {
     let mut channels = Vec::new();
     let mut clients = Vec::new();
     for ip in connections {

@@ -5,7 +5,8 @@ mod linearizability;
 mod tests;
 
 use super::history::{
-    Action, Announcement, Consistency, Entrance, History, Observation, Operation, Period, Source, Tick,
+    Action, Announcement, Consistency, Entrance, History, Observation, Operation, Period, Source,
+    Tick,
 };
 use crate::herd::name;
 use std::{collections::BTreeSet, time::Duration};
@@ -47,10 +48,17 @@ impl Check {
     /// The amount of evidence in the history, and its unit.
     pub(super) fn examined(self, history: &History) -> (usize, &'static str) {
         match self {
-            Self::Linearizable => {
-                (history.operations.iter().filter(|it| it.returned.is_some()).count(), "operations")
+            Self::Linearizable => (
+                history
+                    .operations
+                    .iter()
+                    .filter(|it| it.returned.is_some())
+                    .count(),
+                "operations",
+            ),
+            Self::Monotonic | Self::NeverMissing => {
+                (history.polls.len() + history.watches.len(), "reads")
             }
-            Self::Monotonic | Self::NeverMissing => (history.polls.len() + history.watches.len(), "reads"),
             Self::WatchersCatchUp => (history.announcements.len(), "values"),
             Self::Progress => (history.periods.len(), "periods"),
             Self::Exclusion | Self::Fencing => (first_ticks(&history.ticks).len(), "jobs"),
@@ -60,8 +68,14 @@ impl Check {
     /// `patience` is the maximum time that a client may go without progress, and that a watcher may lag.
     pub(super) fn violations(self, history: &History, patience: Duration) -> Vec<String> {
         match self {
-            Self::Linearizable => Vec::from_iter(linearizability::first_violation(&history.operations)),
-            Self::Monotonic => [backward_reads(&history.polls), backward_reads(&history.watches)].concat(),
+            Self::Linearizable => {
+                Vec::from_iter(linearizability::first_violation(&history.operations))
+            }
+            Self::Monotonic => [
+                backward_reads(&history.polls),
+                backward_reads(&history.watches),
+            ]
+            .concat(),
             Self::NeverMissing => missing_keys(history),
             Self::WatchersCatchUp => history
                 .announcements
@@ -85,9 +99,15 @@ impl Check {
 /// one source.
 fn backward_reads(reads: &[Observation]) -> Vec<String> {
     let mut violations = Vec::new();
-    for agent in reads.iter().map(|read| read.source.agent).collect::<BTreeSet<_>>() {
-        let mut by_call: Vec<_> =
-            reads.iter().filter(|read| read.source.agent == agent && read.version.is_some()).collect();
+    for agent in reads
+        .iter()
+        .map(|read| read.source.agent)
+        .collect::<BTreeSet<_>>()
+    {
+        let mut by_call: Vec<_> = reads
+            .iter()
+            .filter(|read| read.source.agent == agent && read.version.is_some())
+            .collect();
         let mut by_return = by_call.clone();
         by_call.sort_by_key(|read| read.called);
         by_return.sort_by_key(|read| read.returned);
@@ -95,7 +115,9 @@ fn backward_reads(reads: &[Observation]) -> Vec<String> {
         let mut newest = None::<&Observation>;
         for read in by_call {
             while let Some(earlier) = completed.next_if(|earlier| earlier.returned < read.called) {
-                newest = newest.filter(|newest| newest.version >= earlier.version).or(Some(earlier));
+                newest = newest
+                    .filter(|newest| newest.version >= earlier.version)
+                    .or(Some(earlier));
             }
             if let Some(newest) = newest.filter(|newest| newest.version > read.version) {
                 violations.push(format!(
@@ -114,30 +136,55 @@ fn backward_reads(reads: &[Observation]) -> Vec<String> {
 
 /// Every agent had both keys before the first read was recorded, and no client deletes them.
 fn missing_keys(history: &History) -> Vec<String> {
-    let missing = history.polls.iter().chain(&history.watches).filter(|read| read.version.is_none());
+    let missing = history
+        .polls
+        .iter()
+        .chain(&history.watches)
+        .filter(|read| read.version.is_none());
     missing
-        .map(|read| format!("at {:.2?}, {} reported a key as missing", read.returned, read.source))
+        .map(|read| {
+            format!(
+                "at {:.2?}, {} reported a key as missing",
+                read.returned, read.source
+            )
+        })
         .collect()
 }
 
 /// Finds the watchers that did not receive an announced version in time. Each agent has one for each consistency.
-pub(super) fn late_watchers(history: &History, announced: &Announcement, patience: Duration) -> Vec<String> {
+pub(super) fn late_watchers(
+    history: &History,
+    announced: &Announcement,
+    patience: Duration,
+) -> Vec<String> {
     let Announcement { version, since } = *announced;
-    let is_in_time = |read: &&Observation| read.version >= Some(version) && read.returned <= since + patience;
-    let in_time: Vec<_> =
-        history.watches.iter().filter(is_in_time).map(|read| (read.source.agent, read.consistency)).collect();
+    let is_in_time =
+        |read: &&Observation| read.version >= Some(version) && read.returned <= since + patience;
+    let in_time: Vec<_> = history
+        .watches
+        .iter()
+        .filter(is_in_time)
+        .map(|read| (read.source.agent, read.consistency))
+        .collect();
     let watchers = history
         .agents
         .iter()
         .flat_map(|agent| [(*agent, Consistency::Default), (*agent, Consistency::Stale)]);
     let describe = |(agent, consistency)| {
-        let watcher = if consistency == Consistency::Stale { "stale" } else { "default" };
+        let watcher = if consistency == Consistency::Stale {
+            "stale"
+        } else {
+            "default"
+        };
         format!(
             "the {watcher} watcher at {} did not get version {version} within {patience:?} of {since:.2?}",
             name(agent)
         )
     };
-    watchers.filter(|watcher| !in_time.contains(watcher)).map(describe).collect()
+    watchers
+        .filter(|watcher| !in_time.contains(watcher))
+        .map(describe)
+        .collect()
 }
 
 /// The progress of one kind of request, by one client, during one period.
@@ -150,31 +197,53 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    fn measure(requests: String, successes: impl Iterator<Item = Duration>, period: &Period) -> Self {
-        let mut times: Vec<_> =
-            successes.filter(|time| (period.began..=period.ended).contains(time)).collect();
+    fn measure(
+        requests: String,
+        successes: impl Iterator<Item = Duration>,
+        period: &Period,
+    ) -> Self {
+        let mut times: Vec<_> = successes
+            .filter(|time| (period.began..=period.ended).contains(time))
+            .collect();
         let has_succeeded = !times.is_empty();
         times.extend([period.began, period.ended]);
         times.sort_unstable();
-        let stall = times.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max().unwrap_or_default();
-        Self { requests, has_succeeded, stall }
+        let stall = times
+            .windows(2)
+            .map(|pair| pair[1].saturating_sub(pair[0]))
+            .max()
+            .unwrap_or_default();
+        Self {
+            requests,
+            has_succeeded,
+            stall,
+        }
     }
 }
 
 /// The progress of the reads and writes through both APIs of each agent that can reach a quorum.
 pub(super) fn request_progress(history: &History, period: &Period) -> Vec<Progress> {
     // A request that began earlier may have been decided before the fault.
-    let operations = &history.operations
-        [history.operations.partition_point(|operation| operation.called < period.began)..];
+    let operations = &history.operations[history
+        .operations
+        .partition_point(|operation| operation.called < period.began)..];
     let mut all = Vec::new();
     for &agent in &period.served {
         for source in [Entrance::Consul, Entrance::Rpc].map(|entrance| Source { agent, entrance }) {
-            let own = operations.iter().filter(|operation| operation.source == source);
+            let own = operations
+                .iter()
+                .filter(|operation| operation.source == source);
             let (reads, writes): (Vec<&Operation>, _) =
                 own.partition(|operation| matches!(operation.action, Action::Read(_)));
             for (kind, operations) in [("reads", reads), ("writes", writes)] {
-                let successes = operations.into_iter().filter_map(|operation| operation.returned);
-                all.push(Progress::measure(format!("{kind} at {source}"), successes, period));
+                let successes = operations
+                    .into_iter()
+                    .filter_map(|operation| operation.returned);
+                all.push(Progress::measure(
+                    format!("{kind} at {source}"),
+                    successes,
+                    period,
+                ));
             }
         }
     }
@@ -185,19 +254,28 @@ pub(super) fn request_progress(history: &History, period: &Period) -> Vec<Progre
 pub(super) fn job_progress(history: &History, period: &Period) -> Vec<Progress> {
     let ticks = &history.ticks[history.ticks.partition_point(|tick| tick.at < period.began)..];
     let measure = |&agent: &usize| {
-        let running = ticks.iter().filter(|tick| tick.agent == agent).map(|tick| tick.at);
+        let running = ticks
+            .iter()
+            .filter(|tick| tick.agent == agent)
+            .map(|tick| tick.at);
         Progress::measure(format!("jobs at {}", name(agent)), running, period)
     };
     period.served.iter().map(measure).collect()
 }
 
 fn stalled_clients(history: &History, period: &Period, patience: Duration) -> Option<String> {
-    let all = request_progress(history, period).into_iter().chain(job_progress(history, period));
+    let all = request_progress(history, period)
+        .into_iter()
+        .chain(job_progress(history, period));
     let stalled = all.filter(|progress| progress.stall > patience);
     let stalled: Vec<_> = stalled.map(|progress| progress.requests).collect();
     let Period { label, began, .. } = period;
-    (!stalled.is_empty())
-        .then(|| format!("from {began:.2?}, {label}, no progress for {patience:?}: {}", stalled.join(", ")))
+    (!stalled.is_empty()).then(|| {
+        format!(
+            "from {began:.2?}, {label}, no progress for {patience:?}: {}",
+            stalled.join(", ")
+        )
+    })
 }
 
 /// Finds jobs that printed a line after a later job had started. The jobs share one pipe, so this needs no clock.
@@ -227,17 +305,31 @@ fn overlapping_jobs(ticks: &[Tick]) -> Vec<String> {
 fn falling_tokens(ticks: &[Tick]) -> Vec<String> {
     let describe = |pair: &[&Tick]| {
         let earlier = pair[0].fencing_token;
-        let Tick { at, agent, fencing_token, .. } = pair[1];
-        format!("at {at:.2?}, a job at {} got the token {fencing_token} after {earlier}", name(*agent))
+        let Tick {
+            at,
+            agent,
+            fencing_token,
+            ..
+        } = pair[1];
+        format!(
+            "at {at:.2?}, a job at {} got the token {fencing_token} after {earlier}",
+            name(*agent)
+        )
     };
     let jobs = first_ticks(ticks);
-    jobs.windows(2).filter(|pair| pair[0].fencing_token >= pair[1].fencing_token).map(describe).collect()
+    jobs.windows(2)
+        .filter(|pair| pair[0].fencing_token >= pair[1].fencing_token)
+        .map(describe)
+        .collect()
 }
 
 /// The first tick of each job.
 fn first_ticks(ticks: &[Tick]) -> Vec<&Tick> {
     let mut started = BTreeSet::new();
-    ticks.iter().filter(|tick| started.insert(identity(tick))).collect()
+    ticks
+        .iter()
+        .filter(|tick| started.insert(identity(tick)))
+        .collect()
 }
 
 /// Process IDs are reused in a long run, so they do not identify a job by themselves.

@@ -40,7 +40,10 @@ enum Connection {
 
 impl Client {
     pub(super) fn new(agent: usize, entrance: Entrance) -> Self {
-        Self { source: Source { agent, entrance }, connection: None }
+        Self {
+            source: Source { agent, entrance },
+            connection: None,
+        }
     }
 
     async fn take_connection(&mut self) -> Result<Connection> {
@@ -48,11 +51,17 @@ impl Client {
         Ok(match (self.connection.take(), self.source.entrance) {
             (Some(connection), _) => connection,
             (None, Entrance::Consul) => Connection::Consul(Http::to(ip).await?),
-            (None, Entrance::Rpc) => Connection::Rpc(Box::new(timeout(TIMEOUT, Link::to(ip)).await??)),
+            (None, Entrance::Rpc) => {
+                Connection::Rpc(Box::new(timeout(TIMEOUT, Link::to(ip)).await??))
+            }
         })
     }
 
-    pub(super) async fn read(&mut self, key: &str, consistency: Consistency) -> Result<Option<Entry>> {
+    pub(super) async fn read(
+        &mut self,
+        key: &str,
+        consistency: Consistency,
+    ) -> Result<Option<Entry>> {
         let mut connection = self.take_connection().await?;
         let entry = timeout(TIMEOUT, connection.read(key, consistency)).await??;
         self.connection = Some(connection);
@@ -83,10 +92,18 @@ impl Client {
             bail!("the RPC has no blocking queries");
         };
         // The maximum wait, so that a timeout cannot hide a lost notification.
-        let response =
-            http.get(&format!("/v1/kv/{key}?index={index}&wait=10m{}", parameter(consistency))).await?;
+        let response = http
+            .get(&format!(
+                "/v1/kv/{key}?index={index}&wait=10m{}",
+                parameter(consistency)
+            ))
+            .await?;
         let entry = entry_in(&response)?;
-        *index = if response.index < *index { 0 } else { response.index };
+        *index = if response.index < *index {
+            0
+        } else {
+            response.index
+        };
         self.connection = Some(Connection::Consul(http));
         Ok(entry)
     }
@@ -95,18 +112,24 @@ impl Client {
 impl Connection {
     async fn read(&mut self, key: &str, consistency: Consistency) -> Result<Option<Entry>> {
         match self {
-            Self::Consul(http) => {
-                entry_in(&http.get(&format!("/v1/kv/{key}?{}", parameter(consistency))).await?)
-            }
+            Self::Consul(http) => entry_in(
+                &http
+                    .get(&format!("/v1/kv/{key}?{}", parameter(consistency)))
+                    .await?,
+            ),
             Self::Rpc(link) => {
                 let prefix = key.to_owned();
                 let is_stale = consistency == Consistency::Stale;
-                let read = ReadConsistentKeys { prefix, is_whole: true, is_stale, ..Default::default() };
-                Ok(link
-                    .call(&read)
-                    .await?
-                    .first()
-                    .map(|key| Entry { value: number(&key.value), version: key.version }))
+                let read = ReadConsistentKeys {
+                    prefix,
+                    is_whole: true,
+                    is_stale,
+                    ..Default::default()
+                };
+                Ok(link.call(&read).await?.first().map(|key| Entry {
+                    value: number(&key.value),
+                    version: key.version,
+                }))
             }
         }
     }
@@ -115,14 +138,30 @@ impl Connection {
         let text = value.map(|value| value.to_string()).unwrap_or_default();
         match self {
             Self::Consul(http) => {
-                let method = if value.is_some() { Method::PUT } else { Method::DELETE };
-                let condition = expects.map(|version| format!("?cas={version}")).unwrap_or_default();
-                Ok(http.send(method, &format!("/v1/kv/{key}{condition}"), text).await?.text()?.parse()?)
+                let method = if value.is_some() {
+                    Method::PUT
+                } else {
+                    Method::DELETE
+                };
+                let condition = expects
+                    .map(|version| format!("?cas={version}"))
+                    .unwrap_or_default();
+                Ok(http
+                    .send(method, &format!("/v1/kv/{key}{condition}"), text)
+                    .await?
+                    .text()?
+                    .parse()?)
             }
             Self::Rpc(link) => {
                 let key = key.to_owned();
                 let action = if value.is_some() { "put" } else { "delete" }.to_owned();
-                let edit = ConsistentEdit { key, action, value: text.into(), expects, ..Default::default() };
+                let edit = ConsistentEdit {
+                    key,
+                    action,
+                    value: text.into(),
+                    expects,
+                    ..Default::default()
+                };
                 match link.call(&WriteConsistentKeys { edits: vec![edit] }).await {
                     Ok(_) => Ok(true),
                     Err(error) if error.to_string().contains("the key has changed") => Ok(false),
@@ -134,7 +173,11 @@ impl Connection {
 }
 
 fn parameter(consistency: Consistency) -> &'static str {
-    if consistency == Consistency::Stale { "&stale" } else { "" }
+    if consistency == Consistency::Stale {
+        "&stale"
+    } else {
+        ""
+    }
 }
 
 fn entry_in(response: &Response) -> Result<Option<Entry>> {
@@ -143,8 +186,13 @@ fn entry_in(response: &Response) -> Result<Option<Entry>> {
     }
     let pairs: Value = serde_json::from_str(response.text()?)?;
     let value = STANDARD.decode(pairs[0]["Value"].as_str().unwrap_or_default())?;
-    let version = pairs[0]["ModifyIndex"].as_u64().context("the response has no ModifyIndex")?;
-    Ok(Some(Entry { value: number(&value), version }))
+    let version = pairs[0]["ModifyIndex"]
+        .as_u64()
+        .context("the response has no ModifyIndex")?;
+    Ok(Some(Entry {
+        value: number(&value),
+        version,
+    }))
 }
 
 /// A corrupted value becomes a number that no client writes, so that the linearizability check reports it.

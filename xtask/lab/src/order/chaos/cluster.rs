@@ -57,7 +57,9 @@ impl Cluster {
         for disk in (0..DISKS).map(|agent| folders.of(agent)) {
             fs::create_dir(&disk)?;
             succeeds_quietly(
-                Command::new("mount").args(["-t", "tmpfs", "-o", DISK_SIZE, "tmpfs"]).arg(&disk),
+                Command::new("mount")
+                    .args(["-t", "tmpfs", "-o", DISK_SIZE, "tmpfs"])
+                    .arg(&disk),
             )?;
         }
         for log in (0..AGENTS).map(name).chain([JOBS_LOG.to_owned()]) {
@@ -70,7 +72,8 @@ impl Cluster {
             folders.flags_with_http(PLACE, DISKS)
         };
         let program = preload::wrap(program, &folders.0)?;
-        let mut herd = Herd::start_with(&[program.as_path(); AGENTS], PLACE, Some(logs), Some(flags))?;
+        let mut herd =
+            Herd::start_with(&[program.as_path(); AGENTS], PLACE, Some(logs), Some(flags))?;
         herd.wait_for_all(PATIENCE)?;
         let mut cluster = Self {
             herd,
@@ -89,9 +92,12 @@ impl Cluster {
     fn flags_with_identities(program: &Path, folders: &Folders) -> Result<Extra> {
         let operator = Operator::new(program, &folders.0)?;
         let common = folders.flags_with_http(PLACE, AGENTS);
-        let identity = |agent| operator.flags(&name(agent), if agent < DISKS { "voter" } else { "locks" });
+        let identity =
+            |agent| operator.flags(&name(agent), if agent < DISKS { "voter" } else { "locks" });
         let identities: Vec<_> = (0..AGENTS).map(identity).collect::<Result<_>>()?;
-        Ok(Arc::new(move |agent| [common(agent), identities[agent].clone()].concat()))
+        Ok(Arc::new(move |agent| {
+            [common(agent), identities[agent].clone()].concat()
+        }))
     }
 
     pub(super) fn voters(&self) -> &[usize] {
@@ -107,7 +113,10 @@ impl Cluster {
     }
 
     pub(super) fn control(&self, agent: usize) -> Result<Control> {
-        Control::open(&self.folders.0, self.herd.pid(agent).context("the agent is not running")?)
+        Control::open(
+            &self.folders.0,
+            self.herd.pid(agent).context("the agent is not running")?,
+        )
     }
 
     pub(super) fn scratch_directory(&self) -> PathBuf {
@@ -125,18 +134,28 @@ impl Cluster {
     pub(super) async fn write_ballast(agent: usize, prefix: &str) -> Result<()> {
         let mut link = Link::to(PLACE.ip(agent)).await?;
         let mut rng = SimRng::new(0, "ballast", 0);
-        let value: Vec<_> = (0..BALLAST_BYTES / 8).flat_map(|_| rng.u64().to_le_bytes()).collect();
+        let value: Vec<_> = (0..BALLAST_BYTES / 8)
+            .flat_map(|_| rng.u64().to_le_bytes())
+            .collect();
         for key in (0..BALLAST_KEYS).map(|key| format!("{prefix}/{key}")) {
-            let edit =
-                ConsistentEdit { key, action: "put".to_owned(), value: value.clone(), ..Default::default() };
-            link.call(&WriteConsistentKeys { edits: vec![edit] }).await?;
+            let edit = ConsistentEdit {
+                key,
+                action: "put".to_owned(),
+                value: value.clone(),
+                ..Default::default()
+            };
+            link.call(&WriteConsistentKeys { edits: vec![edit] })
+                .await?;
         }
         Ok(())
     }
 
     /// The state of the voters, according to one agent.
     pub(super) async fn status(agent: usize) -> Result<Vec<OrderVoter>> {
-        timeout(2 * TIMEOUT, async { Link::to(PLACE.ip(agent)).await?.voters().await }).await?
+        timeout(2 * TIMEOUT, async {
+            Link::to(PLACE.ip(agent)).await?.voters().await
+        })
+        .await?
     }
 
     /// Waits until all voters have caught up, so that the cluster can tolerate the next fault. Fails if an agent has crashed.
@@ -150,7 +169,9 @@ impl Cluster {
         .await;
         self.herd.all_run()?;
         self.leader = leader?;
-        self.restarted.drain(..).try_for_each(network::lift_download_limit)
+        self.restarted
+            .drain(..)
+            .try_for_each(network::lift_download_limit)
     }
 
     pub(super) async fn add_voter(&mut self, agent: usize) -> Result<()> {
@@ -165,11 +186,19 @@ impl Cluster {
 
     /// Requests a change until the voters' status reflects it. It goes through a non-voter, unless roles forbid that.
     async fn change_voters(&mut self, change: &str, agent: usize) -> Result<()> {
-        let request = ChangeOrder { change: change.to_owned(), member: name(agent) };
+        let request = ChangeOrder {
+            change: change.to_owned(),
+            member: name(agent),
+        };
         let voters = &self.voters;
-        let through = if self.has_identities { voters[0] } else { AGENTS - 1 };
+        let through = if self.has_identities {
+            voters[0]
+        } else {
+            AGENTS - 1
+        };
         self.leader = retry(|| async {
-            let response = timeout(PATIENCE, Link::to(PLACE.ip(through)).await?.call(&request)).await;
+            let response =
+                timeout(PATIENCE, Link::to(PLACE.ip(through)).await?.call(&request)).await;
             let status = Self::status(voters[0]).await?;
             leader_among(&status, voters)
                 .with_context(|| format!("{request:?} returned {response:?}: {status:?}"))

@@ -102,18 +102,27 @@ pub(super) const SHORT_PLAN: [(Kind, Role); 9] = [
 
 /// Every kind of fault, once for each role that it can hit.
 pub(super) fn full_plan() -> Vec<(Kind, Role)> {
-    KINDS.iter().flat_map(|(kind, _, roles)| roles.iter().map(|role| (*kind, *role))).collect()
+    KINDS
+        .iter()
+        .flat_map(|(kind, _, roles)| roles.iter().map(|role| (*kind, *role)))
+        .collect()
 }
 
 impl Kind {
     pub(super) fn named(name: &str) -> Result<Self> {
-        let kind = KINDS.iter().find(|(_, known, _)| *known == name).map(|(kind, ..)| *kind);
+        let kind = KINDS
+            .iter()
+            .find(|(_, known, _)| *known == name)
+            .map(|(kind, ..)| *kind);
         let names = KINDS.map(|(_, name, _)| name).join(", ");
         kind.with_context(|| format!("unknown fault `{name}`; the faults are {names}"))
     }
 
     pub(super) fn name(self) -> &'static str {
-        KINDS.iter().find(|(kind, ..)| *kind == self).map_or("", |(_, name, _)| name)
+        KINDS
+            .iter()
+            .find(|(kind, ..)| *kind == self)
+            .map_or("", |(_, name, _)| name)
     }
 }
 
@@ -138,12 +147,26 @@ impl Fault {
             false => Role::NonVoter,
         };
         let mut pick = |agents: usize, role: Role| {
-            let candidates: Vec<_> = (0..agents).filter(|agent| role_of(*agent) == role).collect();
+            let candidates: Vec<_> = (0..agents)
+                .filter(|agent| role_of(*agent) == role)
+                .collect();
             candidates[rng.below(candidates.len())]
         };
         let target = pick(if kind == Kind::Wipe { DISKS } else { AGENTS }, role);
-        let other_voters = cluster.voters().iter().copied().filter(|voter| *voter != target).collect();
-        Self { kind, role, target, other_voters, replacement: pick(DISKS, Role::NonVoter), paused: None }
+        let other_voters = cluster
+            .voters()
+            .iter()
+            .copied()
+            .filter(|voter| *voter != target)
+            .collect();
+        Self {
+            kind,
+            role,
+            target,
+            other_voters,
+            replacement: pick(DISKS, Role::NonVoter),
+            paused: None,
+        }
     }
 
     /// The agents that are running and can reach a quorum while the fault is active.
@@ -170,8 +193,15 @@ impl Fault {
 
     /// Each agent that loses incoming packets, with the senders of those packets.
     fn cuts(&self) -> Vec<(usize, Vec<usize>)> {
-        let peers = if self.kind == Kind::CutFromVoters { self.other_voters.clone() } else { self.others() };
-        let outbound = peers.iter().map(|peer| (*peer, vec![self.target])).collect();
+        let peers = if self.kind == Kind::CutFromVoters {
+            self.other_voters.clone()
+        } else {
+            self.others()
+        };
+        let outbound = peers
+            .iter()
+            .map(|peer| (*peer, vec![self.target]))
+            .collect();
         let inbound = vec![(self.target, peers)];
         match self.kind {
             Kind::CutOutbound => outbound,
@@ -217,17 +247,29 @@ impl Fault {
 
     /// Looks for evidence of the active fault, so that a broken injector cannot make the run pass.
     pub(super) async fn has_taken_effect(&self, cluster: &Cluster) -> Result<bool> {
-        let is_silent =
-            async |agent| !matches!(timeout(HANDSHAKE_TIMEOUT, Link::to(PLACE.ip(agent))).await, Ok(Ok(_)));
+        let is_silent = async |agent| {
+            !matches!(
+                timeout(HANDSHAKE_TIMEOUT, Link::to(PLACE.ip(agent))).await,
+                Ok(Ok(_))
+            )
+        };
         Ok(match self.kind {
             Kind::Kill | Kind::Restart | Kind::Pause | Kind::Suspend | Kind::RevertDisk => {
                 is_silent(self.target).await
             }
             Kind::HangDisk => cluster.control(self.target)?.get(Field::HungSyncs)? > 0,
-            Kind::Wipe => is_silent(self.target).await && fs::read_dir(self.disk(cluster)?)?.next().is_none(),
-            Kind::KillAll => is_silent(self.other_voters[0]).await && is_silent(self.other_voters[1]).await,
+            Kind::Wipe => {
+                is_silent(self.target).await && fs::read_dir(self.disk(cluster)?)?.next().is_none()
+            }
+            Kind::KillAll => {
+                is_silent(self.other_voters[0]).await && is_silent(self.other_voters[1]).await
+            }
             Kind::Isolate | Kind::CutOutbound | Kind::CutInbound | Kind::CutFromVoters => {
-                self.cuts().iter().map(|(receiver, _)| network::dropped(*receiver)).sum::<Result<u64>>()? > 0
+                self.cuts()
+                    .iter()
+                    .map(|(receiver, _)| network::dropped(*receiver))
+                    .sum::<Result<u64>>()?
+                    > 0
             }
             // A resting voter retries periodically, so its state is not reliable evidence.
             Kind::FillDisk => File::options()
@@ -252,7 +294,10 @@ impl Fault {
             Kind::Suspend => {
                 let control = cluster.control(self.target)?;
                 let missed = self.paused.map_or(0, |since| since.elapsed().as_secs());
-                control.set(Field::SuspendedSeconds, control.get(Field::SuspendedSeconds)? + missed)?;
+                control.set(
+                    Field::SuspendedSeconds,
+                    control.get(Field::SuspendedSeconds)? + missed,
+                )?;
                 cluster.herd.signal(self.target, "CONT")
             }
             Kind::HangDisk => cluster.control(self.target)?.set(Field::IsDiskHung, 0),
@@ -287,21 +332,33 @@ impl Fault {
 
     /// Fills the target's disk, and writes enough to use up its preallocated journal, unless the voter is suspended earlier.
     async fn fill_disk(&self, cluster: &Cluster) -> Result<()> {
-        let filled = io::copy(&mut io::repeat(0), &mut File::create(self.filler(cluster)?)?);
-        ensure!(filled.is_err_and(|error| error.kind() == ErrorKind::StorageFull), "cannot fill the disk");
+        let filled = io::copy(
+            &mut io::repeat(0),
+            &mut File::create(self.filler(cluster)?)?,
+        );
+        ensure!(
+            filled.is_err_and(|error| error.kind() == ErrorKind::StorageFull),
+            "cannot fill the disk"
+        );
         let healthy = self.other_voters[0];
         for round in 0..BALLAST_ROUNDS_MAX {
             // Overwriting the same keys would not make the voter's database grow.
             let prefix = format!("overflow/{round}");
             retry(|| Cluster::write_ballast(healthy, &prefix)).await?;
             let status = retry(|| Cluster::status(healthy)).await?;
-            if status.iter().any(|voter| voter.member == name(self.target) && voter.state == "rests") {
+            if status
+                .iter()
+                .any(|voter| voter.member == name(self.target) && voter.state == "rests")
+            {
                 break;
             }
         }
         retry(|| async {
             let mut http = Http::to(PLACE.ip(healthy)).await?;
-            http.send(Method::DELETE, "/v1/kv/overflow/?recurse", String::new()).await?.text().map(drop)
+            http.send(Method::DELETE, "/v1/kv/overflow/?recurse", String::new())
+                .await?
+                .text()
+                .map(drop)
         })
         .await
     }
@@ -322,7 +379,10 @@ async fn shut_down(cluster: &mut Cluster, agent: usize) -> Result<()> {
     cluster.herd.signal(agent, "INT")?;
     let started = Instant::now();
     while !cluster.herd.ended().contains(&agent) {
-        ensure!(started.elapsed() < SHUTDOWN_TIMEOUT, "the agent has not exited after {SHUTDOWN_TIMEOUT:?}");
+        ensure!(
+            started.elapsed() < SHUTDOWN_TIMEOUT,
+            "the agent has not exited after {SHUTDOWN_TIMEOUT:?}"
+        );
         sleep(Duration::from_millis(50)).await;
     }
     // Marks the exit as intended.
@@ -334,7 +394,11 @@ async fn shut_down(cluster: &mut Cluster, agent: usize) -> Result<()> {
 fn wipe(disk: &Path) -> Result<()> {
     for entry in fs::read_dir(disk)? {
         let path = entry?.path();
-        if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
+        if path.is_dir() {
+            fs::remove_dir_all(path)
+        } else {
+            fs::remove_file(path)
+        }?;
     }
     Ok(())
 }
@@ -356,10 +420,19 @@ mod tests {
             }
             .cuts()
         };
-        assert_eq!(cuts(Kind::CutFromVoters), [(0, vec![1]), (2, vec![1]), (1, vec![0, 2])]);
+        assert_eq!(
+            cuts(Kind::CutFromVoters),
+            [(0, vec![1]), (2, vec![1]), (1, vec![0, 2])]
+        );
         assert_eq!(cuts(Kind::CutInbound), [(1, vec![0, 2, 3, 4, 5])]);
-        assert_eq!(cuts(Kind::CutOutbound), [0, 2, 3, 4, 5].map(|peer| (peer, vec![1])));
-        assert_eq!(cuts(Kind::Isolate), [cuts(Kind::CutOutbound), cuts(Kind::CutInbound)].concat());
+        assert_eq!(
+            cuts(Kind::CutOutbound),
+            [0, 2, 3, 4, 5].map(|peer| (peer, vec![1]))
+        );
+        assert_eq!(
+            cuts(Kind::Isolate),
+            [cuts(Kind::CutOutbound), cuts(Kind::CutInbound)].concat()
+        );
         assert_eq!(cuts(Kind::Kill), []);
     }
 

@@ -121,7 +121,10 @@ impl Recorder {
     pub(super) fn new(agents: Vec<usize>) -> Self {
         Self {
             started: Instant::now(),
-            history: Arc::new(Mutex::new(History { agents, ..History::default() })),
+            history: Arc::new(Mutex::new(History {
+                agents,
+                ..History::default()
+            })),
         }
     }
 
@@ -136,7 +139,12 @@ impl Recorder {
     /// Records the start of an operation, so that the history is complete at every moment. Returns its index.
     pub(super) fn call(&self, source: Source, action: Action) -> usize {
         let mut history = self.history();
-        history.operations.push(Operation { source, called: self.now(), returned: None, action });
+        history.operations.push(Operation {
+            source,
+            called: self.now(),
+            returned: None,
+            action,
+        });
         history.operations.len() - 1
     }
 
@@ -161,15 +169,35 @@ impl fmt::Display for Source {
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut lines: Vec<(Duration, &str, &dyn fmt::Debug)> = Vec::new();
-        lines.extend(self.operations.iter().map(|operation| (operation.called, "register", operation as _)));
-        lines.extend(self.polls.iter().map(|poll| (poll.called, "poll", poll as _)));
-        lines.extend(self.watches.iter().map(|watch| (watch.returned, "watch", watch as _)));
         lines.extend(
-            self.announcements.iter().map(|announcement| (announcement.since, "announce", announcement as _)),
+            self.operations
+                .iter()
+                .map(|operation| (operation.called, "register", operation as _)),
+        );
+        lines.extend(
+            self.polls
+                .iter()
+                .map(|poll| (poll.called, "poll", poll as _)),
+        );
+        lines.extend(
+            self.watches
+                .iter()
+                .map(|watch| (watch.returned, "watch", watch as _)),
+        );
+        lines.extend(
+            self.announcements
+                .iter()
+                .map(|announcement| (announcement.since, "announce", announcement as _)),
         );
         lines.extend(self.ticks.iter().map(|tick| (tick.at, "job", tick as _)));
-        lines.extend(self.periods.iter().map(|period| (period.began, "period", period as _)));
+        lines.extend(
+            self.periods
+                .iter()
+                .map(|period| (period.began, "period", period as _)),
+        );
         lines.sort_by_key(|(time, ..)| *time);
-        lines.iter().try_for_each(|(time, kind, record)| writeln!(f, "{time:.3?} {kind} {record:?}"))
+        lines
+            .iter()
+            .try_for_each(|(time, kind, record)| writeln!(f, "{time:.3?} {kind} {record:?}"))
     }
 }

@@ -60,29 +60,59 @@ pub(super) struct JobSetup<'a> {
 
 impl Jobs {
     pub(super) fn start(setup: JobSetup<'_>, recorder: Recorder) -> Result<Self> {
-        let JobSetup { program, lock, directory, log, bug } = setup;
+        let JobSetup {
+            program,
+            lock,
+            directory,
+            log,
+            bug,
+        } = setup;
         let pins = directory.join(lock);
         let (ticks, output) = io::pipe()?;
         let log = File::options().create(true).append(true).open(log)?;
-        let mask = if bug == Some(Bug::TruncatedTokens) { 0b11 } else { i64::MAX };
+        let mask = if bug == Some(Bug::TruncatedTokens) {
+            0b11
+        } else {
+            i64::MAX
+        };
         let mut loops = Vec::new();
         for agent in recorder.history().agents.clone() {
-            let lock =
-                if bug == Some(Bug::LockPerAgent) { format!("{lock}-{agent}") } else { lock.to_owned() };
+            let lock = if bug == Some(Bug::LockPerAgent) {
+                format!("{lock}-{agent}")
+            } else {
+                lock.to_owned()
+            };
             let mut command = Command::new("sh");
-            command.args(["-c", LOOP]).env("THANE", program).env("LOCK", lock).env("JOB", JOB);
-            command.env("SERF_RPC_ADDR", format!("{}:{PORT}", PLACE.ip(agent))).env("SERF_RPC_AUTH", TOKEN);
-            command.env("AGENT", agent.to_string()).env("TOKEN_MASK", mask.to_string());
+            command
+                .args(["-c", LOOP])
+                .env("THANE", program)
+                .env("LOCK", lock)
+                .env("JOB", JOB);
+            command
+                .env("SERF_RPC_ADDR", format!("{}:{PORT}", PLACE.ip(agent)))
+                .env("SERF_RPC_AUTH", TOKEN);
+            command
+                .env("AGENT", agent.to_string())
+                .env("TOKEN_MASK", mask.to_string());
             command.env("PIN", pins.with_extension(agent.to_string()));
-            command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(log.try_clone()?);
+            command
+                .stdin(Stdio::null())
+                .stdout(output.try_clone()?)
+                .stderr(log.try_clone()?);
             loops.push(Killed(command.spawn().context("cannot start a shell")?));
         }
         thread::spawn(move || {
             for line in BufReader::new(ticks).lines().map_while(Result::ok) {
-                recorder.history().ticks.extend(parse(&line, recorder.now()));
+                recorder
+                    .history()
+                    .ticks
+                    .extend(parse(&line, recorder.now()));
             }
         });
-        Ok(Self { pins, _loops: loops })
+        Ok(Self {
+            pins,
+            _loops: loops,
+        })
     }
 
     pub(super) fn pin(&self, agent: usize) -> Result<Pin> {
@@ -93,6 +123,13 @@ impl Jobs {
 }
 
 fn parse(line: &str, at: Duration) -> Option<Tick> {
-    let [agent, job, token] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
-    Some(Tick { at, agent: agent.parse().ok()?, job: job.parse().ok()?, fencing_token: token.parse().ok()? })
+    let [agent, job, token] = line.split(' ').collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    Some(Tick {
+        at,
+        agent: agent.parse().ok()?,
+        job: job.parse().ok()?,
+        fencing_token: token.parse().ok()?,
+    })
 }

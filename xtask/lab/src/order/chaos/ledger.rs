@@ -33,21 +33,31 @@ pub(super) struct Ledger {
 
 impl Ledger {
     pub(super) async fn start(pause: Duration) -> Result<Self> {
-        create(&mut Link::to(PLACE.ip(0)).await?, &[("keep", "10000000"), ("keep-bytes", "1073741824")])
-            .await?;
+        create(
+            &mut Link::to(PLACE.ip(0)).await?,
+            &[("keep", "10000000"), ("keep-bytes", "1073741824")],
+        )
+        .await?;
         let started = Instant::now();
         let is_running = Arc::new(AtomicBool::new(true));
-        let publishers =
-            (0..AGENTS).map(|agent| publish(agent, pause, started, Arc::clone(&is_running))).collect();
-        Ok(Self { publishers, is_running })
+        let publishers = (0..AGENTS)
+            .map(|agent| publish(agent, pause, started, Arc::clone(&is_running)))
+            .collect();
+        Ok(Self {
+            publishers,
+            is_running,
+        })
     }
 
     /// Stops publishing. Returns the number of acknowledged messages, and the violations.
     pub(super) async fn finish(self, patience: Duration) -> (usize, Vec<String>) {
         self.is_running.store(false, Ordering::Relaxed);
         let wanted = self.publishers.join_all().await.concat();
-        let numbers: Vec<_> =
-            wanted.iter().filter_map(|it| it.acknowledged).map(|(_, number)| number).collect();
+        let numbers: Vec<_> = wanted
+            .iter()
+            .filter_map(|it| it.acknowledged)
+            .map(|(_, number)| number)
+            .collect();
         let last = numbers.iter().copied().max().unwrap_or_default();
         let mut violations = Vec::new();
         if numbers.is_empty() {
@@ -56,22 +66,35 @@ impl Ledger {
         let deadline = Instant::now() + patience;
         let mut members = BTreeMap::new();
         for agent in 0..AGENTS {
-            let count =
-                |heard: &[Heard]| heard.iter().filter(|message| message.number <= last).count() as u64;
+            let count = |heard: &[Heard]| {
+                heard
+                    .iter()
+                    .filter(|message| message.number <= last)
+                    .count() as u64
+            };
             let mut heard = read(agent, patience).await;
             // A member that has lost its disk may still be copying the history.
-            while !heard.as_deref().is_ok_and(|heard| count(heard) >= last) && Instant::now() < deadline {
+            while !heard.as_deref().is_ok_and(|heard| count(heard) >= last)
+                && Instant::now() < deadline
+            {
                 sleep(RETRY_PAUSE).await;
                 heard = read(agent, patience).await;
             }
             match heard {
                 Ok(heard) => {
                     if count(&heard) < last {
-                        violations.push(format!("{} has {} of {last} messages", name(agent), count(&heard)));
+                        violations.push(format!(
+                            "{} has {} of {last} messages",
+                            name(agent),
+                            count(&heard)
+                        ));
                     }
                     members.insert(name(agent), heard);
                 }
-                Err(error) => violations.push(format!("cannot read the topic at {}: {error:#}", name(agent))),
+                Err(error) => violations.push(format!(
+                    "cannot read the topic at {}: {error:#}",
+                    name(agent)
+                )),
             }
         }
         violations.extend(one_order(&wanted, &members));
@@ -92,26 +115,44 @@ async fn publish(
     while is_running.load(Ordering::Relaxed) {
         sleep(pause).await;
         if connection.is_none() {
-            connection = timeout(TIMEOUT, Link::to(PLACE.ip(agent))).await.ok().and_then(Result::ok);
+            connection = timeout(TIMEOUT, Link::to(PLACE.ip(agent)))
+                .await
+                .ok()
+                .and_then(Result::ok);
         }
-        let Some(link) = &mut connection else { continue };
+        let Some(link) = &mut connection else {
+            continue;
+        };
         let text = format!("{agent}.{}", wanted.len());
         let since = now();
-        let number =
-            timeout(TIMEOUT, link.publish(vec![text.clone().into()])).await.ok().and_then(Result::ok);
+        let number = timeout(TIMEOUT, link.publish(vec![text.clone().into()]))
+            .await
+            .ok()
+            .and_then(Result::ok);
         if number.is_none() {
             connection = None;
         }
-        wanted.push(Wanted { text, since, acknowledged: number.map(|number| (now(), number)) });
+        wanted.push(Wanted {
+            text,
+            since,
+            acknowledged: number.map(|number| (now(), number)),
+        });
     }
     wanted
 }
 
 async fn read(agent: usize, patience: Duration) -> Result<Vec<Heard>> {
-    let messages = timeout(patience, async { Link::to(PLACE.ip(agent)).await?.read_all().await }).await??;
+    let messages = timeout(patience, async {
+        Link::to(PLACE.ip(agent)).await?.read_all().await
+    })
+    .await??;
     let heard = |message: Message| {
         let text = String::from_utf8_lossy(&message.payload?).into_owned();
-        Some(Heard { number: message.number, time: message.time, text })
+        Some(Heard {
+            number: message.number,
+            time: message.time,
+            text,
+        })
     };
     Ok(messages.into_iter().filter_map(heard).collect())
 }

@@ -36,7 +36,10 @@ impl Bug {
     fn caught_by(check: Check) -> (Self, &'static str) {
         match check {
             Check::Linearizable => (Self::CachedReads, "default reads come from a cache"),
-            Check::Monotonic => (Self::RewoundReplica, "a replica returns to an earlier state"),
+            Check::Monotonic => (
+                Self::RewoundReplica,
+                "a replica returns to an earlier state",
+            ),
             Check::NeverMissing => (Self::EmptyReplica, "a replica is briefly empty"),
             Check::WatchersCatchUp => (Self::LostNotifications, "blocking queries are never woken"),
             Check::Progress => (Self::FailingWrites, "writes fail although a quorum exists"),
@@ -56,7 +59,11 @@ pub(super) struct Proxy {
 
 impl Proxy {
     pub(super) fn new(bug: Option<Bug>) -> Self {
-        Self { bug, reads: 0, first: None }
+        Self {
+            bug,
+            reads: 0,
+            first: None,
+        }
     }
 
     pub(super) fn read(&mut self, consistency: Consistency, entry: Option<Entry>) -> Option<Entry> {
@@ -85,7 +92,12 @@ pub(super) async fn prove_checks(setup: &Setup) -> Result<bool> {
     let mut proofs = JoinSet::new();
     for check in Check::ALL {
         let (bug, description) = Bug::caught_by(check);
-        let setup = Setup { agents: vec![0, VOTERS], patience: PATIENCE, bug: Some(bug), ..setup.clone() };
+        let setup = Setup {
+            agents: vec![0, VOTERS],
+            patience: PATIENCE,
+            bug: Some(bug),
+            ..setup.clone()
+        };
         proofs.spawn(async move { (description, first_violation(setup, check).await) });
     }
     let mut all_caught = true;
@@ -104,10 +116,18 @@ async fn first_violation(setup: Setup, check: Check) -> Result<Option<String>> {
     let agents = setup.agents.clone();
     let workload = Workload::start(setup).await?;
     // Short jobs would overlap only by luck. A correct lock makes the other job wait for the pinned one.
-    let _pin = if check == Check::Exclusion { Some(workload.pin_job(agents[0]).await?) } else { None };
+    let _pin = if check == Check::Exclusion {
+        Some(workload.pin_job(agents[0]).await?)
+    } else {
+        None
+    };
     while workload.now() < DEADLINE {
-        workload.observe("without faults".to_owned(), &agents, Duration::ZERO).await;
-        workload.wait_for_watchers(workload.announce(&agents).await).await;
+        workload
+            .observe("without faults".to_owned(), &agents, Duration::ZERO)
+            .await;
+        workload
+            .wait_for_watchers(workload.announce(&agents).await)
+            .await;
         if let Some(violation) = workload.violations(check).into_iter().next() {
             return Ok(Some(violation));
         }

@@ -25,7 +25,11 @@ pub(super) fn wrap(program: &Path, directory: &Path) -> Result<PathBuf> {
     let source = directory.join("faults.c");
     let library = directory.join("faults.so");
     fs::write(&source, SOURCE)?;
-    succeeds_quietly(Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).args([&library, &source]))?;
+    succeeds_quietly(
+        Command::new("cc")
+            .args(["-shared", "-fPIC", "-O1", "-o"])
+            .args([&library, &source]),
+    )?;
     let script = directory.join("thane");
     let text = format!(
         "#!/bin/sh\n[ \"$1\" = agent ] && export LD_PRELOAD='{}' THANE_FAULTS='{}/faults-'$$\nexec '{}' \"$@\"\n",
@@ -43,7 +47,12 @@ pub(super) struct Control(File);
 
 impl Control {
     pub(super) fn open(directory: &Path, pid: u32) -> Result<Self> {
-        Ok(Self(File::options().read(true).write(true).open(directory.join(format!("faults-{pid}")))?))
+        Ok(Self(
+            File::options()
+                .read(true)
+                .write(true)
+                .open(directory.join(format!("faults-{pid}")))?,
+        ))
     }
 
     pub(super) fn get(&self, field: Field) -> Result<u64> {
@@ -53,6 +62,8 @@ impl Control {
     }
 
     pub(super) fn set(&self, field: Field, value: u64) -> Result<()> {
-        Ok(self.0.write_all_at(&value.to_le_bytes(), 8 * field as u64)?)
+        Ok(self
+            .0
+            .write_all_at(&value.to_le_bytes(), 8 * field as u64)?)
     }
 }

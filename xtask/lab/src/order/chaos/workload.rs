@@ -10,7 +10,9 @@
 use super::{
     checks::{self, Check},
     client::{Client, Entry},
-    history::{Action, Announcement, Consistency, Entrance, History, Observation, Period, Recorder},
+    history::{
+        Action, Announcement, Consistency, Entrance, History, Observation, Period, Recorder,
+    },
     jobs::{JobSetup, Jobs, Pin},
     planted::{Bug, Proxy},
 };
@@ -53,7 +55,15 @@ pub(super) struct Workload {
 
 impl Workload {
     pub(super) async fn start(setup: Setup) -> Result<Self> {
-        let Setup { program, directory, log, agents, patience, pause, bug } = setup;
+        let Setup {
+            program,
+            directory,
+            log,
+            agents,
+            patience,
+            pause,
+            bug,
+        } = setup;
         // Workloads with different bugs share a cluster.
         let prefix = bug.map_or_else(|| "chaos".to_owned(), |bug| format!("{bug:?}"));
         let [register_key, polled_key, watched_key] =
@@ -80,9 +90,21 @@ impl Workload {
             }
         }
         clients.spawn(keep_changing(polled_key, agents, pause));
-        let jobs = JobSetup { program: &program, lock: &prefix, directory: &directory, log: &log, bug };
+        let jobs = JobSetup {
+            program: &program,
+            lock: &prefix,
+            directory: &directory,
+            log: &log,
+            bug,
+        };
         let jobs = Jobs::start(jobs, recorder.clone())?;
-        Ok(Self { recorder, patience, watched_key, jobs, _clients: clients })
+        Ok(Self {
+            recorder,
+            patience,
+            watched_key,
+            jobs,
+            _clients: clients,
+        })
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -94,9 +116,19 @@ impl Workload {
     ///
     /// The period lasts at least `hold`, and then until each client has succeeded or has timed out. A fast
     /// machine therefore moves on quickly, and a slow one does not fail.
-    pub(super) async fn observe(&self, label: String, served: &[usize], hold: Duration) -> Duration {
+    pub(super) async fn observe(
+        &self,
+        label: String,
+        served: &[usize],
+        hold: Duration,
+    ) -> Duration {
         let began = self.now();
-        let mut period = Period { label, began, ended: began, served: served.to_vec() };
+        let mut period = Period {
+            label,
+            began,
+            ended: began,
+            served: served.to_vec(),
+        };
         sleep(hold).await;
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -104,7 +136,10 @@ impl Workload {
             let mut history = self.recorder.history();
             let requests = checks::request_progress(&history, &period);
             let jobs = checks::job_progress(&history, &period);
-            if requests.iter().chain(&jobs).all(|client| client.has_succeeded || client.stall > self.patience)
+            if requests
+                .iter()
+                .chain(&jobs)
+                .all(|client| client.has_succeeded || client.stall > self.patience)
             {
                 history.periods.push(period);
                 return requests.iter().map(|it| it.stall).max().unwrap_or_default();
@@ -117,7 +152,10 @@ impl Workload {
         for &agent in agents {
             let mut client = Client::new(agent, Entrance::Rpc);
             let value = self.now().as_micros() as u64;
-            if client.write(&self.watched_key, Some(value), None).await.is_ok()
+            if client
+                .write(&self.watched_key, Some(value), None)
+                .await
+                .is_ok()
                 && let Ok(Some(entry)) = client.read(&self.watched_key, Consistency::Default).await
             {
                 return Some(entry.version);
@@ -129,8 +167,14 @@ impl Workload {
     /// Records that all watchers must now get this version, and waits until they have it or have timed out.
     pub(super) async fn wait_for_watchers(&self, version: Option<u64>) {
         let Some(version) = version else { return };
-        let announced = Announcement { version, since: self.now() };
-        self.wait_until(|history| checks::late_watchers(history, &announced, self.patience).is_empty()).await;
+        let announced = Announcement {
+            version,
+            since: self.now(),
+        };
+        self.wait_until(|history| {
+            checks::late_watchers(history, &announced, self.patience).is_empty()
+        })
+        .await;
         self.recorder.history().announcements.push(announced);
     }
 
@@ -140,7 +184,11 @@ impl Workload {
         let known = self.recorder.history().ticks.len();
         self.wait_until(|history| {
             let last = history.ticks[known..].last_chunk::<PINNED_TICKS>();
-            last.is_some_and(|ticks| ticks.iter().all(|tick| tick.agent == agent && tick.job == ticks[0].job))
+            last.is_some_and(|ticks| {
+                ticks
+                    .iter()
+                    .all(|tick| tick.agent == agent && tick.job == ticks[0].job)
+            })
         })
         .await;
         Ok(pin)
@@ -164,8 +212,14 @@ impl Workload {
 
 /// Creates a key, and waits until it is in the replica of each agent.
 async fn create_everywhere(key: &str, agents: &[usize]) -> Result<()> {
-    let create = || async { Client::new(agents[0], Entrance::Rpc).write(key, Some(0), None).await };
-    retry(create).await.with_context(|| format!("cannot create {key}"))?;
+    let create = || async {
+        Client::new(agents[0], Entrance::Rpc)
+            .write(key, Some(0), None)
+            .await
+    };
+    retry(create)
+        .await
+        .with_context(|| format!("cannot create {key}"))?;
     for &agent in agents {
         let read = || async {
             Client::new(agent, Entrance::Rpc)
@@ -173,7 +227,9 @@ async fn create_everywhere(key: &str, agents: &[usize]) -> Result<()> {
                 .await?
                 .context("the key is missing")
         };
-        retry(read).await.with_context(|| format!("{key} did not reach agent {agent}"))?;
+        retry(read)
+            .await
+            .with_context(|| format!("{key} did not reach agent {agent}"))?;
     }
     Ok(())
 }
@@ -214,7 +270,8 @@ impl Actor {
             let read = self.client.read(&self.key, Consistency::Default).await;
             let read = read.map(|entry| self.proxy.read(Consistency::Default, entry));
             if let Ok(entry) = read {
-                self.recorder.complete(index, Action::Read(entry.map(|entry| entry.value)));
+                self.recorder
+                    .complete(index, Action::Read(entry.map(|entry| entry.value)));
             }
 
             // No other operation has this index, so the value is unique.
@@ -234,7 +291,8 @@ impl Actor {
             if self.proxy.passes_writes()
                 && let Ok(is_done) = self.client.write(&self.key, value, expects).await
             {
-                self.recorder.complete(index, if is_done { action } else { Action::Rejected });
+                self.recorder
+                    .complete(index, if is_done { action } else { Action::Rejected });
             }
         }
     }
@@ -247,7 +305,10 @@ impl Actor {
                 continue;
             };
             let entry = self.proxy.read(Consistency::Stale, entry);
-            self.recorder.history().polls.push(self.observation(Consistency::Stale, called, entry));
+            self.recorder
+                .history()
+                .polls
+                .push(self.observation(Consistency::Stale, called, entry));
             sleep(self.pause).await;
         }
     }
@@ -260,15 +321,29 @@ impl Actor {
             if let Ok(entry) = self.client.watch(&self.key, consistency, &mut index).await
                 && (!is_blocking || self.proxy.passes_notifications())
             {
-                self.recorder.history().watches.push(self.observation(consistency, called, entry));
+                self.recorder
+                    .history()
+                    .watches
+                    .push(self.observation(consistency, called, entry));
             }
             sleep(CHECK_INTERVAL).await;
         }
     }
 
-    fn observation(&self, consistency: Consistency, called: Duration, entry: Option<Entry>) -> Observation {
+    fn observation(
+        &self,
+        consistency: Consistency,
+        called: Duration,
+        entry: Option<Entry>,
+    ) -> Observation {
         let source = self.client.source;
         let returned = self.recorder.now();
-        Observation { source, consistency, called, returned, version: entry.map(|entry| entry.version) }
+        Observation {
+            source,
+            consistency,
+            called,
+            returned,
+            version: entry.map(|entry| entry.version),
+        }
     }
 }

@@ -70,10 +70,14 @@ impl Frame {
     /// The frame's share of the link's window.
     pub(super) fn weight(&self) -> u64 {
         let bytes = match self {
-            Self::Data { bytes, .. } | Self::End { outcome: Ok(bytes), .. } => bytes.len(),
-            Self::End { outcome: Err(CallError::Unreached(text) | CallError::Failed(text)), .. } => {
-                text.len()
-            }
+            Self::Data { bytes, .. }
+            | Self::End {
+                outcome: Ok(bytes), ..
+            } => bytes.len(),
+            Self::End {
+                outcome: Err(CallError::Unreached(text) | CallError::Failed(text)),
+                ..
+            } => text.len(),
             Self::End { .. } => 0,
             _ => return 0,
         };

@@ -11,7 +11,10 @@ pub(in crate::layers::cells) struct Rotation<K> {
 
 impl<K> Default for Rotation<K> {
     fn default() -> Self {
-        Self { waiting: BTreeSet::new(), last: None }
+        Self {
+            waiting: BTreeSet::new(),
+            last: None,
+        }
     }
 }
 
@@ -26,7 +29,9 @@ impl<K: Ord + Copy> Rotation<K> {
 
     /// Removes the next element in round-robin order, wrapping around at the end.
     pub(super) fn pop_next(&mut self) -> Option<K> {
-        let mut later = self.waiting.range((self.last.map_or(Unbounded, Excluded), Unbounded));
+        let mut later = self
+            .waiting
+            .range((self.last.map_or(Unbounded, Excluded), Unbounded));
         let key = *later.next().or_else(|| self.waiting.first())?;
         self.last = Some(key);
         self.waiting.take(&key)

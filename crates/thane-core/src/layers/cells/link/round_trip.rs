@@ -12,12 +12,19 @@ pub(in crate::layers::cells) struct RoundTrip {
 
 impl RoundTrip {
     pub(in crate::layers::cells) fn guess(round_trip: Duration) -> Self {
-        Self { smoothed: round_trip, variation: round_trip / 2, is_guess: true }
+        Self {
+            smoothed: round_trip,
+            variation: round_trip / 2,
+            is_guess: true,
+        }
     }
 
     pub(in crate::layers::cells) fn add(&mut self, sample: Duration) {
         if self.is_guess {
-            *self = Self { is_guess: false, ..Self::guess(sample) };
+            *self = Self {
+                is_guess: false,
+                ..Self::guess(sample)
+            };
         } else {
             self.variation = (self.variation * 3 + self.smoothed.abs_diff(sample)) / 4;
             self.smoothed = (self.smoothed * 7 + sample) / 8;

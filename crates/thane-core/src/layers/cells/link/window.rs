@@ -28,7 +28,13 @@ pub(super) struct Window {
 
 impl Default for Window {
     fn default() -> Self {
-        Self { size: BYTES_INITIAL, sent: 0, acknowledged: 0, flight: VecDeque::new(), base: Duration::MAX }
+        Self {
+            size: BYTES_INITIAL,
+            sent: 0,
+            acknowledged: 0,
+            flight: VecDeque::new(),
+            base: Duration::MAX,
+        }
     }
 }
 
@@ -46,7 +52,9 @@ impl Window {
 
     pub(super) fn acknowledge(&mut self, now: Time, total: u64) {
         let covered = self.flight.partition_point(|(sent, _)| *sent <= total);
-        let Some((sent, at)) = self.flight.drain(..covered).next_back() else { return };
+        let Some((sent, at)) = self.flight.drain(..covered).next_back() else {
+            return;
+        };
         let bytes = sent - self.acknowledged;
         let delay = now.since(at);
         // A window that is mostly unused says nothing about the path.

@@ -13,7 +13,9 @@ use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::context::fleet::StreamFault;
 use crate::layer::LayerContext;
-use crate::layers::cells::link::{Frame, Link, Opening, RoundTrip, SILENCE_MAX, Violation, first_sequence};
+use crate::layers::cells::link::{
+    Frame, Link, Opening, RoundTrip, SILENCE_MAX, Violation, first_sequence,
+};
 use crate::layers::cells::messages::{CallError, Intent, Message, Request};
 use crate::layers::cells::{CELLS_MAX, Cells, STREAMS_MAX};
 use crate::membership::cell::is_name;
@@ -68,11 +70,18 @@ impl Outbound {
     }
 
     pub(in crate::layers::cells) fn links(&self) -> usize {
-        self.connections.keys().filter(|stream| self.is_linked(**stream)).count()
+        self.connections
+            .keys()
+            .filter(|stream| self.is_linked(**stream))
+            .count()
     }
 
     /// Returns the next message for an outgoing link.
-    pub(in crate::layers::cells) fn poll(&mut self, now: Time, stream: StreamId) -> Option<Vec<u8>> {
+    pub(in crate::layers::cells) fn poll(
+        &mut self,
+        now: Time,
+        stream: StreamId,
+    ) -> Option<Vec<u8>> {
         self.session_mut(stream)?.link.poll(now, &mut Vec::new())
     }
 
@@ -133,26 +142,48 @@ impl Cells {
         let has_room = if contact.cell == self.own.name {
             self.outbound.streams() < RELAYED_MAX || self.close_idle_link(cx)
         } else {
-            self.streams() < CONNECTIONS_MAX || self.close_idle_link(cx) || self.dismiss_idle_client(cx)
+            self.streams() < CONNECTIONS_MAX
+                || self.close_idle_link(cx)
+                || self.dismiss_idle_client(cx)
         };
         if !has_room {
             return None;
         }
         let offer = first_sequence(cx);
-        let hello = self.hello(Intent::Call { cell: contact.cell.clone(), members, link: offer });
+        let hello = self.hello(Intent::Call {
+            cell: contact.cell.clone(),
+            members,
+            link: offer,
+        });
         let stream = cx.open_lasting(contact.addr, &hello, SILENCE_MAX);
         let outbound = &mut self.outbound;
         // A handshake takes two more round trips, and so does a preceding attempt without TLS.
         let trips = if cx.own_identity().is_some() { 7 } else { 3 };
-        let timeout =
-            outbound.round_trip(&contact.cell).map_or(GREETING_UNKNOWN, |round_trip| round_trip * trips);
-        let timeout = timeout.max(cx.config().probe_timeout * GREETING_TIMEOUTS).min(GREETING_MAX);
-        outbound.agenda.set(Due::Connection(stream), cx.now() + timeout);
+        let timeout = outbound
+            .round_trip(&contact.cell)
+            .map_or(GREETING_UNKNOWN, |round_trip| round_trip * trips);
+        let timeout = timeout
+            .max(cx.config().probe_timeout * GREETING_TIMEOUTS)
+            .min(GREETING_MAX);
+        outbound
+            .agenda
+            .set(Due::Connection(stream), cx.now() + timeout);
         if !outbound.without_links.contains(&contact.addr) {
             outbound.shared.insert(contact.clone(), stream);
         }
-        let state = State::Greeting { since: cx.now(), offer, extension: Some(timeout) };
-        outbound.connections.insert(stream, Connection { contact, waiters: BTreeSet::new(), state });
+        let state = State::Greeting {
+            since: cx.now(),
+            offer,
+            extension: Some(timeout),
+        };
+        outbound.connections.insert(
+            stream,
+            Connection {
+                contact,
+                waiters: BTreeSet::new(),
+                state,
+            },
+        );
         Some(stream)
     }
 
@@ -163,7 +194,9 @@ impl Cells {
         call: &mut Call,
         stream: StreamId,
     ) {
-        let Some(connection) = self.outbound.connections.get_mut(&stream) else { return };
+        let Some(connection) = self.outbound.connections.get_mut(&stream) else {
+            return;
+        };
         if connection.waiters.insert(caller) {
             call.round.awaited.push(stream);
         }
@@ -180,7 +213,8 @@ impl Cells {
         stream: StreamId,
         reply: Option<Message>,
     ) {
-        let Some(Connection { contact, state, .. }) = self.outbound.connections.get_mut(&stream) else {
+        let Some(Connection { contact, state, .. }) = self.outbound.connections.get_mut(&stream)
+        else {
             return;
         };
         let contact = contact.clone();
@@ -191,8 +225,9 @@ impl Cells {
                 let round_trip = now.since(since) / 2;
                 let link = Link::new(first, offer);
                 let timeout_min = cx.config().probe_timeout;
-                *state =
-                    State::Linked(Session::new(now, link, RoundTrip::guess(round_trip), timeout_min).into());
+                *state = State::Linked(
+                    Session::new(now, link, RoundTrip::guess(round_trip), timeout_min).into(),
+                );
                 cx.counters().cell_links_opened += 1;
                 self.outbound.without_links.remove(&contact.addr);
                 self.outbound.measured(now, &contact.cell, round_trip);
@@ -200,7 +235,8 @@ impl Cells {
             }
             (&mut State::Greeting { since, .. }, Some(Message::Ready)) => {
                 *state = State::Single(None);
-                self.outbound.measured(now, &contact.cell, now.since(since) / 2);
+                self.outbound
+                    .measured(now, &contact.cell, now.since(since) / 2);
                 return self.single_is_ready(cx, stream, &contact);
             }
             (State::Greeting { .. }, Some(Message::Refused(reason))) => Obstacle::Refusal(reason),
@@ -214,7 +250,8 @@ impl Cells {
                 return;
             }
             (State::Linked(_), Some(Message::Frames { sequence, frames })) => {
-                let Err(violation) = self.contact_sent(cx, stream, &contact, sequence, frames) else {
+                let Err(violation) = self.contact_sent(cx, stream, &contact, sequence, frames)
+                else {
                     return self.link_is_alive(cx, stream, contact);
                 };
                 violation.report(cx);
@@ -251,7 +288,11 @@ impl Cells {
             return;
         }
         let outbound = &mut self.outbound;
-        if outbound.shared.get(&contact).is_none_or(|shared| !outbound.is_linked(*shared)) {
+        if outbound
+            .shared
+            .get(&contact)
+            .is_none_or(|shared| !outbound.is_linked(*shared))
+        {
             outbound.shared.insert(contact, stream);
         }
         for caller in self.take_waiters(stream) {
@@ -262,8 +303,9 @@ impl Cells {
 
     fn take_waiters(&mut self, stream: StreamId) -> BTreeSet<Caller> {
         let connection = self.outbound.connections.get_mut(&stream);
-        let waiters =
-            connection.map(|connection| std::mem::take(&mut connection.waiters)).unwrap_or_default();
+        let waiters = connection
+            .map(|connection| std::mem::take(&mut connection.waiters))
+            .unwrap_or_default();
         for caller in &waiters {
             if let Some(call) = self.outbound.calls.get_mut(caller) {
                 call.round.awaited.retain(|awaited| *awaited != stream);
@@ -287,8 +329,17 @@ impl Cells {
     // ---- calls ----
 
     fn place_waiter(&mut self, cx: &mut LayerContext<'_>, caller: Caller, stream: StreamId) {
-        let Some(addr) = self.outbound.connections.get(&stream).map(|it| it.contact.addr) else { return };
-        let Some(mut call) = self.outbound.calls.remove(&caller) else { return };
+        let Some(addr) = self
+            .outbound
+            .connections
+            .get(&stream)
+            .map(|it| it.contact.addr)
+        else {
+            return;
+        };
+        let Some(mut call) = self.outbound.calls.remove(&caller) else {
+            return;
+        };
         if call.trusts(cx, stream, addr) {
             self.place(cx, caller, &mut call, stream);
             self.outbound.calls.insert(caller, call);
@@ -305,30 +356,55 @@ impl Cells {
         call: &mut Call,
         stream: StreamId,
     ) {
-        let Some(connection) = self.outbound.connections.get_mut(&stream) else { return };
+        let Some(connection) = self.outbound.connections.get_mut(&stream) else {
+            return;
+        };
         let now = cx.now();
         let addr = connection.contact.addr;
-        let request = Request { retry_for: call.retry_until.since(now), ..call.request.clone() };
+        let request = Request {
+            retry_for: call.retry_until.since(now),
+            ..call.request.clone()
+        };
         let number = if let State::Linked(session) = &mut connection.state {
-            let Delivery { is_repeatable, role, needs_locks_role, .. } = call.delivery;
+            let Delivery {
+                is_repeatable,
+                role,
+                needs_locks_role,
+                ..
+            } = call.delivery;
             let needs_locks_role = needs_locks_role && cx.own_identity().is_some();
             // The flag can only follow a role. The highest role has no effect, because the receiver uses the lower one.
             let role = role.or(needs_locks_role.then_some(Role::Voter));
             let members = call.round.members;
-            session
-                .open(caller, Opening { request, members, is_repeatable, credit: 0, role, needs_locks_role })
+            session.open(
+                caller,
+                Opening {
+                    request,
+                    members,
+                    is_repeatable,
+                    credit: 0,
+                    role,
+                    needs_locks_role,
+                },
+            )
         } else {
             connection.state = State::Single(Some(caller));
             // This cannot fail: the stream has just delivered a message, and the size was already checked.
             _ = cx.answer(stream, &wire::encode(&Message::Request(request)));
             0
         };
-        call.sent = Some(Placed { stream, number, at: now });
+        call.sent = Some(Placed {
+            stream,
+            number,
+            at: now,
+        });
         self.outbound.agenda.remove(Due::Call(caller));
         self.outbound.starved.remove(&caller);
         self.review_link(cx, stream);
         for slower in std::mem::take(&mut call.round.awaited) {
-            let Some(other) = self.outbound.connections.get_mut(&slower) else { continue };
+            let Some(other) = self.outbound.connections.get_mut(&slower) else {
+                continue;
+            };
             other.waiters.remove(&caller);
             if other.contact.addr != addr && !call.round.untried.contains(&other.contact.addr) {
                 call.round.untried.push(other.contact.addr);
@@ -341,7 +417,9 @@ impl Cells {
 
     /// Takes a call off its connection, and tells the contact.
     pub(super) fn withdraw(&mut self, cx: &mut LayerContext<'_>, call: &mut Call) {
-        let Some(Placed { stream, number, .. }) = call.sent.take() else { return };
+        let Some(Placed { stream, number, .. }) = call.sent.take() else {
+            return;
+        };
         if let Some(session) = self.outbound.session_mut(stream) {
             session.release(cx.now(), number);
             session.link.send(Frame::Cancel { call: number });
@@ -371,11 +449,15 @@ impl Cells {
         frames: Vec<Frame>,
     ) -> Result<(), Violation> {
         let now = cx.now();
-        let Some(session) = self.outbound.session_mut(stream) else { return Ok(()) };
+        let Some(session) = self.outbound.session_mut(stream) else {
+            return Ok(());
+        };
         let frames = session.link.receive(now, sequence, frames)?;
         session.heard(now);
         for frame in frames {
-            let Some(session) = self.outbound.session_mut(stream) else { break };
+            let Some(session) = self.outbound.session_mut(stream) else {
+                break;
+            };
             match frame {
                 Frame::Data { call, bytes } => {
                     if let Some(caller) = session.receive(call, bytes.len())? {
@@ -410,7 +492,9 @@ impl Cells {
 
     /// Sends a ping if one is due, and schedules the link's next step.
     fn review_link(&mut self, cx: &LayerContext<'_>, stream: StreamId) {
-        let Some(session) = self.outbound.session_mut(stream) else { return };
+        let Some(session) = self.outbound.session_mut(stream) else {
+            return;
+        };
         if matches!(session.next_step(), (at, Step::Ping) if at <= cx.now()) {
             session.ping(cx.now());
         }
@@ -420,7 +504,8 @@ impl Cells {
     }
 
     pub(super) fn connection_due(&mut self, cx: &mut LayerContext<'_>, stream: StreamId) {
-        let Some(Connection { contact, state, .. }) = self.outbound.connections.get_mut(&stream) else {
+        let Some(Connection { contact, state, .. }) = self.outbound.connections.get_mut(&stream)
+        else {
             return;
         };
         let contact = contact.clone();
@@ -429,7 +514,10 @@ impl Cells {
         match state {
             State::Greeting { extension, .. } => {
                 if let Some(extension) = extension.take().filter(|_| cx.is_connected(stream)) {
-                    return self.outbound.agenda.set(Due::Connection(stream), now + extension);
+                    return self
+                        .outbound
+                        .agenda
+                        .set(Due::Connection(stream), now + extension);
                 }
                 // The path may have become slower, so the next attempt must not rely on the old measurement.
                 self.outbound.distances.remove(&contact.cell);
@@ -449,13 +537,17 @@ impl Cells {
     /// contact, because a firewall may have dropped this one. The stalled link stays a candidate, since it may only
     /// have lost a packet.
     fn link_stalled(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, contact: &Contact) {
-        let Some(session) = self.outbound.session_mut(stream) else { return };
+        let Some(session) = self.outbound.session_mut(stream) else {
+            return;
+        };
         session.stall(cx.now());
         let unconfirmed: Vec<_> = session.unconfirmed().collect();
         self.outbound.unshare(stream, contact);
         self.review_link(cx, stream);
         for caller in unconfirmed {
-            let Some(mut call) = self.outbound.calls.remove(&caller) else { continue };
+            let Some(mut call) = self.outbound.calls.remove(&caller) else {
+                continue;
+            };
             if call.may_repeat() {
                 cx.counters().cell_calls_repeated += 1;
                 call.repeats += 1;
@@ -464,7 +556,11 @@ impl Cells {
             }
             self.outbound.calls.insert(caller, call);
         }
-        let waiters = self.outbound.connections.get(&stream).map(|connection| connection.waiters.clone());
+        let waiters = self
+            .outbound
+            .connections
+            .get(&stream)
+            .map(|connection| connection.waiters.clone());
         for caller in waiters.unwrap_or_default() {
             self.update_call(cx, caller, |call, now| {
                 call.note(Obstacle::Fault(StreamFault::Silent, contact.addr));
@@ -478,21 +574,27 @@ impl Cells {
 
     /// Closes the outgoing link that has been idle longest. Returns false if there is none.
     pub(in crate::layers::cells) fn close_idle_link(&mut self, cx: &mut LayerContext<'_>) -> bool {
-        let idle =
-            self.outbound.connections.iter().filter_map(|(stream, connection)| match &connection.state {
+        let idle = self
+            .outbound
+            .connections
+            .iter()
+            .filter_map(|(stream, connection)| match &connection.state {
                 State::Linked(session) if connection.waiters.is_empty() => {
                     Some((session.idle_since()?, *stream))
                 }
                 _ => None,
             });
-        let Some((_, stream)) = idle.min() else { return false };
+        let Some((_, stream)) = idle.min() else {
+            return false;
+        };
         self.disconnect(cx, stream, &Ending::Orderly);
         true
     }
 
     fn disconnect(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, ending: &Ending) {
         let waiters = self.take_waiters(stream);
-        let Some(Connection { contact, state, .. }) = self.outbound.connections.remove(&stream) else {
+        let Some(Connection { contact, state, .. }) = self.outbound.connections.remove(&stream)
+        else {
             return;
         };
         cx.close(stream);
@@ -507,7 +609,8 @@ impl Cells {
             State::Single(caller) => sent.extend(caller),
             State::Linked(session) => {
                 for (number, caller) in session.calls() {
-                    let is_unsent = session.link.is_sending(number) || matches!(ending, Ending::Orderly);
+                    let is_unsent =
+                        session.link.is_sending(number) || matches!(ending, Ending::Orderly);
                     if is_unsent { &mut unsent } else { &mut sent }.push(caller);
                 }
                 if matches!(ending, Ending::Failed(_)) {
@@ -530,7 +633,9 @@ impl Cells {
         }
         let lost = unsent.into_iter().map(|caller| (caller, false));
         for (caller, may_have_run) in lost.chain(sent.into_iter().map(|caller| (caller, true))) {
-            let Some(mut call) = self.outbound.calls.remove(&caller) else { continue };
+            let Some(mut call) = self.outbound.calls.remove(&caller) else {
+                continue;
+            };
             note(&mut call);
             if !may_have_run && call.received == 0 {
                 call.round.redial(cx.now(), contact.addr);
@@ -551,7 +656,11 @@ impl Cells {
 
 fn report_broken(cx: &mut LayerContext<'_>, Contact { cell, addr }: &Contact, calls: usize) {
     cx.counters().cell_links_broken += 1;
-    let level = if calls == 0 { Level::Debug } else { Level::Info };
+    let level = if calls == 0 {
+        Level::Debug
+    } else {
+        Level::Info
+    };
     cx.notice(level, "cell_link_broken", || {
         format!("lost the link to {addr} in cell {cell} with {calls} calls in progress")
     });

@@ -91,16 +91,33 @@ impl Session {
         self.last_number += 1;
         let number = self.last_number;
         let credit = credit_share(self.calls.len());
-        self.calls.insert(number, Open { caller, granted: credit, received: 0, consumed: 0 });
+        self.calls.insert(
+            number,
+            Open {
+                caller,
+                granted: credit,
+                received: 0,
+                consumed: 0,
+            },
+        );
         // The size of a request is limited, so it needs no credit.
         self.link.begin(number, u64::MAX);
-        self.link.finish(number, Ok(wire::encode(&Opening { credit, ..opening }).into()));
+        self.link.finish(
+            number,
+            Ok(wire::encode(&Opening { credit, ..opening }).into()),
+        );
         number
     }
 
     /// Counts a chunk of a response against its credit. Returns `None` if the call has been canceled.
-    pub(super) fn receive(&mut self, number: u64, bytes: usize) -> Result<Option<Caller>, Violation> {
-        let Some(open) = self.calls.get_mut(&number) else { return Ok(None) };
+    pub(super) fn receive(
+        &mut self,
+        number: u64,
+        bytes: usize,
+    ) -> Result<Option<Caller>, Violation> {
+        let Some(open) = self.calls.get_mut(&number) else {
+            return Ok(None);
+        };
         self.receiving += usize::from(open.received == 0 && bytes > 0);
         open.received += bytes as u64;
         if open.received > open.granted {
@@ -111,13 +128,18 @@ impl Session {
 
     /// Renews a call's credit after some of its response has been passed on.
     pub(super) fn consume(&mut self, number: u64, bytes: usize) {
-        let Some(open) = self.calls.get_mut(&number) else { return };
+        let Some(open) = self.calls.get_mut(&number) else {
+            return;
+        };
         open.consumed += bytes as u64;
         let share = credit_share(self.receiving);
         let missing = (open.consumed + share).saturating_sub(open.granted);
         if missing >= share / 4 {
             open.granted += missing;
-            self.link.send(Frame::Credit { call: number, bytes: missing });
+            self.link.send(Frame::Credit {
+                call: number,
+                bytes: missing,
+            });
         }
     }
 
@@ -131,12 +153,16 @@ impl Session {
 
     /// The open calls, with their numbers.
     pub(super) fn calls(&self) -> impl Iterator<Item = (u64, Caller)> {
-        self.calls.iter().map(|(number, open)| (*number, open.caller))
+        self.calls
+            .iter()
+            .map(|(number, open)| (*number, open.caller))
     }
 
     /// The calls that the contact may not have received.
     pub(super) fn unconfirmed(&self) -> impl Iterator<Item = Caller> {
-        self.calls.range(self.confirmed + 1..).map(|(_, open)| open.caller)
+        self.calls
+            .range(self.confirmed + 1..)
+            .map(|(_, open)| open.caller)
     }
 
     /// When the last call ended, or `None` while calls are open.
@@ -180,9 +206,16 @@ impl Session {
     }
 
     pub(super) fn next_step(&self) -> (Time, Step) {
-        let timeout = self.round_trip.timeout().min(STALL_MAX).max(self.timeout_min);
+        let timeout = self
+            .round_trip
+            .timeout()
+            .min(STALL_MAX)
+            .max(self.timeout_min);
         match (self.stalled_at, self.pinged) {
-            (Some(stalled_at), _) => (stalled_at + (timeout * 2).clamp(STALL_MIN, STALL_MAX), Step::Die),
+            (Some(stalled_at), _) => (
+                stalled_at + (timeout * 2).clamp(STALL_MIN, STALL_MAX),
+                Step::Die,
+            ),
             (None, Some(_)) => (self.pinged_at.max(self.heard_at) + timeout, Step::Stall),
             (None, None) if self.calls.is_empty() => (self.used_at + IDLE_MAX, Step::Close),
             (None, None) if self.unconfirmed().next().is_some() => (Time::ZERO, Step::Ping),

@@ -46,32 +46,50 @@ impl Slice {
 }
 
 fn by_sender(known: &[KnownMessages]) -> BTreeMap<&Sender, &IntervalSet> {
-    known.iter().map(|known| (&known.sender, &known.numbers)).collect()
+    known
+        .iter()
+        .map(|known| (&known.sender, &known.numbers))
+        .collect()
 }
 
 impl Log {
     /// A digest of all sequence numbers that are known here. In era 0, it does not depend on `compared`.
     pub(crate) fn digest(&self, compared: Compared) -> u64 {
-        let era = |era: u32| if compared == Compared::LiveState { u64::from(era) } else { 0 };
+        let era = |era: u32| {
+            if compared == Compared::LiveState {
+                u64::from(era)
+            } else {
+                0
+            }
+        };
         let of_sender = |(sender, publisher): (&Sender, &PublisherState)| {
             let ranges = publisher.known.ranges().iter();
             let start = sender.digest() ^ era(publisher.era);
             ranges.fold(start, |sum, range| mix(mix(sum ^ range.start) ^ range.end))
         };
-        self.shared().map(of_sender).fold(era(self.era()), u64::wrapping_add)
+        self.shared()
+            .map(of_sender)
+            .fold(era(self.era()), u64::wrapping_add)
     }
 
     /// Chooses a slice that fits in a message next to a full load of batches.
     pub(crate) fn choose_slice(&self, random: impl FnOnce() -> u32) -> Slice {
-        let bytes: usize =
-            self.shared().map(|(sender, _)| sender.member.len() + KnownMessages::BYTES / 2).sum();
+        let bytes: usize = self
+            .shared()
+            .map(|(sender, _)| sender.member.len() + KnownMessages::BYTES / 2)
+            .sum();
         let publishers = self.shared().count();
         if publishers <= SENDERS_MAX && bytes <= TURN_BYTES_MAX {
             return Slice::WHOLE;
         }
         // Slices vary in size, so aim for half of the limits.
-        let count = publishers.div_ceil(SENDERS_MAX / 2).max(bytes.div_ceil(TURN_BYTES_MAX / 2)) as u32;
-        Slice { index: random() % count, count }
+        let count = publishers
+            .div_ceil(SENDERS_MAX / 2)
+            .max(bytes.div_ceil(TURN_BYTES_MAX / 2)) as u32;
+        Slice {
+            index: random() % count,
+            count,
+        }
     }
 
     pub(crate) fn known(&self, slice: Slice) -> Vec<KnownMessages> {
@@ -80,18 +98,39 @@ impl Log {
             numbers: publisher.known.clone(),
             retained_from: publisher.retained_from(),
         };
-        self.shared().filter(|(sender, _)| slice.has(sender)).take(SENDERS_MAX).map(known).collect()
+        self.shared()
+            .filter(|(sender, _)| slice.has(sender))
+            .take(SENDERS_MAX)
+            .map(known)
+            .collect()
     }
 
     /// Compares this log with a peer's. Returns the ranges that the peer retains and this log is missing.
-    pub(crate) fn compare(&mut self, theirs: &[KnownMessages], now: Time) -> Vec<(Sender, Range<u64>)> {
+    pub(crate) fn compare(
+        &mut self,
+        theirs: &[KnownMessages],
+        now: Time,
+    ) -> Vec<(Sender, Range<u64>)> {
         if !self.eras.unshared.is_empty() {
             let theirs = by_sender(theirs);
-            self.confirm(|sender| theirs.get(sender).map_or(1, |numbers| numbers.first_missing()));
+            self.confirm(|sender| {
+                theirs
+                    .get(sender)
+                    .map_or(1, |numbers| numbers.first_missing())
+            });
         }
         let mut wanted = Vec::new();
-        for KnownMessages { sender, numbers, retained_from } in theirs {
-            let ours = self.senders.get(sender).map(|publisher| publisher.known.clone()).unwrap_or_default();
+        for KnownMessages {
+            sender,
+            numbers,
+            retained_from,
+        } in theirs
+        {
+            let ours = self
+                .senders
+                .get(sender)
+                .map(|publisher| publisher.known.clone())
+                .unwrap_or_default();
             for range in numbers.without(&ours) {
                 let gone = range.start..range.end.min(*retained_from);
                 if !gone.is_empty() {
@@ -131,7 +170,11 @@ impl Log {
 
     /// Treats a publisher's rejected messages as expired, because their gap has left the history.
     pub(super) fn expire_rejected(&mut self, sender: &Sender) {
-        if let Some(publisher) = self.senders.get_mut(sender).filter(|it| !it.rejected.ranges().is_empty()) {
+        if let Some(publisher) = self
+            .senders
+            .get_mut(sender)
+            .filter(|it| !it.rejected.ranges().is_empty())
+        {
             publisher.rejected = IntervalSet::NONE;
             self.changed(sender);
         }
@@ -140,12 +183,18 @@ impl Log {
     /// Whether comparing this slice shows that the peer has none of the missing messages.
     pub(crate) fn is_conclusive(&self, slice: Slice) -> bool {
         slice == Slice::WHOLE
-            || self.has_compared && self.gaps().next().is_none_or(|(sender, _)| slice.has(sender))
+            || self.has_compared
+                && self
+                    .gaps()
+                    .next()
+                    .is_none_or(|(sender, _)| slice.has(sender))
     }
 
     /// Whether later messages of this publisher have arrived.
     pub(crate) fn is_gap(&self, sender: &Sender, numbers: &Range<u64>) -> bool {
-        self.senders.get(sender).is_some_and(|publisher| numbers.start < publisher.known.end())
+        self.senders
+            .get(sender)
+            .is_some_and(|publisher| numbers.start < publisher.known.end())
     }
 
     /// Returns the batches that a peer is missing, oldest first.
@@ -154,7 +203,9 @@ impl Log {
         let mut batches = Vec::new();
         for (sender, publisher) in self.shared().filter(|(sender, _)| slice.has(sender)) {
             let lacks = |batch: &&Arc<MessageBatch>| {
-                !theirs.get(sender).is_some_and(|known| known.has_any(&batch.numbers()))
+                !theirs
+                    .get(sender)
+                    .is_some_and(|known| known.has_any(&batch.numbers()))
             };
             batches.extend(publisher.batches.values().filter(lacks).cloned());
         }
@@ -166,36 +217,56 @@ impl Log {
     /// them.
     pub(crate) fn has_trimmed(&self, theirs: &[KnownMessages], slice: Slice) -> bool {
         let theirs = by_sender(theirs);
-        self.shared().filter(|(sender, _)| slice.has(sender)).any(|(sender, publisher)| {
-            let known = theirs.get(sender).copied().unwrap_or(const { &IntervalSet::NONE });
-            publisher
-                .known
-                .without(known)
-                .first()
-                .is_some_and(|range| range.start < publisher.retained_from())
-        })
+        self.shared()
+            .filter(|(sender, _)| slice.has(sender))
+            .any(|(sender, publisher)| {
+                let known = theirs
+                    .get(sender)
+                    .copied()
+                    .unwrap_or(const { &IntervalSet::NONE });
+                publisher
+                    .known
+                    .without(known)
+                    .first()
+                    .is_some_and(|range| range.start < publisher.retained_from())
+            })
     }
 
     /// A publisher's first number that has been neither delivered nor declared lost.
     pub(crate) fn delivered_until(&self, sender: &Sender) -> u64 {
-        self.senders.get(sender).map_or(1, |publisher| publisher.delivered)
+        self.senders
+            .get(sender)
+            .map_or(1, |publisher| publisher.delivered)
     }
 
     /// The number after a publisher's last known message.
     pub(crate) fn end_of(&self, sender: &Sender) -> u64 {
-        self.senders.get(sender).map_or(1, |publisher| publisher.known.end())
+        self.senders
+            .get(sender)
+            .map_or(1, |publisher| publisher.known.end())
     }
 
     /// Returns the batches with these numbers from the publisher with this short name.
     pub(crate) fn batches_of(&self, sender: u32, numbers: &Range<u64>) -> Vec<Arc<MessageBatch>> {
         let same: &[Sender] = self.by_short.get(&sender).map_or(&[], Vec::as_slice);
-        same.iter().flat_map(|publisher| self.batches(publisher, numbers)).collect()
+        same.iter()
+            .flat_map(|publisher| self.batches(publisher, numbers))
+            .collect()
     }
 
     pub(super) fn batches(&self, sender: &Sender, numbers: &Range<u64>) -> Vec<Arc<MessageBatch>> {
-        let Some(publisher) = self.senders.get(sender) else { return Vec::new() };
-        let before = publisher.batches.range(..numbers.start).next_back().map(|(_, batch)| batch);
-        let within = publisher.batches.range(numbers.clone()).map(|(_, batch)| batch);
+        let Some(publisher) = self.senders.get(sender) else {
+            return Vec::new();
+        };
+        let before = publisher
+            .batches
+            .range(..numbers.start)
+            .next_back()
+            .map(|(_, batch)| batch);
+        let within = publisher
+            .batches
+            .range(numbers.clone())
+            .map(|(_, batch)| batch);
         before
             .into_iter()
             .chain(within)

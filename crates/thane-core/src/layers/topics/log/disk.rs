@@ -60,11 +60,22 @@ fn entry_key(topic: u64, number: u64) -> Vec<u8> {
 }
 
 fn sender_key(topic: u64, Sender { member, life }: &Sender) -> Vec<u8> {
-    [&[SENDER][..], &topic.to_be_bytes(), &life.to_be_bytes(), member.as_bytes()].concat()
+    [
+        &[SENDER][..],
+        &topic.to_be_bytes(),
+        &life.to_be_bytes(),
+        member.as_bytes(),
+    ]
+    .concat()
 }
 
 fn forgotten_key(topic: u64, digest: u64) -> Vec<u8> {
-    [&[FORGOTTEN][..], &topic.to_be_bytes(), &digest.to_be_bytes()].concat()
+    [
+        &[FORGOTTEN][..],
+        &topic.to_be_bytes(),
+        &digest.to_be_bytes(),
+    ]
+    .concat()
 }
 
 fn topic_key(kind: u8, topic: u64) -> Vec<u8> {
@@ -82,10 +93,13 @@ pub(in crate::layers::topics) fn forget(topic: u64, changes: &mut Changes) {
 pub(in crate::layers::topics) fn clear(topic: u64, rows: &[(Bytes, Bytes)], changes: &mut Changes) {
     let entries = entry_key(topic, 0)..=entry_key(topic, u64::MAX);
     let next = topic_key(NEXT, topic);
-    let last =
-        rows.iter().rev().find(|(key, _)| entries.start()[..] <= key[..] && key[..] <= entries.end()[..]);
-    let end =
-        last.and_then(|(_, value)| Entry::read(value).ok()).map(|entry| entry.position + entry.length());
+    let last = rows
+        .iter()
+        .rev()
+        .find(|(key, _)| entries.start()[..] <= key[..] && key[..] <= entries.end()[..]);
+    let end = last
+        .and_then(|(_, value)| Entry::read(value).ok())
+        .map(|entry| entry.position + entry.length());
     let stored = rows.iter().find(|(key, _)| *key == next);
     let stored = stored.and_then(|(_, value)| Reader::new(value).u64("position").ok());
     forget(topic, changes);
@@ -99,11 +113,19 @@ impl Entry {
         let mut head = |kind: u8| _ = w.array(6).uint(kind).uint(self.position).uint(self.at);
         match &self.what {
             EntryKind::Batch(batch) | EntryKind::Late(batch) => {
-                head(if matches!(self.what, EntryKind::Late(_)) { kind::LATE } else { kind::BATCH });
+                head(if matches!(self.what, EntryKind::Late(_)) {
+                    kind::LATE
+                } else {
+                    kind::BATCH
+                });
                 w.bytes(&batch.whole).nil();
             }
             EntryKind::Gap { sender, count, why } => {
-                head(if *why == GapReason::Trimmed { kind::TRIMMED } else { kind::LOST });
+                head(if *why == GapReason::Trimmed {
+                    kind::TRIMMED
+                } else {
+                    kind::LOST
+                });
                 w.uint(*count);
                 match sender {
                     None => _ = w.nil(),
@@ -118,7 +140,9 @@ impl Entry {
         let r = &mut Reader::new(value);
         let fields = r.array("entry")?.unwrap_or_default();
         if fields < 5 {
-            return Err(DecodeError::Malformed("an entry of a topic has too few fields"));
+            return Err(DecodeError::Malformed(
+                "an entry of a topic has too few fields",
+            ));
         }
         let kind = r.u8("kind")?;
         let position = r.u64("position")?;
@@ -128,7 +152,11 @@ impl Entry {
                 let whole = Bytes::copy_from_slice(r.bytes("batch")?.unwrap_or_default());
                 r.skip()?;
                 let batch = Arc::new(MessageBatch::read(&whole)?);
-                if kind == kind::BATCH { EntryKind::Batch(batch) } else { EntryKind::Late(batch) }
+                if kind == kind::BATCH {
+                    EntryKind::Batch(batch)
+                } else {
+                    EntryKind::Late(batch)
+                }
             }
             kind::TRIMMED | kind::LOST => {
                 let count = r.u64("count")?;
@@ -136,14 +164,25 @@ impl Entry {
                     None | Some(0) => None,
                     Some(_) => Some(Sender::read(r, "sender")?),
                 };
-                let why = if kind == kind::LOST { GapReason::Lost } else { GapReason::Trimmed };
+                let why = if kind == kind::LOST {
+                    GapReason::Lost
+                } else {
+                    GapReason::Trimmed
+                };
                 EntryKind::Gap { sender, count, why }
             }
             _ => return Err(DecodeError::Malformed("unknown topic entry type")),
         };
         let generation = if fields > 5 { r.u32("life")? } else { UNNAMED };
         // New subscribers skip entries from before the restart.
-        Ok(Self { position, at, arrived: at.cast_signed(), generation, is_history: true, what })
+        Ok(Self {
+            position,
+            at,
+            arrived: at.cast_signed(),
+            generation,
+            is_history: true,
+            what,
+        })
     }
 }
 
@@ -154,7 +193,11 @@ impl PublisherState {
         let visible = if order == Order::None {
             self.known.clone()
         } else {
-            let visible = self.known.ranges().iter().map(|range| range.start..range.end.min(self.delivered));
+            let visible = self
+                .known
+                .ranges()
+                .iter()
+                .map(|range| range.start..range.end.min(self.delivered));
             visible.filter(|range| !range.is_empty()).collect()
         };
         let mut out = Vec::new();
@@ -185,7 +228,13 @@ impl Log {
 
     /// Marks the whole log to be rewritten.
     pub(in crate::layers::topics) fn rewrite(&mut self) {
-        let Self { disk, senders, eras, first, .. } = self;
+        let Self {
+            disk,
+            senders,
+            eras,
+            first,
+            ..
+        } = self;
         disk.has = *first;
         disk.given = *first;
         disk.removed = *first;
@@ -203,7 +252,9 @@ impl Log {
     /// Keeps the numbers of a publisher that is no longer compared.
     pub(super) fn remember_forgotten(&mut self, sender: &Sender, known: &IntervalSet) {
         self.eras.forgotten.insert(sender.digest(), known);
-        self.disk.forgotten.extend(self.disk.is_there.then(|| sender.digest()));
+        self.disk
+            .forgotten
+            .extend(self.disk.is_there.then(|| sender.digest()));
     }
 
     /// Notes that the log is about to leave its current era. Rows of era 0 have no stamps, so they are all rewritten.
@@ -216,7 +267,11 @@ impl Log {
 
     /// The number of entries that subscribers may read.
     pub(super) fn readable(&self) -> usize {
-        if self.disk.is_awaited { self.persisted() } else { self.entries.len() }
+        if self.disk.is_awaited {
+            self.persisted()
+        } else {
+            self.entries.len()
+        }
     }
 
     /// The number of entries on disk.
@@ -257,7 +312,9 @@ impl Log {
             let unshared = self.eras.unshared.get(&sender).copied();
             let key = sender_key(topic, &sender);
             match self.senders.get(&sender) {
-                Some(publisher) => changes.put(&key, &publisher.write(self.order, self.era(), unshared)),
+                Some(publisher) => {
+                    changes.put(&key, &publisher.write(self.order, self.era(), unshared))
+                }
                 None => changes.remove_one(&key),
             }
         }
@@ -271,7 +328,11 @@ impl Log {
     /// Returns the sequence number below which all of a publisher's messages are delivered and persisted.
     pub(in crate::layers::topics) fn persisted_until(&self, sender: &Sender) -> u64 {
         // While the disk is failing, subscribers do not wait for it, but the authority must still wait.
-        let persisted = if self.disk.is_there { self.persisted() } else { self.entries.len() };
+        let persisted = if self.disk.is_there {
+            self.persisted()
+        } else {
+            self.entries.len()
+        };
         let unread = self.entries.range(persisted..);
         let first = unread.filter_map(|entry| match &entry.what {
             EntryKind::Batch(batch) if batch.id.sender == *sender => Some(batch.id.first),
@@ -290,7 +351,12 @@ impl Log {
 
     /// Notes that the last record failed, so that subscribers stop waiting for the disk.
     pub(in crate::layers::topics) fn not_written(&mut self) {
-        let Self { disk, senders, eras, .. } = self;
+        let Self {
+            disk,
+            senders,
+            eras,
+            ..
+        } = self;
         disk.given = disk.has;
         disk.removed = 0;
         disk.is_awaited = false;
@@ -309,7 +375,9 @@ impl Log {
         if self.entries.is_empty() {
             self.first = number;
         } else if number != self.first + self.entries.len() as u64 || entry.position != self.next {
-            return Err(DecodeError::Malformed("the entries of a topic are not consecutive"));
+            return Err(DecodeError::Malformed(
+                "the entries of a topic are not consecutive",
+            ));
         }
         self.next = entry.position + entry.length();
         self.held.0 += entry.cost();
@@ -334,7 +402,10 @@ impl Log {
     }
 
     /// Restores the next position of an empty log.
-    pub(in crate::layers::topics) fn restore_next(&mut self, value: &Bytes) -> Result<(), DecodeError> {
+    pub(in crate::layers::topics) fn restore_next(
+        &mut self,
+        value: &Bytes,
+    ) -> Result<(), DecodeError> {
         let next = Reader::new(value).u64("position")?;
         // An older release does not update this row, and numbers its entries without it.
         if self.entries.is_empty() {
@@ -345,10 +416,15 @@ impl Log {
     }
 
     /// Restores the era. It follows the entries and precedes the publishers' rows, which hold their stamps.
-    pub(in crate::layers::topics) fn restore_era(&mut self, value: &Bytes) -> Result<(), DecodeError> {
+    pub(in crate::layers::topics) fn restore_era(
+        &mut self,
+        value: &Bytes,
+    ) -> Result<(), DecodeError> {
         let era = Reader::new(value).u32("era")?;
         self.eras.current = era;
-        self.senders.values_mut().for_each(|publisher| publisher.era = era);
+        self.senders
+            .values_mut()
+            .for_each(|publisher| publisher.era = era);
         Ok(())
     }
 
@@ -357,14 +433,21 @@ impl Log {
         digest: u64,
         value: &Bytes,
     ) -> Result<(), DecodeError> {
-        self.eras.forgotten.insert(digest, &IntervalSet::read(&mut Reader::new(value), "known")?);
+        self.eras.forgotten.insert(
+            digest,
+            &IntervalSet::read(&mut Reader::new(value), "known")?,
+        );
         Ok(())
     }
 
     /// Assigns generations to entries in the first format. `at` returns the generation that was running at a given
     /// time.
     pub(in crate::layers::topics) fn name_generations(&mut self, at: impl Fn(u64) -> u32) {
-        for entry in self.entries.iter_mut().filter(|entry| entry.generation == UNNAMED) {
+        for entry in self
+            .entries
+            .iter_mut()
+            .filter(|entry| entry.generation == UNNAMED)
+        {
             entry.generation = at(entry.at);
         }
     }
@@ -379,7 +462,9 @@ impl Log {
 
     /// The generation and the time of each entry.
     pub(in crate::layers::topics) fn times(&self) -> impl Iterator<Item = (u32, u64)> {
-        self.entries.iter().map(|entry| (entry.generation, entry.at))
+        self.entries
+            .iter()
+            .map(|entry| (entry.generation, entry.at))
     }
 
     /// Restores the parts of a publisher's state that the entries do not show.
@@ -391,22 +476,42 @@ impl Log {
         let r = &mut Reader::new(value);
         let fields = r.array("sender")?.unwrap_or_default();
         if fields < 4 {
-            return Err(DecodeError::Malformed("a sender of a topic has too few fields"));
+            return Err(DecodeError::Malformed(
+                "a sender of a topic has too few fields",
+            ));
         }
         let visible = r.u64("told")?;
         let newest = r.u64("newest")?;
-        let [known, lost] = [IntervalSet::read(r, "known")?, IntervalSet::read(r, "lost")?];
-        let rejected = if fields > 4 { IntervalSet::read(r, "rejected")? } else { IntervalSet::NONE };
+        let [known, lost] = [
+            IntervalSet::read(r, "known")?,
+            IntervalSet::read(r, "lost")?,
+        ];
+        let rejected = if fields > 4 {
+            IntervalSet::read(r, "rejected")?
+        } else {
+            IntervalSet::NONE
+        };
         // After era 0, only an older release writes a row without a stamp.
-        let (era, unshared) = if fields > 6 { (r.u32("era")?, r.u64("unshared")?) } else { (self.era(), 0) };
-        self.eras.unshared.extend((unshared > 0).then(|| (sender.clone(), unshared)));
+        let (era, unshared) = if fields > 6 {
+            (r.u32("era")?, r.u64("unshared")?)
+        } else {
+            (self.era(), 0)
+        };
+        self.eras
+            .unshared
+            .extend((unshared > 0).then(|| (sender.clone(), unshared)));
         self.is_restored = true;
         let era = era.min(self.era());
         let publisher = self.sender(sender);
         publisher.rejected = rejected;
         publisher.era = era;
-        known.ranges().iter().for_each(|range| publisher.known.add(range.clone()));
-        lost.ranges().iter().for_each(|range| publisher.lost.add(range.clone()));
+        known
+            .ranges()
+            .iter()
+            .for_each(|range| publisher.known.add(range.clone()));
+        lost.ranges()
+            .iter()
+            .for_each(|range| publisher.lost.add(range.clone()));
         publisher.delivered = publisher.delivered.max(visible);
         publisher.newest = publisher.newest.max(newest);
         Ok(())
@@ -423,11 +528,20 @@ pub(in crate::layers::topics) fn sender_of(key: &[u8]) -> Option<(u64, Sender)> 
     let (topic, rest) = key.split_first_chunk()?;
     let (life, member) = rest.split_first_chunk()?;
     let member = std::str::from_utf8(member).ok()?;
-    Some((u64::from_be_bytes(*topic), Sender { member: member.into(), life: u32::from_be_bytes(*life) }))
+    Some((
+        u64::from_be_bytes(*topic),
+        Sender {
+            member: member.into(),
+            life: u32::from_be_bytes(*life),
+        },
+    ))
 }
 
 /// Reads the topic, and the index of an entry or the digest of a publisher, from a key without its first byte.
 pub(in crate::layers::topics) fn entry_of(key: &[u8]) -> Option<(u64, u64)> {
     let (topic, number) = key.split_first_chunk()?;
-    Some((u64::from_be_bytes(*topic), u64::from_be_bytes(number.try_into().ok()?)))
+    Some((
+        u64::from_be_bytes(*topic),
+        u64::from_be_bytes(number.try_into().ok()?),
+    ))
 }

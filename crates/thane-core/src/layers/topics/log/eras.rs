@@ -20,7 +20,8 @@ use super::forgotten::Forgotten;
 use super::{EntryKind, GapReason, KnownMessages, Log, PublisherState};
 use crate::layers::topics::batch::Sender;
 use crate::layers::topics::limits::{
-    ENDED_PUBLISHERS_MIN, ERA, ERA_CROWDED, ERAS_KEPT, PUBLISHERS_MAX, RETAINED_PUBLISHERS_MAX, SENDERS_MAX,
+    ENDED_PUBLISHERS_MIN, ERA, ERA_CROWDED, ERAS_KEPT, PUBLISHERS_MAX, RETAINED_PUBLISHERS_MAX,
+    SENDERS_MAX,
 };
 use crate::util::interval_set::IntervalSet;
 use crate::util::time::Time;
@@ -58,7 +59,8 @@ pub(crate) struct Merged {
 
 impl Stamps {
     fn of(&self, index: usize) -> u32 {
-        self.era.saturating_sub(self.ages.get(index).copied().unwrap_or_default().into())
+        self.era
+            .saturating_sub(self.ages.get(index).copied().unwrap_or_default().into())
     }
 }
 
@@ -66,9 +68,17 @@ impl PublisherState {
     /// The state of a publisher that is new to the log, or that was forgotten with these numbers.
     pub(super) fn new(known: IntervalSet, era: u32) -> Self {
         let delivered = known.end();
-        let all: IntervalSet = std::iter::once(1..delivered).filter(|range| !range.is_empty()).collect();
+        let all: IntervalSet = std::iter::once(1..delivered)
+            .filter(|range| !range.is_empty())
+            .collect();
         let lost = all.without(&known).into_iter().collect();
-        Self { known, lost, delivered, era, ..Self::default() }
+        Self {
+            known,
+            lost,
+            delivered,
+            era,
+            ..Self::default()
+        }
     }
 
     /// Whether none of its messages is in this member's history.
@@ -95,17 +105,24 @@ impl Log {
     /// The publishers that members compare. The others remain only while local subscribers can still read their messages.
     pub(super) fn shared(&self) -> impl Iterator<Item = (&Sender, &PublisherState)> + Clone {
         let horizon = self.horizon();
-        self.senders.iter().filter(move |(_, publisher)| publisher.era >= horizon)
+        self.senders
+            .iter()
+            .filter(move |(_, publisher)| publisher.era >= horizon)
     }
 
     /// The members whose messages some member may still retain.
     pub(crate) fn recent_members(&self) -> impl Iterator<Item = &str> {
-        let recent = self.senders.iter().filter(|(_, publisher)| !publisher.is_idle_in(self.era()));
+        let recent = self
+            .senders
+            .iter()
+            .filter(|(_, publisher)| !publisher.is_idle_in(self.era()));
         recent.map(|(sender, _)| &*sender.member)
     }
 
     pub(crate) fn has_room_for(&self, sender: &Sender) -> bool {
-        self.senders.len() < PUBLISHERS_MAX || self.senders.contains_key(sender) || sender.is_group()
+        self.senders.len() < PUBLISHERS_MAX
+            || self.senders.contains_key(sender)
+            || sender.is_group()
     }
 
     // ---- this member's own messages ----
@@ -145,9 +162,19 @@ impl Log {
     /// Returns the stamps for a list of this log's publishers.
     pub(crate) fn stamps(&self, known: &[KnownMessages]) -> Stamps {
         let era = self.era();
-        let age =
-            |known: &KnownMessages| self.senders.get(&known.sender).map_or(0, |it| (era - it.era) as u8);
-        Stamps { era, ages: if era == 0 { Bytes::new() } else { known.iter().map(age).collect() } }
+        let age = |known: &KnownMessages| {
+            self.senders
+                .get(&known.sender)
+                .map_or(0, |it| (era - it.era) as u8)
+        };
+        Stamps {
+            era,
+            ages: if era == 0 {
+                Bytes::new()
+            } else {
+                known.iter().map(age).collect()
+            },
+        }
     }
 
     /// Merges a peer's era, and the stamps of its publishers.
@@ -166,7 +193,10 @@ impl Log {
         let era = self.era();
         let horizon = self.horizon();
         for (index, known) in theirs.iter().enumerate() {
-            let ours = self.senders.get(&known.sender).map(|publisher| publisher.era);
+            let ours = self
+                .senders
+                .get(&known.sender)
+                .map(|publisher| publisher.era);
             let stamp = match stamps {
                 Some(stamps) => stamps.of(index),
                 // An older release forgets nothing, so a publisher without messages is probably one that was forgotten
@@ -194,7 +224,12 @@ impl Log {
 
     /// Adds a publisher whose first messages the peer has trimmed. Any other publisher is added with its first message.
     fn adopt(&mut self, known: &KnownMessages, stamp: u32, era_before: u32) {
-        if known.numbers.ranges().first().is_none_or(|first| first.start >= known.retained_from) {
+        if known
+            .numbers
+            .ranges()
+            .first()
+            .is_none_or(|first| first.start >= known.retained_from)
+        {
             return;
         }
         let publisher = self.sender(&known.sender);
@@ -208,7 +243,11 @@ impl Log {
     }
 
     fn stamp(&mut self, sender: &Sender, era: u32) {
-        if let Some(publisher) = self.senders.get_mut(sender).filter(|publisher| publisher.era < era) {
+        if let Some(publisher) = self
+            .senders
+            .get_mut(sender)
+            .filter(|publisher| publisher.era < era)
+        {
             publisher.era = era;
             self.changed(sender);
         }
@@ -222,15 +261,30 @@ impl Log {
         let retained = if is_far_behind {
             self.possibly_unseen()
         } else {
-            self.shared().filter(|(_, it)| !it.is_drained()).map(|(sender, _)| sender.clone()).collect()
+            self.shared()
+                .filter(|(_, it)| !it.is_drained())
+                .map(|(sender, _)| sender.clone())
+                .collect()
         };
         // A new member cannot deliver a message without knowing the publishers that it depends on.
-        let batches =
-            retained.iter().filter_map(|sender| self.senders.get(sender)).flat_map(|it| it.batches.values());
-        let dependencies =
-            batches.flat_map(|batch| &batch.causal_deps).filter_map(|id| self.by_short.get(&id.sender));
-        let running = self.senders.keys().filter(|sender| sender.is_group()).chain(&self.eras.local);
-        let needed: BTreeSet<_> = dependencies.flatten().chain(running).chain(&retained).cloned().collect();
+        let batches = retained
+            .iter()
+            .filter_map(|sender| self.senders.get(sender))
+            .flat_map(|it| it.batches.values());
+        let dependencies = batches
+            .flat_map(|batch| &batch.causal_deps)
+            .filter_map(|id| self.by_short.get(&id.sender));
+        let running = self
+            .senders
+            .keys()
+            .filter(|sender| sender.is_group())
+            .chain(&self.eras.local);
+        let needed: BTreeSet<_> = dependencies
+            .flatten()
+            .chain(running)
+            .chain(&retained)
+            .cloned()
+            .collect();
         self.leaves_era();
         self.eras.current = era;
         self.eras.began = now;
@@ -238,7 +292,14 @@ impl Log {
             self.stamp(sender, era);
         }
         if has_gap {
-            self.append(EntryKind::Gap { sender: None, count: 1, why: GapReason::Trimmed }, now);
+            self.append(
+                EntryKind::Gap {
+                    sender: None,
+                    count: 1,
+                    why: GapReason::Trimmed,
+                },
+                now,
+            );
         }
         has_gap
     }
@@ -246,15 +307,24 @@ impl Log {
     /// Returns the publishers whose messages a member that was away must still offer: those that it received live,
     /// as on one side of a partition, and its own if they never left it. Peers would deliver all others a second time.
     fn possibly_unseen(&mut self) -> BTreeSet<Sender> {
-        let live =
-            self.entries.iter().filter(|entry| !entry.is_history).filter_map(|entry| match &entry.what {
+        let live = self
+            .entries
+            .iter()
+            .filter(|entry| !entry.is_history)
+            .filter_map(|entry| match &entry.what {
                 EntryKind::Batch(batch) | EntryKind::Late(batch) => Some(batch.id.sender.clone()),
                 EntryKind::Gap { .. } => None,
             });
         let mut unseen: BTreeSet<_> = live.collect();
         for (sender, first) in &self.eras.unshared {
-            if let Some(publisher) = self.senders.get_mut(sender).filter(|_| !unseen.contains(sender)) {
-                publisher.batches.retain(|_, batch| batch.numbers().end > *first);
+            if let Some(publisher) = self
+                .senders
+                .get_mut(sender)
+                .filter(|_| !unseen.contains(sender))
+            {
+                publisher
+                    .batches
+                    .retain(|_, batch| batch.numbers().end > *first);
                 unseen.insert(sender.clone());
             }
         }
@@ -275,10 +345,16 @@ impl Log {
         if self.senders.len() < ENDED_PUBLISHERS_MIN || age < ERA_CROWDED {
             return false;
         }
-        let drained = self.shared().filter(|(_, publisher)| publisher.is_drained());
+        let drained = self
+            .shared()
+            .filter(|(_, publisher)| publisher.is_drained());
         // One process of each live member may still be running.
         let members = drained.clone().map(|(sender, _)| &*sender.member);
-        let ended = drained.count() - members.filter(|member| is_live(member)).collect::<BTreeSet<_>>().len();
+        let ended = drained.count()
+            - members
+                .filter(|member| is_live(member))
+                .collect::<BTreeSet<_>>()
+                .len();
         let length = match ended {
             SENDERS_MAX.. => ERA_CROWDED,
             ENDED_PUBLISHERS_MIN.. if is_unanimous => ERA,
@@ -300,7 +376,8 @@ impl Log {
                 self.linger_oldest();
             }
             let sender = self.remove_oldest();
-            retained -= usize::from(sender.is_some_and(|sender| self.senders[&sender].is_drained()));
+            retained -=
+                usize::from(sender.is_some_and(|sender| self.senders[&sender].is_drained()));
         }
         self.first > first
     }
@@ -316,16 +393,24 @@ impl Log {
         let mut frontier = std::mem::take(&mut self.causal_frontier);
         frontier.retain(|short, _| self.of(*short).any(|publisher| !publisher.is_idle_in(era)));
         self.causal_frontier = frontier;
-        let forgotten = self.senders.iter().filter(|(_, it)| it.era < horizon && it.is_drained());
+        let forgotten = self
+            .senders
+            .iter()
+            .filter(|(_, it)| it.era < horizon && it.is_drained());
         let forgotten: Vec<_> = forgotten.map(|(sender, _)| sender.clone()).collect();
         for sender in &forgotten {
-            let known = self.senders.remove(sender).map(|publisher| publisher.known).unwrap_or_default();
+            let known = self
+                .senders
+                .remove(sender)
+                .map(|publisher| publisher.known)
+                .unwrap_or_default();
             self.remember_forgotten(sender, &known);
             self.eras.unshared.remove(sender);
             self.changed(sender);
             let mut same = self.by_short.remove(&sender.short()).unwrap_or_default();
             same.retain(|other| other != sender);
-            self.by_short.extend((!same.is_empty()).then_some((sender.short(), same)));
+            self.by_short
+                .extend((!same.is_empty()).then_some((sender.short(), same)));
         }
         forgotten.len()
     }

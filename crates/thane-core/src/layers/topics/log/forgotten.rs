@@ -25,7 +25,11 @@ impl Row for Known {
     }
 
     fn read(publisher: u64, bytes: &mut &[u8]) -> Option<Self> {
-        Some(Self { publisher, start: varint::read(bytes)?, end: varint::read(bytes)? })
+        Some(Self {
+            publisher,
+            start: varint::read(bytes)?,
+            end: varint::read(bytes)?,
+        })
     }
 }
 
@@ -41,10 +45,21 @@ impl Forgotten {
     }
 
     pub(super) fn insert(&mut self, publisher: u64, known: &IntervalSet) {
-        let mut rows: Vec<_> =
-            known.ranges().iter().map(|&Range { start, end }| Known { publisher, start, end }).collect();
+        let mut rows: Vec<_> = known
+            .ranges()
+            .iter()
+            .map(|&Range { start, end }| Known {
+                publisher,
+                start,
+                end,
+            })
+            .collect();
         if rows.is_empty() {
-            rows.push(Known { publisher, start: 1, end: 1 });
+            rows.push(Known {
+                publisher,
+                start: 1,
+                end: 1,
+            });
         }
         self.0.set(publisher, &rows);
     }

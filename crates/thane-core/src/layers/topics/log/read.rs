@@ -102,17 +102,25 @@ impl Log {
     /// The starting position for a subscriber from another member that has read up to this time and has no version
     /// vector.
     pub(crate) fn position_of_time(&self, time: u64) -> u64 {
-        let is_message =
-            |entry: &&Entry| matches!(&entry.what, EntryKind::Batch(batch) if !batch.payloads.is_empty());
-        let entry = self.entries.iter().filter(is_message).find(|entry| entry.is_since(time));
+        let is_message = |entry: &&Entry| matches!(&entry.what, EntryKind::Batch(batch) if !batch.payloads.is_empty());
+        let entry = self
+            .entries
+            .iter()
+            .filter(is_message)
+            .find(|entry| entry.is_since(time));
         entry.map_or(self.next, |entry| entry.position)
     }
 
     /// When the newest of these messages was written, capped at its arrival time because publishers' clocks may be
     /// ahead.
     pub(crate) fn latest_time(&self, positions: &Range<u64>) -> Option<u64> {
-        let start = self.entries.partition_point(|entry| entry.position + entry.length() <= positions.start);
-        let entries = self.entries.range(start..).take_while(|entry| entry.position < positions.end);
+        let start = self
+            .entries
+            .partition_point(|entry| entry.position + entry.length() <= positions.start);
+        let entries = self
+            .entries
+            .range(start..)
+            .take_while(|entry| entry.position < positions.end);
         let times = entries.filter_map(|entry| match &entry.what {
             EntryKind::Batch(batch) => Some(batch.time.min(entry.at)),
             EntryKind::Late(_) | EntryKind::Gap { .. } => None,
@@ -122,19 +130,28 @@ impl Log {
 
     /// The end of a generation's positions. A cursor from that generation is not valid beyond this position.
     pub(crate) fn end_of_generation(&self, generation: u32) -> u64 {
-        let later = self.entries.partition_point(|entry| entry.generation <= generation);
-        self.entries.get(later).map_or(self.next, |entry| entry.position)
+        let later = self
+            .entries
+            .partition_point(|entry| entry.generation <= generation);
+        self.entries
+            .get(later)
+            .map_or(self.next, |entry| entry.position)
     }
 
     /// The starting position for a subscriber that wants the whole history.
     pub(crate) fn first_position(&self) -> u64 {
-        let first = self.entries.get(self.lingering).map_or(self.next, |entry| entry.position);
+        let first = self
+            .entries
+            .get(self.lingering)
+            .map_or(self.next, |entry| entry.position);
         first.max(self.next.saturating_sub(self.keep.messages))
     }
 
     /// The first readable position.
     pub(crate) fn front(&self) -> u64 {
-        self.entries.front().map_or(self.next, |entry| entry.position)
+        self.entries
+            .front()
+            .map_or(self.next, |entry| entry.position)
     }
 
     /// Reads up to `count` items and `bytes` bytes, although the first item may exceed `bytes`. Also returns the next
@@ -147,29 +164,67 @@ impl Log {
         let first = self.front();
         if at < first {
             let trimmed: IntervalSet = std::iter::once(at.max(1)..first).collect();
-            let missed =
-                trimmed.without(&self.trimmed_history).iter().map(|range| range.end - range.start).sum();
+            let missed = trimmed
+                .without(&self.trimmed_history)
+                .iter()
+                .map(|range| range.end - range.start)
+                .sum();
             if missed > 0 {
-                let gap = Delivery::Gap { sender: None, count: missed, why: GapReason::Trimmed };
+                let gap = Delivery::Gap {
+                    sender: None,
+                    count: missed,
+                    why: GapReason::Trimmed,
+                };
                 return (vec![gap], first | WITHOUT_HISTORY);
             }
             at = first;
         }
-        let start = self.entries.partition_point(|entry| entry.position + entry.length() <= at);
-        let history = self.entries.range(start..).take_while(|entry| entry.is_history);
-        at = history.map(|entry| entry.position + entry.length()).max().unwrap_or(at);
+        let start = self
+            .entries
+            .partition_point(|entry| entry.position + entry.length() <= at);
+        let history = self
+            .entries
+            .range(start..)
+            .take_while(|entry| entry.is_history);
+        at = history
+            .map(|entry| entry.position + entry.length())
+            .max()
+            .unwrap_or(at);
         // Stop before the next run of history.
-        let after = self.entries.partition_point(|entry| entry.position + entry.length() <= at);
-        let until = self.entries.range(after..).find(|entry| entry.is_history).map(|entry| entry.position);
+        let after = self
+            .entries
+            .partition_point(|entry| entry.position + entry.length() <= at);
+        let until = self
+            .entries
+            .range(after..)
+            .find(|entry| entry.is_history)
+            .map(|entry| entry.position);
         let most = until.map_or(u64::MAX, |until| until - at);
-        let (items, next) = self.read_all(at, count.min(usize::try_from(most).unwrap_or(usize::MAX)), bytes);
+        let (items, next) = self.read_all(
+            at,
+            count.min(usize::try_from(most).unwrap_or(usize::MAX)),
+            bytes,
+        );
         let is_behind = next == self.next && self.has_compared;
-        (items, if is_behind { next } else { next | WITHOUT_HISTORY })
+        (
+            items,
+            if is_behind {
+                next
+            } else {
+                next | WITHOUT_HISTORY
+            },
+        )
     }
 
     fn read_all(&self, from: u64, count: usize, bytes: usize) -> (Vec<Delivery>, u64) {
         let mut items = Vec::new();
-        let next = self.scan(from, count, bytes, |_, _| false, |item, _, _| items.push(item));
+        let next = self.scan(
+            from,
+            count,
+            bytes,
+            |_, _| false,
+            |item, _, _| items.push(item),
+        );
         (items, next)
     }
 
@@ -185,15 +240,24 @@ impl Log {
             let (items, next) = self.read(from, count, bytes);
             let behind = (0..items.len() as u64).rev();
             let found = items.into_iter().zip(behind).map(|(item, behind)| {
-                let time = if let Delivery::Message { time, .. } = item { time } else { 0 };
-                Found { item, end: next - behind, time }
+                let time = if let Delivery::Message { time, .. } = item {
+                    time
+                } else {
+                    0
+                };
+                Found {
+                    item,
+                    end: next - behind,
+                    time,
+                }
             });
             return (found.collect(), next);
         };
         let is_read = |batch: &MessageBatch, number| self.seen(read, batch, number) == Seen::Yes;
         let mut items = Vec::new();
-        let next =
-            self.scan(from, count, bytes, is_read, |item, end, time| items.push(Found { item, end, time }));
+        let next = self.scan(from, count, bytes, is_read, |item, end, time| {
+            items.push(Found { item, end, time })
+        });
         (items, next)
     }
 
@@ -210,22 +274,44 @@ impl Log {
         let mut taken = 0;
         let first = self.front();
         if at < first {
-            take(Delivery::Gap { sender: None, count: first - at, why: GapReason::Trimmed }, first, 0);
+            take(
+                Delivery::Gap {
+                    sender: None,
+                    count: first - at,
+                    why: GapReason::Trimmed,
+                },
+                first,
+                0,
+            );
             at = first;
             taken = 1;
         }
-        let start = self.entries.partition_point(|entry| entry.position + entry.length() <= at);
+        let start = self
+            .entries
+            .partition_point(|entry| entry.position + entry.length() <= at);
         let readable = self.readable();
         for entry in self.entries.range(start.min(readable)..readable) {
             match &entry.what {
                 EntryKind::Late(_) => {}
-                EntryKind::Gap { sender, count: missing, why } => {
+                EntryKind::Gap {
+                    sender,
+                    count: missing,
+                    why,
+                } => {
                     if taken >= count {
                         return at;
                     }
                     at = at + 1;
                     taken = taken + 1;
-                    take(Delivery::Gap { sender: sender.clone(), count: *missing, why: *why }, at, 0);
+                    take(
+                        Delivery::Gap {
+                            sender: sender.clone(),
+                            count: *missing,
+                            why: *why,
+                        },
+                        at,
+                        0,
+                    );
                 }
                 EntryKind::Batch(batch) => {
                     for index in at.saturating_sub(entry.position)..batch.payloads.len() as u64 {
@@ -261,9 +347,15 @@ impl Log {
     /// Whether a subscriber has read a message, or was past it when its publisher's entry was dropped.
     fn seen(&self, read: &VersionVector, batch: &MessageBatch, number: u64) -> Seen {
         let sender = &batch.id.sender;
-        let is_settled =
-            self.senders.get(sender).is_some_and(|publisher| is_settled(read, sender, publisher));
-        if is_settled { Seen::Yes } else { read.has(sender, number, batch.time) }
+        let is_settled = self
+            .senders
+            .get(sender)
+            .is_some_and(|publisher| is_settled(read, sender, publisher));
+        if is_settled {
+            Seen::Yes
+        } else {
+            read.has(sender, number, batch.time)
+        }
     }
 
     /// Whether a new vector would be smaller or more exact than this one.
@@ -273,50 +365,79 @@ impl Log {
 
     /// Returns what a subscriber at this position has read from each publisher. With an `earlier` vector, the result has an
     /// era, omits idle publishers, and includes what the subscriber has read on other members.
-    pub(crate) fn version_vector(&self, position: u64, earlier: Option<&VersionVector>) -> VersionVector {
+    pub(crate) fn version_vector(
+        &self,
+        position: u64,
+        earlier: Option<&VersionVector>,
+    ) -> VersionVector {
         let era = earlier.map(|earlier| earlier.era().unwrap_or_default().max(self.era()));
         let is_ordered = self.order != Order::None;
         let mut unread = BTreeMap::<&Sender, IntervalSet>::new();
-        let start = self.entries.partition_point(|entry| entry.position + entry.length() <= position);
+        let start = self
+            .entries
+            .partition_point(|entry| entry.position + entry.length() <= position);
         for entry in self.entries.range(start..) {
             if let EntryKind::Batch(batch) = &entry.what {
                 let first = batch.id.first + position.saturating_sub(entry.position);
-                unread.entry(&batch.id.sender).or_default().add(first..batch.numbers().end);
+                unread
+                    .entry(&batch.id.sender)
+                    .or_default()
+                    .add(first..batch.numbers().end);
             }
         }
         let is_idle = |sender: &Sender, publisher: &PublisherState| {
             era.is_some_and(|era| publisher.is_idle_in(era)) && !unread.contains_key(sender)
         };
-        let active = self.senders.iter().filter(|(sender, publisher)| !is_idle(sender, publisher));
+        let active = self
+            .senders
+            .iter()
+            .filter(|(sender, publisher)| !is_idle(sender, publisher));
         let read = active.map(|(sender, publisher)| {
             let unread = unread.get(sender).unwrap_or(const { &IntervalSet::NONE });
             let read = if is_ordered {
                 let next = unread
                     .ranges()
                     .first()
-                    .map_or(publisher.delivered, |range| range.start.min(publisher.delivered));
+                    .map_or(publisher.delivered, |range| {
+                        range.start.min(publisher.delivered)
+                    });
                 (next > 1).then_some(1..next).into_iter().collect()
             } else {
                 // Lost messages count as read, since the subscriber received them as a gap.
-                publisher.accounted_for().without(unread).into_iter().collect()
+                publisher
+                    .accounted_for()
+                    .without(unread)
+                    .into_iter()
+                    .collect()
             };
             (sender, publisher.newest, read)
         });
         let mut vector = VersionVector::new(is_ordered, era, read.collect());
         if let Some(earlier) = earlier {
-            let idle =
-                self.senders.iter().map(|(sender, it)| (version_vector::hash(sender), is_idle(sender, it)));
+            let idle = self
+                .senders
+                .iter()
+                .map(|(sender, it)| (version_vector::hash(sender), is_idle(sender, it)));
             let idle: BTreeMap<_, _> = idle.collect();
             // An unknown publisher has yet to arrive here, unless the vector is old enough for it to be forgotten.
-            let is_obsolete = |hash| idle.get(&hash).copied().unwrap_or(self.has_forgotten_since(earlier));
-            vector.include(earlier, is_obsolete, self.latest_time(&(0..self.next)).unwrap_or_default());
+            let is_obsolete = |hash| {
+                idle.get(&hash)
+                    .copied()
+                    .unwrap_or(self.has_forgotten_since(earlier))
+            };
+            vector.include(
+                earlier,
+                is_obsolete,
+                self.latest_time(&(0..self.next)).unwrap_or_default(),
+            );
         }
         vector
     }
 
     /// Whether publishers that were active when this vector was last updated may have been forgotten.
     fn has_forgotten_since(&self, read: &VersionVector) -> bool {
-        read.era().is_some_and(|era| era.saturating_sub(1) < self.horizon())
+        read.era()
+            .is_some_and(|era| era.saturating_sub(1) < self.horizon())
     }
 
     /// Returns the position of the first message that a subscriber from another member has not read, and whether that
@@ -338,7 +459,9 @@ impl Log {
             for index in 0..batch.payloads.len() as u64 {
                 let seen = self.seen(read, batch, batch.id.first + index);
                 is_exact &= seen != Seen::Unknown;
-                if first.is_none() && (seen == Seen::No || seen == Seen::Unknown && entry.is_since(time)) {
+                if first.is_none()
+                    && (seen == Seen::No || seen == Seen::Unknown && entry.is_since(time))
+                {
                     // Include the gap that precedes this message.
                     first = Some(gaps_from.unwrap_or(entry.position + index));
                 }
@@ -355,10 +478,16 @@ impl Log {
                 return 0;
             }
             let end = publisher.retained_from();
-            let gone = publisher.known.ranges().iter().map(|range| range.start..range.end.min(end));
+            let gone = publisher
+                .known
+                .ranges()
+                .iter()
+                .map(|range| range.start..range.end.min(end));
             read.skip(sender, &gone.filter(|range| !range.is_empty()).collect())
         });
-        trimmed.sum::<u64>().max(self.has_forgotten_since(read).into())
+        trimmed
+            .sum::<u64>()
+            .max(self.has_forgotten_since(read).into())
     }
 
     fn placed(&self, sender: &Sender) -> SequencedBy {

@@ -10,23 +10,50 @@ use crate::layers::topics::forgetting::Compared;
 use crate::layers::topics::settings::Token;
 
 fn sender(name: &str) -> Sender {
-    Sender { member: name.into(), life: 1 }
+    Sender {
+        member: name.into(),
+        life: 1,
+    }
 }
 
 fn batch_of(name: &str, first: u64, payloads: &[&str], after: &[(&str, u32)]) -> Arc<MessageBatch> {
-    let id = BatchId { topic: 1, sender: sender(name), first };
+    let id = BatchId {
+        topic: 1,
+        sender: sender(name),
+        first,
+    };
     let after = after
         .iter()
-        .map(|(name, number)| ShortId { sender: sender(name).short(), number: (*number).into() })
+        .map(|(name, number)| ShortId {
+            sender: sender(name).short(),
+            number: (*number).into(),
+        })
         .collect();
-    let payloads = payloads.iter().map(|payload| Bytes::copy_from_slice(payload.as_bytes())).collect();
-    let proof = Proof { token: Token::None, keyring: &Keyring::default(), own_key: None };
-    let content = Content { causal_deps: after, payloads, ..Content::default() };
+    let payloads = payloads
+        .iter()
+        .map(|payload| Bytes::copy_from_slice(payload.as_bytes()))
+        .collect();
+    let proof = Proof {
+        token: Token::None,
+        keyring: &Keyring::default(),
+        own_key: None,
+    };
+    let content = Content {
+        causal_deps: after,
+        payloads,
+        ..Content::default()
+    };
     Arc::new(MessageBatch::write(id, first * 1000, content, proof).unwrap())
 }
 
 fn log(order: Order) -> Log {
-    Log::new(&Settings { order, ..Settings::default() }, 0)
+    Log::new(
+        &Settings {
+            order,
+            ..Settings::default()
+        },
+        0,
+    )
 }
 
 /// A time at which another fruitless comparison counts.
@@ -95,17 +122,31 @@ fn unrecoverable_messages_are_reported_as_lost_and_block_nothing() {
         log.insert(&batch_of("a", 4, &["a4", "a5"], &[]), Time::ZERO);
         log.insert(&batch_of("b", 1, &["b1"], &[("gone", 9)]), Time::ZERO);
         for number in 1..FRUITLESS_MAX {
-            assert!(!log.compared(after(number)) && !log.compared(after(number)), "{order}");
+            assert!(
+                !log.compared(after(number)) && !log.compared(after(number)),
+                "{order}"
+            );
         }
         assert!(log.compared(after(FRUITLESS_MAX)), "{order}");
         let told = told(&log);
         assert!(told.contains(&"-2 Lost".to_owned()), "{order}: {told:?}");
         // Causal order also waits for the unknown publisher, so its loss is a gap, too.
         let count = if order == Order::Causal { 6 } else { 5 };
-        assert_eq!((told.len(), log.is_incomplete(), log.held().2), (count, false, 0), "{order}");
+        assert_eq!(
+            (told.len(), log.is_incomplete(), log.held().2),
+            (count, false, 0),
+            "{order}"
+        );
         // The message arrives after it was declared lost.
-        let taken = if order == Order::None { Insertion::Delivered } else { Insertion::Duplicate };
-        assert_eq!(log.insert(&batch_of("a", 2, &["a2"], &[]), Time::ZERO), taken);
+        let taken = if order == Order::None {
+            Insertion::Delivered
+        } else {
+            Insertion::Duplicate
+        };
+        assert_eq!(
+            log.insert(&batch_of("a", 2, &["a2"], &[]), Time::ZERO),
+            taken
+        );
     }
 }
 
@@ -113,16 +154,36 @@ fn unrecoverable_messages_are_reported_as_lost_and_block_nothing() {
 #[test]
 fn nothing_is_lost_when_too_many_batches_are_waiting() {
     for order in [Order::Sender, Order::Causal] {
-        let keep = Keep { messages: u64::MAX, bytes: 1 << 30, age: Duration::MAX };
-        let mut log = Log::new(&Settings { order, keep, ..Settings::default() }, 0);
+        let keep = Keep {
+            messages: u64::MAX,
+            bytes: 1 << 30,
+            age: Duration::MAX,
+        };
+        let mut log = Log::new(
+            &Settings {
+                order,
+                keep,
+                ..Settings::default()
+            },
+            0,
+        );
         let last = WAITING_MAX as u64 + 100;
-        let batches: Vec<_> = (1..=last).map(|number| batch_of("a", number, &["a"], &[])).collect();
-        let taken: Vec<_> = batches[1..].iter().map(|batch| log.insert(batch, Time::ZERO)).collect();
+        let batches: Vec<_> = (1..=last)
+            .map(|number| batch_of("a", number, &["a"], &[]))
+            .collect();
+        let taken: Vec<_> = batches[1..]
+            .iter()
+            .map(|batch| log.insert(batch, Time::ZERO))
+            .collect();
         assert!(
             matches!(taken[0], Insertion::Blocked(_)) && taken.ends_with(&[Insertion::TooEarly]),
             "{order}"
         );
-        assert_eq!((log.held().2, told(&log).len()), (WAITING_MAX as u64, 0), "{order}");
+        assert_eq!(
+            (log.held().2, told(&log).len()),
+            (WAITING_MAX as u64, 0),
+            "{order}"
+        );
         // Anti-entropy fetches the missing messages, oldest first.
         for batch in &batches {
             log.insert(batch, Time::ZERO);
@@ -142,7 +203,11 @@ fn a_loss_is_reported_in_a_busy_topic_too() {
         log.insert(&batch_of("b", number, &["b"], &[]), Time::ZERO);
         log.compared(after(number as u32));
     }
-    assert!(told(&log).ends_with(&["-1 Lost".to_owned(), "a3".to_owned()]), "{:?}", told(&log));
+    assert!(
+        told(&log).ends_with(&["-1 Lost".to_owned(), "a3".to_owned()]),
+        "{:?}",
+        told(&log)
+    );
 }
 
 /// Messages that wait for a lost one stay in order.
@@ -151,10 +216,16 @@ fn messages_that_wait_for_a_lost_message_keep_their_order() {
     let mut log = log(Order::Causal);
     // The order of publishers in the log follows their hashes.
     let names = ["a", "b", "c", "d"];
-    log.insert(&batch_of("e", 1, &["e1"], &names.map(|name| (name, 2))), Time::ZERO);
+    log.insert(
+        &batch_of("e", 1, &["e1"], &names.map(|name| (name, 2))),
+        Time::ZERO,
+    );
     for name in names {
         log.insert(&batch_of(name, 2, &[&format!("{name}2")], &[]), Time::ZERO);
-        log.insert(&batch_of(name, 1, &[&format!("{name}1")], &[("gone", 9)]), Time::ZERO);
+        log.insert(
+            &batch_of(name, 1, &[&format!("{name}1")], &[("gone", 9)]),
+            Time::ZERO,
+        );
     }
     _ = (1..=FRUITLESS_MAX).find(|number| log.compared(after(*number)));
     let told = told(&log);
@@ -163,8 +234,15 @@ fn messages_that_wait_for_a_lost_message_keep_their_order() {
         let places = ["-1 Lost", &format!("{name}1"), &format!("{name}2"), "e1"].map(place);
         assert!(places.is_sorted() && told.len() == 10, "{told:?}");
     }
-    let last = ShortId { sender: sender("e").short(), number: 1 };
-    assert_eq!(log.causal_frontier(&sender("me")), [last], "the next message follows all of them");
+    let last = ShortId {
+        sender: sender("e").short(),
+        number: 1,
+    };
+    assert_eq!(
+        log.causal_frontier(&sender("me")),
+        [last],
+        "the next message follows all of them"
+    );
 }
 
 #[test]
@@ -200,13 +278,27 @@ fn unpersisted_messages_are_readable_while_the_disk_fails_but_not_durable() {
 
 #[test]
 fn history_ends_where_the_settings_say() {
-    let keep = Keep { messages: 5, bytes: 1 << 20, age: Duration::from_secs(60) };
-    let mut log = Log::new(&Settings { keep, ..Settings::default() }, 0);
+    let keep = Keep {
+        messages: 5,
+        bytes: 1 << 20,
+        age: Duration::from_secs(60),
+    };
+    let mut log = Log::new(
+        &Settings {
+            keep,
+            ..Settings::default()
+        },
+        0,
+    );
     let at = |seconds| Time::from_start(Duration::from_secs(seconds));
     for number in 0..4 {
         log.insert(&batch_of("a", number * 2 + 1, &["x", "y"], &[]), at(number));
     }
-    assert_eq!(told(&log), ["y", "x", "y", "x", "y"], "exactly the configured number is retained");
+    assert_eq!(
+        told(&log),
+        ["y", "x", "y", "x", "y"],
+        "exactly the configured number is retained"
+    );
     assert_eq!(
         log.read(1, 9, 999).0.len(),
         8,
@@ -214,23 +306,54 @@ fn history_ends_where_the_settings_say() {
     );
     assert_eq!(log.read(6, 1, 999).1, 7, "in the middle of a batch");
     log.trim(at(20));
-    assert_eq!(log.read(1, 9, 999).0[0], Delivery::Gap { sender: None, count: 2, why: GapReason::Trimmed });
+    assert_eq!(
+        log.read(1, 9, 999).0[0],
+        Delivery::Gap {
+            sender: None,
+            count: 2,
+            why: GapReason::Trimmed
+        }
+    );
     assert_eq!(log.expires_in(at(20)), Some(Duration::from_millis(41_001)));
     log.trim(at(61) + Duration::from_millis(1));
-    assert_eq!(told(&log), ["x", "y"].repeat(2), "age is measured from arrival");
+    assert_eq!(
+        told(&log),
+        ["x", "y"].repeat(2),
+        "age is measured from arrival"
+    );
     log.trim(at(90));
-    assert_eq!((told(&log).len(), log.expires_in(at(90))), (0, None), "the last message expires too");
+    assert_eq!(
+        (told(&log).len(), log.expires_in(at(90))),
+        (0, None),
+        "the last message expires too"
+    );
     assert_eq!(
         log.read(6, 9, 999),
-        (vec![Delivery::Gap { sender: None, count: 3, why: GapReason::Trimmed }], 9)
+        (
+            vec![Delivery::Gap {
+                sender: None,
+                count: 3,
+                why: GapReason::Trimmed
+            }],
+            9
+        )
     );
 }
 
 /// A subscriber that skips history still gets a gap for other messages that were trimmed.
 #[test]
 fn a_subscriber_to_new_messages_learns_how_many_were_trimmed() {
-    let keep = Keep { messages: 2, ..Keep::default() };
-    let mut log = Log::new(&Settings { keep, ..Settings::default() }, 0);
+    let keep = Keep {
+        messages: 2,
+        ..Keep::default()
+    };
+    let mut log = Log::new(
+        &Settings {
+            keep,
+            ..Settings::default()
+        },
+        0,
+    );
     let now = log.now();
     for number in 1..=9 {
         log.takes_history(number < 4);
@@ -238,7 +361,14 @@ fn a_subscriber_to_new_messages_learns_how_many_were_trimmed() {
     }
     log.trim(Time::ZERO + 2 * LINGER);
     let (items, next) = log.read(now, 9, 999);
-    assert_eq!(items, [Delivery::Gap { sender: None, count: 4, why: GapReason::Trimmed }]);
+    assert_eq!(
+        items,
+        [Delivery::Gap {
+            sender: None,
+            count: 4,
+            why: GapReason::Trimmed
+        }]
+    );
     assert_eq!(log.read(next, 9, 999).0.len(), 2);
 }
 
@@ -255,22 +385,40 @@ fn members_determine_which_messages_each_is_missing() {
             theirs.insert(&batch, Time::ZERO);
         }
     }
-    assert_ne!(ours.digest(Compared::LiveState), theirs.digest(Compared::LiveState));
-    assert_eq!(ours.compare(&theirs.known(Slice::WHOLE), Time::ZERO), [(sender("a"), 3..4)]);
+    assert_ne!(
+        ours.digest(Compared::LiveState),
+        theirs.digest(Compared::LiveState)
+    );
+    assert_eq!(
+        ours.compare(&theirs.known(Slice::WHOLE), Time::ZERO),
+        [(sender("a"), 3..4)]
+    );
     for batch in theirs.batches(&sender("a"), &(3..4)) {
         assert_eq!(ours.insert(&batch, Time::ZERO), Insertion::Delivered);
     }
     for batch in ours.lacking(&theirs.known(Slice::WHOLE), Slice::WHOLE) {
         theirs.insert(&batch, Time::ZERO);
     }
-    assert_eq!(ours.digest(Compared::LiveState), theirs.digest(Compared::LiveState));
+    assert_eq!(
+        ours.digest(Compared::LiveState),
+        theirs.digest(Compared::LiveState)
+    );
     assert_eq!(told(&theirs).len(), 6);
 }
 
 #[test]
 fn trimmed_history_is_a_gap_for_a_returning_member_but_not_for_a_new_one() {
-    let keep = Keep { messages: 2, ..Keep::default() };
-    let mut old = Log::new(&Settings { keep, ..Settings::default() }, 0);
+    let keep = Keep {
+        messages: 2,
+        ..Keep::default()
+    };
+    let mut old = Log::new(
+        &Settings {
+            keep,
+            ..Settings::default()
+        },
+        0,
+    );
     let mut new = log(Order::Sender);
     let mut away = log(Order::Sender);
     away.compared(Time::ZERO);
@@ -282,13 +430,22 @@ fn trimmed_history_is_a_gap_for_a_returning_member_but_not_for_a_new_one() {
         }
     }
     old.trim(Time::ZERO + 2 * LINGER);
-    for (log, expected) in [(&mut new, vec!["x", "x"]), (&mut away, vec!["x", "-2 Trimmed", "x", "x"])] {
-        assert_eq!(log.compare(&old.known(Slice::WHOLE), Time::ZERO), [(sender("a"), 4..6)]);
+    for (log, expected) in [
+        (&mut new, vec!["x", "x"]),
+        (&mut away, vec!["x", "-2 Trimmed", "x", "x"]),
+    ] {
+        assert_eq!(
+            log.compare(&old.known(Slice::WHOLE), Time::ZERO),
+            [(sender("a"), 4..6)]
+        );
         for batch in old.lacking(&log.known(Slice::WHOLE), Slice::WHOLE) {
             log.insert(&batch, Time::ZERO);
         }
         assert_eq!(told(log), expected);
-        assert_eq!(log.digest(Compared::LiveState), old.digest(Compared::LiveState));
+        assert_eq!(
+            log.digest(Compared::LiveState),
+            old.digest(Compared::LiveState)
+        );
     }
 }
 
@@ -299,7 +456,10 @@ fn a_subscriber_to_new_messages_gets_no_history() {
     let fresh = log.first_position() | WITHOUT_HISTORY;
     for (number, is_history) in [(1, true), (2, false), (3, false), (4, true), (5, false)] {
         log.takes_history(is_history);
-        log.insert(&batch_of("a", number, &[&number.to_string()], &[]), Time::ZERO);
+        log.insert(
+            &batch_of("a", number, &[&number.to_string()], &[]),
+            Time::ZERO,
+        );
     }
     for from in [now, fresh] {
         let mut at = from;
@@ -318,31 +478,44 @@ fn a_subscriber_to_new_messages_gets_no_history() {
             .collect();
         assert_eq!(numbers, [2, 3, 5]);
         log.compared(Time::ZERO);
-        assert_eq!(log.read(at, 9, 999), (Vec::new(), 6), "later messages are not history");
+        assert_eq!(
+            log.read(at, 9, 999),
+            (Vec::new(), 6),
+            "later messages are not history"
+        );
     }
 }
 
 /// Messages of three publishers with random causal dependencies.
 fn histories() -> impl Strategy<Value = Vec<Arc<MessageBatch>>> {
-    prop::collection::vec((0_usize..3, prop::collection::vec(any::<prop::sample::Index>(), 0..3)), 1..24)
-        .prop_map(|publisher| {
-            let mut numbers = [0; 3];
-            let mut batches = Vec::new();
-            for (who, seen) in publisher {
-                numbers[who] += 1;
-                let after: Vec<_> = seen
-                    .iter()
-                    .filter(|_| !batches.is_empty())
-                    .map(|index| index.get(&batches))
-                    .map(|batch: &Arc<MessageBatch>| {
-                        (batch.id.sender.member.to_string(), batch.id.first as u32)
-                    })
-                    .collect();
-                let after: Vec<_> = after.iter().map(|(name, number)| (name.as_str(), *number)).collect();
-                batches.push(batch_of(["a", "b", "c"][who], numbers[who], &["x"], &after));
-            }
-            batches
-        })
+    prop::collection::vec(
+        (
+            0_usize..3,
+            prop::collection::vec(any::<prop::sample::Index>(), 0..3),
+        ),
+        1..24,
+    )
+    .prop_map(|publisher| {
+        let mut numbers = [0; 3];
+        let mut batches = Vec::new();
+        for (who, seen) in publisher {
+            numbers[who] += 1;
+            let after: Vec<_> = seen
+                .iter()
+                .filter(|_| !batches.is_empty())
+                .map(|index| index.get(&batches))
+                .map(|batch: &Arc<MessageBatch>| {
+                    (batch.id.sender.member.to_string(), batch.id.first as u32)
+                })
+                .collect();
+            let after: Vec<_> = after
+                .iter()
+                .map(|(name, number)| (name.as_str(), *number))
+                .collect();
+            batches.push(batch_of(["a", "b", "c"][who], numbers[who], &["x"], &after));
+        }
+        batches
+    })
 }
 
 proptest! {
@@ -383,9 +556,16 @@ proptest! {
 #[test]
 fn the_first_format_of_a_forgotten_publisher_keeps_its_messages_from_returning() {
     let mut log = log(Order::Sender);
-    log.restore_forgotten(sender("a").digest(), &Bytes::from_static(&[0x92, 1, 3])).unwrap();
-    assert_eq!(log.insert(&batch_of("a", 1, &["one", "two"], &[]), Time::ZERO), Insertion::Duplicate);
-    assert_eq!(log.insert(&batch_of("a", 3, &["three"], &[]), Time::ZERO), Insertion::Delivered);
+    log.restore_forgotten(sender("a").digest(), &Bytes::from_static(&[0x92, 1, 3]))
+        .unwrap();
+    assert_eq!(
+        log.insert(&batch_of("a", 1, &["one", "two"], &[]), Time::ZERO),
+        Insertion::Duplicate
+    );
+    assert_eq!(
+        log.insert(&batch_of("a", 3, &["three"], &[]), Time::ZERO),
+        Insertion::Delivered
+    );
     assert_eq!(told(&log), ["three"]);
 }
 

@@ -28,7 +28,13 @@ struct Listed {
 
 impl Listed {
     fn alive(number: u8) -> Self {
-        Self { number, incarnation: 3, state: NodeStateKind::Alive, meta: b"", ltime: 5 }
+        Self {
+            number,
+            incarnation: 3,
+            state: NodeStateKind::Alive,
+            meta: b"",
+            ltime: 5,
+        }
     }
 
     fn name(&self) -> String {
@@ -53,11 +59,20 @@ fn list(members: &[Listed]) -> Vec<u8> {
         .encode(&mut records);
     }
     let is_left = |(listed, _): &(&Listed, &String)| listed.state == NodeStateKind::Left;
-    let left = members.iter().zip(&names).filter(is_left).map(|(_, name)| &**name).collect();
+    let left = members
+        .iter()
+        .zip(&names)
+        .filter(is_left)
+        .map(|(_, name)| &**name)
+        .collect();
     let mut user_state = Vec::new();
     SerfMessage::PushPull(PushPullState {
         ltime: 20,
-        status_ltimes: members.iter().zip(&names).map(|(listed, name)| (&**name, listed.ltime)).collect(),
+        status_ltimes: members
+            .iter()
+            .zip(&names)
+            .map(|(listed, name)| (&**name, listed.ltime))
+            .collect(),
         left_members: Some(left),
         event_ltime: 1,
         events: Some(Vec::new()),
@@ -71,7 +86,11 @@ fn list(members: &[Listed]) -> Vec<u8> {
 
 fn node(name: &str, last: u8, interner: Option<&Interner>) -> Node {
     let addr = SocketAddr::from(([10, 0, 0, last], 7946));
-    let config = Config { compression: false, interner: interner.cloned(), ..Config::lan(name, addr) };
+    let config = Config {
+        compression: false,
+        interner: interner.cloned(),
+        ..Config::lan(name, addr)
+    };
     Node::new(config, Seed::from(u64::from(last)), NOW).unwrap()
 }
 
@@ -79,13 +98,18 @@ fn node(name: &str, last: u8, interner: Option<&Interner>) -> Node {
 /// vary.
 fn told(node: &mut Node, pieces: &[&[u8]]) -> Vec<Output> {
     while node.poll_output().is_some() {}
-    let stream = node.handle_stream_accepted(NOW, SocketAddr::from(([10, 0, 0, 9], 40_000))).unwrap();
+    let stream = node
+        .handle_stream_accepted(NOW, SocketAddr::from(([10, 0, 0, 9], 40_000)))
+        .unwrap();
     for bytes in pieces {
         node.handle_stream_data(NOW, stream, bytes);
     }
     let all = std::iter::from_fn(|| node.poll_output());
     all.map(|output| match output {
-        Output::Write { stream, bytes } => Output::Write { stream, bytes: vec![0; bytes.len()].into() },
+        Output::Write { stream, bytes } => Output::Write {
+            stream,
+            bytes: vec![0; bytes.len()].into(),
+        },
         other => other,
     })
     .collect()
@@ -94,7 +118,12 @@ fn told(node: &mut Node, pieces: &[&[u8]]) -> Vec<Output> {
 /// Returns the list that a node writes to an outgoing stream.
 fn list_of(node: &mut Node) -> Bytes {
     while node.poll_output().is_some() {}
-    node.join(NOW, &[SocketAddr::from(([10, 0, 0, 2], 7946))], Replay::Ignore).unwrap();
+    node.join(
+        NOW,
+        &[SocketAddr::from(([10, 0, 0, 2], 7946))],
+        Replay::Ignore,
+    )
+    .unwrap();
     let mut dialed: Option<StreamId> = None;
     while let Some(output) = node.poll_output() {
         if let Output::Dial { stream, .. } = output {
@@ -116,11 +145,28 @@ fn otherwise() -> Vec<Listed> {
         let listed = Listed::alive(number);
         match number {
             0 => None,
-            1 => Some(Listed { incarnation: 4, meta: b"news", ..listed }),
-            2 => Some(Listed { incarnation: 2, ..listed }),
-            3 => Some(Listed { state: NodeStateKind::Suspect, ..listed }),
-            4 => Some(Listed { state: NodeStateKind::Dead, ..listed }),
-            5 => Some(Listed { state: NodeStateKind::Left, ltime: 9, ..listed }),
+            1 => Some(Listed {
+                incarnation: 4,
+                meta: b"news",
+                ..listed
+            }),
+            2 => Some(Listed {
+                incarnation: 2,
+                ..listed
+            }),
+            3 => Some(Listed {
+                state: NodeStateKind::Suspect,
+                ..listed
+            }),
+            4 => Some(Listed {
+                state: NodeStateKind::Dead,
+                ..listed
+            }),
+            5 => Some(Listed {
+                state: NodeStateKind::Left,
+                ltime: 9,
+                ..listed
+            }),
             6 => Some(Listed { ltime: 7, ..listed }),
             _ => Some(listed),
         }
@@ -131,7 +177,11 @@ fn otherwise() -> Vec<Listed> {
 #[test]
 fn merging_only_the_differences_of_a_shared_list_equals_a_full_merge() {
     let first: Vec<Listed> = (0..MEMBERS).map(Listed::alive).collect();
-    for (of_sender, of_receiver) in [(&first, &otherwise()), (&otherwise(), &first), (&first, &first)] {
+    for (of_sender, of_receiver) in [
+        (&first, &otherwise()),
+        (&otherwise(), &first),
+        (&first, &first),
+    ] {
         let interner = Interner::new(Seed::from(1));
         let mut sender = node("sender", 1, Some(&interner));
         let mut shares = node("receiver", 2, Some(&interner));
@@ -148,12 +198,22 @@ fn merging_only_the_differences_of_a_shared_list_equals_a_full_merge() {
         // At first the sender itself is new. After that, only suspects and records considered newer differ.
         for round in 0..3 {
             let bytes = list_of(&mut sender);
-            let message = shares.shared_message(Role::Acceptor, &bytes).expect("the list is known");
-            let news = shares.news_of(&message).expect("the list of targets is readable");
+            let message = shares
+                .shared_message(Role::Acceptor, &bytes)
+                .expect("the list is known");
+            let news = shares
+                .news_of(&message)
+                .expect("the list of targets is readable");
             let read = news.nodes().count();
-            assert!(read < 12 && (round > 0 || read > 0), "{read} records were read in round {round}");
+            assert!(
+                read < 12 && (round > 0 || read > 0),
+                "{read} records were read in round {round}"
+            );
             let copy = bytes.to_vec();
-            assert!(shares.shared_message(Role::Acceptor, &copy).is_none(), "a copy is read in full");
+            assert!(
+                shares.shared_message(Role::Acceptor, &copy).is_none(),
+                "a copy is read in full"
+            );
             // Send it whole, then in two pieces, then in two pieces of which only one points into the shared buffer.
             let (begin, rest) = bytes.split_at(bytes.len() / 2);
             let pieces = match round {
@@ -161,9 +221,16 @@ fn merging_only_the_differences_of_a_shared_list_equals_a_full_merge() {
                 1 => vec![begin, rest],
                 _ => vec![begin, &copy[begin.len()..]],
             };
-            assert_eq!(told(&mut shares, &pieces), told(&mut alone, &pieces), "round {round}");
+            assert_eq!(
+                told(&mut shares, &pieces),
+                told(&mut alone, &pieces),
+                "round {round}"
+            );
             assert!(shares.members().eq(alone.members()));
-            assert_eq!((shares.stats(), shares.counters()), (alone.stats(), alone.counters()));
+            assert_eq!(
+                (shares.stats(), shares.counters()),
+                (alone.stats(), alone.counters())
+            );
         }
     }
 }
@@ -171,7 +238,8 @@ fn merging_only_the_differences_of_a_shared_list_equals_a_full_merge() {
 #[test]
 fn nodes_with_the_same_state_send_the_same_buffer() {
     let interner = Interner::new(Seed::from(1));
-    let [mut one, mut other] = ["one", "other"].map(|name| node(name, name.len() as u8, Some(&interner)));
+    let [mut one, mut other] =
+        ["one", "other"].map(|name| node(name, name.len() as u8, Some(&interner)));
     let first: Vec<Listed> = (0..MEMBERS).map(Listed::alive).collect();
     for node in [&mut one, &mut other] {
         let _ = told(node, &[&list(&first)]);

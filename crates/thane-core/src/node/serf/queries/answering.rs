@@ -41,7 +41,8 @@ impl ReplyTo {
         Self {
             ltime: query.ltime,
             id: query.id,
-            addr: ip_from_bytes(query.addr).map(|ip| SocketAddr::new(ip.to_canonical(), query.port)),
+            addr: ip_from_bytes(query.addr)
+                .map(|ip| SocketAddr::new(ip.to_canonical(), query.port)),
             name: query.source_node.to_owned(),
             relay_factor: query.relay_factor,
         }
@@ -71,7 +72,9 @@ struct Unanswered {
 impl Queries {
     pub(super) fn deliver(&mut self, cx: &mut Context, query: &Query<'_>) {
         let now = cx.now;
-        self.delivered.waiting.retain(|_, unanswered| unanswered.deadline >= now);
+        self.delivered
+            .waiting
+            .retain(|_, unanswered| unanswered.deadline >= now);
         if self.delivered.waiting.len() >= UNANSWERED_MAX {
             self.delivered.waiting.pop_first();
             cx.counters.queries_given_up += 1;
@@ -80,7 +83,11 @@ impl Queries {
         self.delivered.next += 1;
         let timeout = Duration::from_nanos(u64::try_from(query.timeout_ns).unwrap_or(0));
         let deadline = now + timeout;
-        let unanswered = Unanswered { reply_to: ReplyTo::new(query), deadline, answered: false };
+        let unanswered = Unanswered {
+            reply_to: ReplyTo::new(query),
+            deadline,
+            answered: false,
+        };
         self.delivered.waiting.insert(token, unanswered);
         let source = cx.table.intern(query.source_node);
         cx.outputs.push_back(Output::Event(Event::Query(QueryEvent {
@@ -100,7 +107,11 @@ impl Queries {
         token: QueryToken,
         payload: &[u8],
     ) -> Result<(), RespondError> {
-        let unanswered = self.delivered.waiting.get_mut(&token).ok_or(RespondError::Unknown)?;
+        let unanswered = self
+            .delivered
+            .waiting
+            .get_mut(&token)
+            .ok_or(RespondError::Unknown)?;
         if unanswered.answered {
             return Err(RespondError::AlreadySent);
         }
@@ -119,15 +130,29 @@ impl Queries {
     }
 
     /// Sends a response or ack directly to the requester, and the requested number of copies through relays.
-    pub(crate) fn reply(&mut self, cx: &mut Context, reply_to: &ReplyTo, flags: u32, payload: Option<&[u8]>) {
+    pub(crate) fn reply(
+        &mut self,
+        cx: &mut Context,
+        reply_to: &ReplyTo,
+        flags: u32,
+        payload: Option<&[u8]>,
+    ) {
         let own = cx.own_name();
         let message = encode(reply_to, &own, flags, payload);
         let limit = cx.config.query_response_size_limit;
         if message.len() > limit {
             let name = &reply_to.name;
-            cx.notice(Level::Warn, Subsystem::Serf, "response_too_large", None, || {
-                format!("a response to {name} exceeds the limit of {limit} bytes and was not sent")
-            });
+            cx.notice(
+                Level::Warn,
+                Subsystem::Serf,
+                "response_too_large",
+                None,
+                || {
+                    format!(
+                        "a response to {name} exceeds the limit of {limit} bytes and was not sent"
+                    )
+                },
+            );
             return;
         }
         cx.counters.query_responses_sent += 1;
@@ -151,7 +176,11 @@ fn send_answer(cx: &mut Context, reply_to: &ReplyTo, to: SocketAddr, message: &[
     if copies == 0 || cx.table.with_status() < copies + 1 {
         return;
     }
-    let relay = Relay { dest: Some(to), dest_name: &reply_to.name, inner: message };
+    let relay = Relay {
+        dest: Some(to),
+        dest_name: &reply_to.name,
+        inner: message,
+    };
     let message = encoded(|out| SerfMessage::Relay(relay).encode(out));
     if message.len() > cx.config.query_response_size_limit {
         return;
@@ -171,6 +200,12 @@ fn send_answer(cx: &mut Context, reply_to: &ReplyTo, to: SocketAddr, message: &[
 }
 
 fn encode(reply_to: &ReplyTo, own: &str, flags: u32, payload: Option<&[u8]>) -> Vec<u8> {
-    let response = QueryResponse { ltime: reply_to.ltime, id: reply_to.id, from: own, flags, payload };
+    let response = QueryResponse {
+        ltime: reply_to.ltime,
+        id: reply_to.id,
+        from: own,
+        flags,
+        payload,
+    };
     encoded(|out| SerfMessage::QueryResponse(response).encode(out))
 }

@@ -96,7 +96,10 @@ impl Queries {
             return Err(CommandError::TooManyQueries { limit: ASKED_MAX });
         }
         let params = &question.params;
-        let timeout = params.timeout.filter(|t| !t.is_zero()).unwrap_or_else(|| default_timeout(cx));
+        let timeout = params
+            .timeout
+            .filter(|t| !t.is_zero())
+            .unwrap_or_else(|| default_timeout(cx));
         let filters = encode_filters(params);
         let source_node = cx.own_name();
         let at = cx.own_addr();
@@ -111,7 +114,11 @@ impl Queries {
             port: at.port(),
             source_node: &source_node,
             filters: (!filters.is_empty()).then(|| filters.iter().map(Vec::as_slice).collect()),
-            flags: if params.request_ack { QUERY_FLAG_ACK } else { 0 },
+            flags: if params.request_ack {
+                QUERY_FLAG_ACK
+            } else {
+                0
+            },
             relay_factor: params.relay_factor,
             timeout_ns: i64::try_from(timeout.as_nanos()).unwrap_or(i64::MAX),
             name: question.name,
@@ -124,7 +131,10 @@ impl Queries {
         }
         let room = cx.packet_room().saturating_sub(PART_BYTES + 1);
         if message.len() > room {
-            return Err(CommandError::NeverFits { size: message.len(), room });
+            return Err(CommandError::NeverFits {
+                size: message.len(),
+                room,
+            });
         }
         if matches!(asker, Asker::Application(_)) {
             cx.may_send(Queue::Queries)?;
@@ -137,7 +147,13 @@ impl Queries {
             acks: BTreeSet::new(),
             responses: BTreeSet::new(),
             awaited,
-            deadline: cx.timers.set(cx.now + timeout, Timer::QueryEnd { ltime: wire.0, id: wire.1 }),
+            deadline: cx.timers.set(
+                cx.now + timeout,
+                Timer::QueryEnd {
+                    ltime: wire.0,
+                    id: wire.1,
+                },
+            ),
         };
         self.asking.asked.insert(wire, asked);
         Ok((wire, message))
@@ -145,8 +161,9 @@ impl Queries {
 
     /// Stops delivering replies to the application. The query itself cannot be recalled.
     pub(crate) fn cancel(&mut self, cx: &mut Context, id: QueryId) {
-        let of_it =
-            |(wire, asked): (&WireId, &OpenQuery)| (asked.asker == Asker::Application(id)).then_some(*wire);
+        let of_it = |(wire, asked): (&WireId, &OpenQuery)| {
+            (asked.asker == Asker::Application(id)).then_some(*wire)
+        };
         let found = self.asking.asked.iter().find_map(of_it);
         if let Some(asked) = found.and_then(|wire| self.asking.asked.remove(&wire)) {
             cx.timers.cancel(asked.deadline);
@@ -183,7 +200,11 @@ impl Queries {
         }
         let is_ack = response.flags & RESPONSE_FLAG_ACK != 0;
         // Replies from members are always accepted, so that made-up names cannot crowd them out.
-        let heard = if is_ack { &asked.acks } else { &asked.responses };
+        let heard = if is_ack {
+            &asked.acks
+        } else {
+            &asked.responses
+        };
         let limit = STRANGERS_MAX + 2 * cx.table.with_status();
         if heard.len() >= limit && !heard.contains(response.from) && !cx.is_listed(response.from) {
             cx.counters.query_responses_over_limit += 1;
@@ -209,11 +230,17 @@ impl Queries {
         let payload = response.payload.unwrap_or_default();
         match asked.asker {
             Asker::Application(query) if is_ack => {
-                cx.outputs.push_back(Output::Reply { query, reply: QueryReply::Ack { from } });
+                cx.outputs.push_back(Output::Reply {
+                    query,
+                    reply: QueryReply::Ack { from },
+                });
             }
             Asker::Application(query) => {
                 let payload = Bytes::copy_from_slice(payload);
-                cx.outputs.push_back(Output::Reply { query, reply: QueryReply::Response { from, payload } });
+                cx.outputs.push_back(Output::Reply {
+                    query,
+                    reply: QueryReply::Response { from, payload },
+                });
             }
             Asker::Core if !is_ack => self.questions.answered(wire, &from, payload, cx.own_addr()),
             Asker::Core => {}
@@ -231,11 +258,16 @@ impl Queries {
 
     /// Ends a query because all recipients have responded or its deadline has passed.
     pub(crate) fn over(&mut self, cx: &mut Context, wire: WireId) {
-        let Some(asked) = self.asking.asked.remove(&wire) else { return };
+        let Some(asked) = self.asking.asked.remove(&wire) else {
+            return;
+        };
         cx.timers.cancel(asked.deadline);
         match asked.asker {
             Asker::Application(query) => {
-                cx.outputs.push_back(Output::Reply { query, reply: QueryReply::Done });
+                cx.outputs.push_back(Output::Reply {
+                    query,
+                    reply: QueryReply::Done,
+                });
             }
             Asker::Core => self.questions.over(wire),
         }
@@ -244,7 +276,11 @@ impl Queries {
 
 /// The default timeout of a query.
 fn default_timeout(cx: &Context) -> Duration {
-    query_timeout(cx.config.gossip_interval, cx.config.query_timeout_mult, cx.table.live())
+    query_timeout(
+        cx.config.gossip_interval,
+        cx.config.query_timeout_mult,
+        cx.table.live(),
+    )
 }
 
 /// Encodes the name filter first, followed by one filter per tag.
@@ -252,7 +288,9 @@ fn encode_filters(params: &QueryParams) -> Vec<Vec<u8>> {
     let mut filters = Vec::new();
     let mut add = |filter: &Filter<'_>| filters.push(encoded(|out| filter.encode(out)));
     if !params.filter_nodes.is_empty() {
-        add(&Filter::Nodes(params.filter_nodes.iter().map(String::as_str).collect()));
+        add(&Filter::Nodes(
+            params.filter_nodes.iter().map(String::as_str).collect(),
+        ));
     }
     for (tag, expr) in &params.filter_tags {
         add(&Filter::Tag { tag, expr });

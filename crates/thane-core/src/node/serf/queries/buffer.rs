@@ -18,7 +18,13 @@ pub(crate) struct QueryBuffer {
 
 impl QueryBuffer {
     pub(crate) fn new(size: u64) -> Self {
-        Self { slots: BTreeMap::new(), size, remembered: 0, min_time: 0, newest: 0 }
+        Self {
+            slots: BTreeMap::new(),
+            size,
+            remembered: 0,
+            min_time: 0,
+            newest: 0,
+        }
     }
 
     /// Treats queries before this time as history, such as those that a Serf snapshot recorded in a previous run.

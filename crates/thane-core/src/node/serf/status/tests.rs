@@ -16,7 +16,10 @@ use crate::{Config, Seed};
 const PEER: &str = "127.0.0.200:7946";
 
 fn unhex(text: &str) -> Vec<u8> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+    (0..text.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
+        .collect()
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -42,7 +45,9 @@ fn recorded_node() -> Node {
     };
     let mut node = Node::new(config, Seed::from(1), Time::ZERO).unwrap();
     while node.poll_output().is_some() {}
-    node.cx.statements.take(0, usize::MAX, 1, usize::MAX, &mut Vec::new());
+    node.cx
+        .statements
+        .take(0, usize::MAX, 1, usize::MAX, &mut Vec::new());
     node
 }
 
@@ -58,7 +63,13 @@ struct Play {
 
 impl Play {
     fn new() -> Self {
-        Self { node: recorded_node(), incarnation: 0, events: Vec::new(), outcome: None, dialed: None }
+        Self {
+            node: recorded_node(),
+            incarnation: 0,
+            events: Vec::new(),
+            outcome: None,
+            dialed: None,
+        }
     }
 
     fn step(&mut self, step: &Value) {
@@ -66,17 +77,26 @@ impl Play {
         match step["op"].as_str().unwrap() {
             "memberlist_join" => self.member_is_alive(name, step),
             // In the recording, this hook does nothing for unknown or forgotten members.
-            "memberlist_update" if self.node.member(name).is_some() => self.member_is_alive(name, step),
+            "memberlist_update" if self.node.member(name).is_some() => {
+                self.member_is_alive(name, step)
+            }
             "start" | "memberlist_update" => {}
             "memberlist_leave" => {
                 // The hook does not distinguish a death notice from a leave message. Here, only a death notice can be a
                 // failure (see `member_gone`).
-                let dead = Dead { incarnation: self.incarnation, node: name, from: "peer" };
+                let dead = Dead {
+                    incarnation: self.incarnation,
+                    node: name,
+                    from: "peer",
+                };
                 self.packet(&Message::Dead(dead));
             }
             "notify_msg" => self.packet(&Message::User(&unhex(step["hex"].as_str().unwrap()))),
             "merge_remote_state" => {
-                self.merge(&unhex(step["hex"].as_str().unwrap()), step["is_join"] == true);
+                self.merge(
+                    &unhex(step["hex"].as_str().unwrap()),
+                    step["is_join"] == true,
+                );
             }
             "reap_tick" => {
                 let ms = |field: &str| Duration::from_millis(step[field].as_u64().unwrap());
@@ -89,8 +109,14 @@ impl Play {
                 self.node.cx.now = now;
             }
             "force_leave" => {
-                let prune = if step["prune"] == true { Prune::Erase } else { Prune::Keep };
-                self.node.force_leave(self.node.cx.now, name, prune).unwrap();
+                let prune = if step["prune"] == true {
+                    Prune::Erase
+                } else {
+                    Prune::Keep
+                };
+                self.node
+                    .force_leave(self.node.cx.now, name, prune)
+                    .unwrap();
                 self.pass(Duration::from_millis(60));
                 let timed_out = matches!(self.outcome.take(), Some(Outcome::ForceLeave(Err(_))));
                 assert_eq!(timed_out, step["result"].is_string(), "{step}");
@@ -106,7 +132,11 @@ impl Play {
                 let refusal = sent.err().map(|error| format!("error: {error}"));
                 assert_eq!(refusal.as_deref(), step["result"].as_str(), "{step}");
             }
-            "local_state" => assert_eq!(self.local_state(), recorded_state(&step["result"]), "{step}"),
+            "local_state" => assert_eq!(
+                self.local_state(),
+                recorded_state(&step["result"]),
+                "{step}"
+            ),
             other => panic!("unknown operation: {other}"),
         }
         self.collect();
@@ -115,7 +145,8 @@ impl Play {
     fn packet(&mut self, message: &Message<'_>) {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
-        self.node.handle_packet(self.node.cx.now, PEER.parse().unwrap(), bytes.into());
+        self.node
+            .handle_packet(self.node.cx.now, PEER.parse().unwrap(), bytes.into());
         self.collect();
     }
 
@@ -128,14 +159,27 @@ impl Play {
         let port = step["port"].as_u64().unwrap() as u16;
         // Serf's hook ignores earlier addresses, but the detector allows an address change only once the old holder is
         // gone.
-        let moved = self.node.member(name).is_some_and(|member| member.addr != SocketAddr::new(ip, port));
+        let moved = self
+            .node
+            .member(name)
+            .is_some_and(|member| member.addr != SocketAddr::new(ip, port));
         let incarnation = self.incarnation;
         if moved && let Some(id) = self.node.cx.table.find(name) {
             let entry = &self.node.cx.table[id];
             let meta = entry.meta.clone();
             let versions = entry.versions;
             let abilities = entry.abilities;
-            self.node.cx.table.identify(id, &Announced { name, ip, port, meta: &meta, versions, abilities });
+            self.node.cx.table.identify(
+                id,
+                &Announced {
+                    name,
+                    ip,
+                    port,
+                    meta: &meta,
+                    versions,
+                    abilities,
+                },
+            );
         }
         let meta = Some(&meta[..]);
         self.packet(&Message::Alive(Alive {
@@ -156,15 +200,20 @@ impl Play {
             // The recorded step is only the merge, so add a second address that never responds to keep the join from
             // completing.
             let peers = [PEER.parse().unwrap(), "127.0.0.201:7946".parse().unwrap()];
-            self.node.join(self.node.cx.now, &peers, Replay::Ignore).unwrap();
+            self.node
+                .join(self.node.cx.now, &peers, Replay::Ignore)
+                .unwrap();
             self.collect();
             let stream = self.dialed.take().unwrap();
             self.node.handle_stream_connected(self.node.cx.now, stream);
             stream
         } else {
-            self.node.handle_stream_accepted(self.node.cx.now, PEER.parse().unwrap()).unwrap()
+            self.node
+                .handle_stream_accepted(self.node.cx.now, PEER.parse().unwrap())
+                .unwrap()
         };
-        self.node.handle_stream_data(self.node.cx.now, stream, &message);
+        self.node
+            .handle_stream_data(self.node.cx.now, stream, &message);
     }
 
     fn pass(&mut self, span: Duration) {
@@ -196,7 +245,8 @@ impl Play {
         else {
             panic!("the local state is not a push/pull message");
         };
-        let SerfMessage::PushPull(state) = SerfMessage::decode(&exchange.user_state).unwrap() else {
+        let SerfMessage::PushPull(state) = SerfMessage::decode(&exchange.user_state).unwrap()
+        else {
             panic!("the local user state is not a Serf push/pull");
         };
         let payload = |bytes: Option<&[u8]>| match bytes {
@@ -235,7 +285,8 @@ impl Play {
         for (name, queue) in queues {
             let mut messages = Vec::new();
             queue.take(0, usize::MAX, 1, usize::MAX, &mut messages);
-            let mut messages: Vec<String> = messages.iter().map(|message| hex(&message[1..])).collect();
+            let mut messages: Vec<String> =
+                messages.iter().map(|message| hex(&message[1..])).collect();
             messages.sort();
             queued.insert(name.into(), json!(messages));
         }
@@ -271,16 +322,26 @@ impl Play {
                 (member.name.to_string(), shown)
             })
             .collect();
-        let names =
-            |list: &[MemberId]| list.iter().map(|id| node.cx.table[*id].name.to_string()).collect::<Vec<_>>();
+        let names = |list: &[MemberId]| {
+            list.iter()
+                .map(|id| node.cx.table[*id].name.to_string())
+                .collect::<Vec<_>>()
+        };
         let intents: Map<String, Value> = node
             .cx
             .recent_intents
             .entries
             .iter()
             .map(|intent| {
-                let kind = if intent.kind == IntentKind::Join { "join" } else { "leave" };
-                (intent.name.to_string(), json!({ "type": kind, "ltime": intent.ltime }))
+                let kind = if intent.kind == IntentKind::Join {
+                    "join"
+                } else {
+                    "leave"
+                };
+                (
+                    intent.name.to_string(),
+                    json!({ "type": kind, "ltime": intent.ltime }),
+                )
             })
             .collect();
         json!({
@@ -292,7 +353,11 @@ impl Play {
 }
 
 fn versions(list: &Value) -> Vec<u8> {
-    list.as_array().unwrap().iter().map(|byte| byte.as_u64().unwrap() as u8).collect()
+    list.as_array()
+        .unwrap()
+        .iter()
+        .map(|byte| byte.as_u64().unwrap() as u8)
+        .collect()
 }
 
 /// Converts the recorded summary to the format of [`Play::local_state`].
@@ -301,7 +366,9 @@ fn versions(list: &Value) -> Vec<u8> {
 fn recorded_state(result: &Value) -> Value {
     let oldest = result["EventLTime"].as_u64().unwrap().saturating_sub(512);
     let slots = result["events_non_nil"].as_array().into_iter().flatten();
-    let events: Vec<&Value> = slots.filter(|slot| slot["LTime"].as_u64().unwrap() >= oldest).collect();
+    let events: Vec<&Value> = slots
+        .filter(|slot| slot["LTime"].as_u64().unwrap() >= oldest)
+        .collect();
     json!({
         "LTime": result["LTime"], "EventLTime": result["EventLTime"], "QueryLTime": result["QueryLTime"],
         "StatusLTimes": result["StatusLTimes"], "LeftMembers": result["LeftMembers"], "events": events,
@@ -316,15 +383,19 @@ fn in_serfs_words(event: &Event) -> Option<Value> {
         Event::Updated(change) => ("member-update", change),
         Event::Reaped(change) => ("member-reap", change),
         Event::User(event) => {
-            let payload =
-                if event.payload.is_empty() { Value::Null } else { json!({ "hex": hex(&event.payload) }) };
+            let payload = if event.payload.is_empty() {
+                Value::Null
+            } else {
+                json!({ "hex": hex(&event.payload) })
+            };
             return Some(json!({
                 "event": "user", "ltime": event.ltime, "name": &*event.name, "payload": payload, "coalesce": event.coalesce,
             }));
         }
         _ => return None,
     };
-    let member = json!({ "name": &*change.member.name, "status": change.member.status.to_string() });
+    let member =
+        json!({ "name": &*change.member.name, "status": change.member.status.to_string() });
     Some(json!({ "event": kind, "members": [member] }))
 }
 
@@ -337,7 +408,10 @@ fn recorded(step: &Value) -> Value {
     fields.remove("query_min_time");
     let mut queued = step["queued_broadcasts"].clone();
     for messages in queued.as_object_mut().into_iter().flat_map(Map::values_mut) {
-        messages.as_array_mut().unwrap().sort_by_key(Value::to_string);
+        messages
+            .as_array_mut()
+            .unwrap()
+            .sort_by_key(Value::to_string);
     }
     if queued.is_null() {
         queued = json!({ "intent": [], "query": [], "event": [] });
@@ -374,7 +448,8 @@ fn deliberate(scenario: &str, at: usize, wanted: &mut Value) -> Instead {
         }
         // Serf ignores a leave with exactly the time of the node's own join. Thane refutes it like any other.
         ("refute_own_leave", 4) => {
-            wanted["queued_broadcasts"]["intent"] = json!(["0182a54c54696d6520a44e6f6465a473656c66"]);
+            wanted["queued_broadcasts"]["intent"] =
+                json!(["0182a54c54696d6520a44e6f6465a473656c66"]);
             wanted["state"]["clock"] = json!(33);
             wanted["state"]["members"]["self"]["status_ltime"] = json!(32);
             Instead::Different
@@ -392,8 +467,10 @@ enum Instead {
 
 #[test]
 fn every_recorded_scenario_goes_the_same_way() {
-    let all: Value =
-        serde_json::from_str(include_str!("../../../../tests/vectors/serf/scenarios.json")).unwrap();
+    let all: Value = serde_json::from_str(include_str!(
+        "../../../../tests/vectors/serf/scenarios.json"
+    ))
+    .unwrap();
     let mut wrong = Vec::new();
     let mut steps = 0;
     let mut different = 0;
@@ -425,10 +502,18 @@ fn every_recorded_scenario_goes_the_same_way() {
             }
         }
     }
-    assert!(wrong.is_empty(), "{} steps differ:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} steps differ:\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
     assert_eq!((steps, different), (162, 11));
     let listed = different + elsewhere;
-    eprintln!("compat: scenarios of Serf, steps | cases={steps} same={} listed={listed}", steps - listed);
+    eprintln!(
+        "compat: scenarios of Serf, steps | cases={steps} same={} listed={listed}",
+        steps - listed
+    );
 }
 
 #[test]
@@ -437,17 +522,31 @@ fn a_live_member_is_not_pruned() {
     let alive = json!({ "op": "memberlist_join", "node": "a", "addr": "127.0.0.2", "port": 7946, "vsn": [1, 5, 2, 2, 5, 4] });
     play.step(&alive);
     let mut prune = Vec::new();
-    SerfMessage::Leave(Leave { ltime: 9, node: "a", prune: true }).encode(&mut prune);
+    SerfMessage::Leave(Leave {
+        ltime: 9,
+        node: "a",
+        prune: true,
+    })
+    .encode(&mut prune);
     play.packet(&Message::User(&prune));
     assert_eq!(play.node.member("a").unwrap().status, Status::Leaving);
     let mut refutation = Vec::new();
-    SerfMessage::Join(Join { ltime: 10, node: "a" }).encode(&mut refutation);
+    SerfMessage::Join(Join {
+        ltime: 10,
+        node: "a",
+    })
+    .encode(&mut refutation);
     play.packet(&Message::User(&refutation));
     play.pass(Duration::from_millis(200));
     assert_eq!(play.node.member("a").unwrap().status, Status::Alive);
     // A member that really is leaving is gone by the end of the wait.
     let mut prune = Vec::new();
-    SerfMessage::Leave(Leave { ltime: 11, node: "a", prune: true }).encode(&mut prune);
+    SerfMessage::Leave(Leave {
+        ltime: 11,
+        node: "a",
+        prune: true,
+    })
+    .encode(&mut prune);
     play.packet(&Message::User(&prune));
     play.step(&json!({ "op": "memberlist_leave", "node": "a" }));
     assert_eq!(play.node.member("a").unwrap().status, Status::Left);
@@ -475,9 +574,28 @@ fn a_malformed_query_goes_no_further() {
     let key = "_serf_install-key";
     let cases = [
         (query.clone(), 1),
-        (thane_wire::serf::Query { filters: Some(vec![b""]), ..query.clone() }, 0),
-        (thane_wire::serf::Query { name: key, ..query.clone() }, 0),
-        (thane_wire::serf::Query { name: key, payload: Some(&[7, 0x80]), ..query }, 1),
+        (
+            thane_wire::serf::Query {
+                filters: Some(vec![b""]),
+                ..query.clone()
+            },
+            0,
+        ),
+        (
+            thane_wire::serf::Query {
+                name: key,
+                ..query.clone()
+            },
+            0,
+        ),
+        (
+            thane_wire::serf::Query {
+                name: key,
+                payload: Some(&[7, 0x80]),
+                ..query
+            },
+            1,
+        ),
     ];
     for (query, passed_on) in cases {
         let mut node = recorded_node();
@@ -485,6 +603,10 @@ fn a_malformed_query_goes_no_further() {
         SerfMessage::Query(query.clone()).encode(&mut message);
         node.serf_message(&message, Path::Local);
         assert_eq!(node.cx.queries.len(), passed_on, "{query:?}");
-        assert_eq!(node.serf.queries.time(), 2, "its Lamport time still advances the clock");
+        assert_eq!(
+            node.serf.queries.time(),
+            2,
+            "its Lamport time still advances the clock"
+        );
     }
 }

@@ -53,7 +53,10 @@ pub(crate) enum Verdict {
 
 impl EventBuffer {
     pub(crate) fn new(size: u64) -> Self {
-        Self { size, ..Self::default() }
+        Self {
+            size,
+            ..Self::default()
+        }
     }
 
     /// Treats events before this time on a peer's clock as history.
@@ -65,7 +68,8 @@ impl EventBuffer {
     pub(crate) fn restore(&mut self, newest: u64, declined: u64, seen: Vec<SeenEvent>) {
         self.ignore_before(declined + 1);
         self.newest = self.newest.max(newest);
-        self.before.extend(seen.into_iter().filter(|event| event.ltime > declined));
+        self.before
+            .extend(seen.into_iter().filter(|event| event.ltime > declined));
     }
 
     /// The time up to which events are not delivered.
@@ -76,9 +80,16 @@ impl EventBuffer {
     /// The events after that time that were delivered in this run or the previous run.
     pub(crate) fn seen(&self) -> Vec<SeenEvent> {
         let now = self.slots.iter().flat_map(|(ltime, events)| {
-            events.iter().map(|(name, payload)| SeenEvent::of(*ltime, name, payload))
+            events
+                .iter()
+                .map(|(name, payload)| SeenEvent::of(*ltime, name, payload))
         });
-        self.before.iter().copied().chain(now).filter(|event| event.ltime >= self.min_time).collect()
+        self.before
+            .iter()
+            .copied()
+            .chain(now)
+            .filter(|event| event.ltime >= self.min_time)
+            .collect()
     }
 
     /// The newest time at which an event was delivered or skipped as history.
@@ -88,7 +99,10 @@ impl EventBuffer {
 
     /// Returns whether any Lamport time in the range has no event, ignoring times before the first remembered event.
     pub(crate) fn has_gap(&self, from: u64, until: u64) -> bool {
-        let first = self.slots.first_key_value().map_or(until, |(ltime, _)| *ltime);
+        let first = self
+            .slots
+            .first_key_value()
+            .map_or(until, |(ltime, _)| *ltime);
         let from = from.max(self.min_time).max(first);
         from < until && (self.slots.range(from..until).count() as u64) < until - from
     }
@@ -107,7 +121,8 @@ impl EventBuffer {
             return 0;
         }
         let slots = self.slots.range(times.clone());
-        let events = slots.flat_map(|(ltime, events)| events.iter().map(|event| of_event(*ltime, event)));
+        let events =
+            slots.flat_map(|(ltime, events)| events.iter().map(|event| of_event(*ltime, event)));
         events.fold(0, u64::wrapping_add)
     }
 
@@ -131,7 +146,11 @@ impl EventBuffer {
         let is_wanted = ltime >= self.min_time;
         let oldest = clock.saturating_sub(self.size);
         if ltime < oldest.max(self.given_up_before) {
-            return if is_wanted { Verdict::TooOld } else { Verdict::Unwanted };
+            return if is_wanted {
+                Verdict::TooOld
+            } else {
+                Verdict::Unwanted
+            };
         }
         self.forget_before(oldest);
         let is_from_before =
@@ -162,7 +181,11 @@ impl EventBuffer {
         {
             self.bytes -= cost(&first.remove());
         }
-        while self.before.first().is_some_and(|event| event.ltime < oldest) {
+        while self
+            .before
+            .first()
+            .is_some_and(|event| event.ltime < oldest)
+        {
             self.before.pop_first();
         }
     }
@@ -182,5 +205,8 @@ impl EventBuffer {
 }
 
 fn cost(events: &[NameAndPayload]) -> usize {
-    events.iter().map(|(name, payload)| EVENT_COST + name.len() + payload.len()).sum()
+    events
+        .iter()
+        .map(|(name, payload)| EVENT_COST + name.len() + payload.len())
+        .sum()
 }

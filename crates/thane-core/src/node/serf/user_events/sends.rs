@@ -55,7 +55,10 @@ impl Extra {
             match index {
                 4 => {
                     let id = r.u64("ID")?;
-                    extra.id = Some(SendId { sender: (id >> 32) as u32, number: id as u32 });
+                    extra.id = Some(SendId {
+                        sender: (id >> 32) as u32,
+                        number: id as u32,
+                    });
                 }
                 5 => extra.clock = Some(r.u64("Clock")?),
                 _ => r.skip()?,
@@ -67,8 +70,13 @@ impl Extra {
 
     /// Appends the extra fields to an encoded user event, which is a map small enough for a one-byte header.
     pub(super) fn write(self, message: &mut Vec<u8>) {
-        let id = self.id.map(|id| ("ID", u64::from(id.sender) << 32 | u64::from(id.number)));
-        for (key, value) in id.into_iter().chain(self.clock.map(|clock| ("Clock", clock))) {
+        let id = self
+            .id
+            .map(|id| ("ID", u64::from(id.sender) << 32 | u64::from(id.number)));
+        for (key, value) in id
+            .into_iter()
+            .chain(self.clock.map(|clock| ("Clock", clock)))
+        {
             message[1] += 1;
             Writer::gossip(message).str(key).uint(value);
         }
@@ -77,7 +85,8 @@ impl Extra {
 
 /// A hash of everything that Serf knows of an event.
 fn hash_of(event: &UserEvent<'_>) -> u64 {
-    mix(mix(event.ltime ^ digest(event.name.as_bytes())) ^ digest(event.payload.unwrap_or_default()))
+    mix(mix(event.ltime ^ digest(event.name.as_bytes()))
+        ^ digest(event.payload.unwrap_or_default()))
 }
 
 /// The state of an event ID.
@@ -111,14 +120,28 @@ impl Sends {
 
     /// Records an event that this member sent.
     pub(super) fn sent(&mut self, id: SendId, event: &UserEvent<'_>, now: Time) {
-        self.remember(id, Known { event: hash_of(event), is_delivered: true, sent: Some(now) });
+        self.remember(
+            id,
+            Known {
+                event: hash_of(event),
+                is_delivered: true,
+                sent: Some(now),
+            },
+        );
     }
 
     /// Records an incoming event, whether it was delivered or dropped.
     pub(super) fn heard(&mut self, id: SendId, event: &UserEvent<'_>, is_delivered: bool) {
         let is_delivered = is_delivered || self.is_delivered(id);
         let sent = self.known.get(&id).and_then(|known| known.sent);
-        self.remember(id, Known { event: hash_of(event), is_delivered, sent });
+        self.remember(
+            id,
+            Known {
+                event: hash_of(event),
+                is_delivered,
+                sent,
+            },
+        );
     }
 
     pub(super) fn is_known(&self, id: SendId) -> bool {
@@ -134,13 +157,21 @@ impl Sends {
     /// its clock was rolled back.
     pub(super) fn has_twin(&self, id: SendId, event: &UserEvent<'_>) -> bool {
         let hash = hash_of(event);
-        let of_sender = SendId { number: 0, ..id }..=SendId { number: u32::MAX, ..id };
-        self.known.range(of_sender).any(|(other, known)| *other != id && known.event == hash)
+        let of_sender = SendId { number: 0, ..id }..=SendId {
+            number: u32::MAX,
+            ..id
+        };
+        self.known
+            .range(of_sender)
+            .any(|(other, known)| *other != id && known.event == hash)
     }
 
     /// Returns whether this member sent the returned event recently. Returns true only once per event.
     pub(super) fn came_back(&mut self, id: SendId, event: &UserEvent<'_>, now: Time) -> bool {
-        let known = self.known.get_mut(&id).filter(|known| known.event == hash_of(event));
+        let known = self
+            .known
+            .get_mut(&id)
+            .filter(|known| known.event == hash_of(event));
         let sent = known.and_then(|known| known.sent.take());
         sent.is_some_and(|sent| now.since(sent) <= COMES_BACK)
     }
@@ -154,16 +185,36 @@ mod tests {
 
     #[test]
     fn serfs_fields_are_read_as_before() {
-        let event = UserEvent { ltime: 7, name: "deploy", payload: Some(b"v42"), coalesce: true };
+        let event = UserEvent {
+            ltime: 7,
+            name: "deploy",
+            payload: Some(b"v42"),
+            coalesce: true,
+        };
         let mut message = Vec::new();
         SerfMessage::UserEvent(event).encode(&mut message);
         assert_eq!(Extra::read(&message), Extra::default());
-        let id = SendId { sender: u32::MAX, number: 1 };
+        let id = SendId {
+            sender: u32::MAX,
+            number: 1,
+        };
         let before = message.len();
-        for extra in [Extra { id: Some(id), clock: None }, Extra { id: Some(id), clock: Some(u64::MAX) }] {
+        for extra in [
+            Extra {
+                id: Some(id),
+                clock: None,
+            },
+            Extra {
+                id: Some(id),
+                clock: Some(u64::MAX),
+            },
+        ] {
             let mut message = message.clone();
             extra.write(&mut message);
-            assert_eq!(SerfMessage::decode(&message), Ok(SerfMessage::UserEvent(event)));
+            assert_eq!(
+                SerfMessage::decode(&message),
+                Ok(SerfMessage::UserEvent(event))
+            );
             assert_eq!(Extra::read(&message), extra);
             assert!(extra.clock.is_some() || message.len() <= before + ID_BYTES);
         }
@@ -173,12 +224,22 @@ mod tests {
     #[test]
     fn few_identities_are_remembered() {
         let mut sends = Sends::default();
-        let event = UserEvent { ltime: 7, name: "deploy", payload: None, coalesce: false };
+        let event = UserEvent {
+            ltime: 7,
+            name: "deploy",
+            payload: None,
+            coalesce: false,
+        };
         let id = |number| SendId { sender: 1, number };
         for number in 0..=REMEMBERED_MAX as u32 {
             sends.heard(id(number), &event, true);
         }
-        assert!(!sends.is_known(id(0)) && sends.is_delivered(id(1)) && sends.has_twin(id(1), &event));
-        assert_eq!((sends.known.len(), sends.order.len()), (REMEMBERED_MAX, REMEMBERED_MAX));
+        assert!(
+            !sends.is_known(id(0)) && sends.is_delivered(id(1)) && sends.has_twin(id(1), &event)
+        );
+        assert_eq!(
+            (sends.known.len(), sends.order.len()),
+            (REMEMBERED_MAX, REMEMBERED_MAX)
+        );
     }
 }

@@ -57,7 +57,12 @@ impl Volleys {
         {
             self.recent.swap_remove(oldest);
         }
-        self.recent.push(Volley { name: name.into(), ltime, begun: now, last: now });
+        self.recent.push(Volley {
+            name: name.into(),
+            ltime,
+            begun: now,
+            last: now,
+        });
     }
 
     /// Returns the time of the current volley with this name, unless this node has already sent an event at that time
@@ -94,7 +99,11 @@ mod tests {
         );
         volleys.sent(7);
         volleys.heard("deploy", 7, at(100));
-        assert_eq!(volleys.to_join("deploy", at(110), ROUND), None, "a node's own events replace each other");
+        assert_eq!(
+            volleys.to_join("deploy", at(110), ROUND),
+            None,
+            "a node's own events replace each other"
+        );
         volleys.heard("deploy", 8, at(120));
         assert_eq!(volleys.to_join("deploy", at(130), ROUND), Some(8));
     }
@@ -104,7 +113,9 @@ mod tests {
         let mut volleys = Volleys::default();
         let joined = (0..100).take_while(|round| {
             volleys.heard("tick", 3, at(round * 200));
-            volleys.to_join("tick", at(round * 200 + 1), ROUND).is_some()
+            volleys
+                .to_join("tick", at(round * 200 + 1), ROUND)
+                .is_some()
         });
         assert_eq!(joined.count(), 10);
     }

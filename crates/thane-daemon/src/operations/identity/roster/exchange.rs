@@ -41,17 +41,25 @@ impl Roster {
     /// Keys are random, so they need no hashing.
     fn digest(&self) -> u64 {
         let state = lock(&self.0);
-        let starts = state.lasting(..).filter_map(|member| member.key.first_chunk());
+        let starts = state
+            .lasting(..)
+            .filter_map(|member| member.key.first_chunk());
         starts.fold(0, |digest, start| digest ^ u64::from_be_bytes(*start))
     }
 
     pub(super) async fn serve(&self, node: &Node) {
         let mut calls = node.answer_calls(SERVICE);
         while let Some(call) = calls.next().await {
-            let Ok(Request { digest, after }) = wire::decode(&call.body) else { continue };
+            let Ok(Request { digest, after }) = wire::decode(&call.body) else {
+                continue;
+            };
             let count = if digest == self.digest() { 0 } else { PAGE_MAX };
-            let members =
-                lock(&self.0).lasting(after..).filter(|it| it.key != after).take(count).cloned().collect();
+            let members = lock(&self.0)
+                .lasting(after..)
+                .filter(|it| it.key != after)
+                .take(count)
+                .cloned()
+                .collect();
             call.answer(wire::encode(&Page { members }));
         }
     }
@@ -60,7 +68,11 @@ impl Roster {
         let mut interval = INTERVAL_MIN;
         loop {
             let has_peers = self.copy_from_some(node, PEERS).await.is_some();
-            interval = if has_peers { INTERVAL_MAX.min(interval * 2) } else { INTERVAL_MIN };
+            interval = if has_peers {
+                INTERVAL_MAX.min(interval * 2)
+            } else {
+                INTERVAL_MIN
+            };
             sleep(interval).await;
         }
     }
@@ -77,7 +89,10 @@ impl Roster {
         access.loaded().await?;
         let mut after = PublicKey::default();
         for _ in 0..MEMBERS_MAX / PAGE_MAX {
-            let request = wire::encode(&Request { digest: self.digest(), after });
+            let request = wire::encode(&Request {
+                digest: self.digest(),
+                after,
+            });
             let response = match node.call(peer, SERVICE, request, TIMEOUT).await {
                 // An earlier release has no roster to copy.
                 Err(CallError::NoService(_)) => break,

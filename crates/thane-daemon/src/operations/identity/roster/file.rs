@@ -53,25 +53,39 @@ pub(super) fn write(directory: &Path, entries: &[Entry]) -> io::Result<()> {
 
 fn encode(entries: &[Entry]) -> serde_json::Result<Vec<u8>> {
     let members = entries.iter().map(|Entry { member, seen_hour }| {
-        let saved =
-            Saved { key: format_key(&member.key), token: format_key(&member.token), seen_hour: *seen_hour };
+        let saved = Saved {
+            key: format_key(&member.key),
+            token: format_key(&member.token),
+            seen_hour: *seen_hour,
+        };
         (member.name.clone(), saved)
     });
-    serde_json::to_vec(&File { version: VERSION, members: Members::List(members.collect()) })
+    serde_json::to_vec(&File {
+        version: VERSION,
+        members: Members::List(members.collect()),
+    })
 }
 
 fn decode(bytes: &[u8]) -> anyhow::Result<Vec<Entry>> {
     let File { version, members } = serde_json::from_slice(bytes)?;
-    ensure!(version == VERSION, "the file has version {version}, and this release reads version {VERSION}");
+    ensure!(
+        version == VERSION,
+        "the file has version {version}, and this release reads version {VERSION}"
+    );
     let members = match members {
         Members::List(members) => members,
         Members::ByName(members) => members.into_iter().collect(),
     };
     let entries = members.into_iter().map(|(name, saved)| {
         let member = Admitted::new(name, parse_key(&saved.key)?, parse_key(&saved.token)?);
-        Some(Entry { member, seen_hour: saved.seen_hour })
+        Some(Entry {
+            member,
+            seen_hour: saved.seen_hour,
+        })
     });
-    entries.collect::<Option<_>>().ok_or_else(|| anyhow!("a key is malformed"))
+    entries
+        .collect::<Option<_>>()
+        .ok_or_else(|| anyhow!("a key is malformed"))
 }
 
 #[cfg(test)]
@@ -84,9 +98,13 @@ mod tests {
         assert!(former.iter().any(|entry| entry.member.name == "w2"));
 
         let [key, token] = ["01", "02"].map(|byte| byte.repeat(32));
-        let text =
-            format!(r#"{{"version":1,"members":[["a",{{"key":"{key}","token":"{token}","seen_hour":7}}]]}}"#);
-        let entries = [Entry { member: Admitted::new("a".to_owned(), [1; 32], [2; 32]), seen_hour: 7 }];
+        let text = format!(
+            r#"{{"version":1,"members":[["a",{{"key":"{key}","token":"{token}","seen_hour":7}}]]}}"#
+        );
+        let entries = [Entry {
+            member: Admitted::new("a".to_owned(), [1; 32], [2; 32]),
+            seen_hour: 7,
+        }];
         assert_eq!(decode(text.as_bytes()).unwrap(), entries);
         assert_eq!(encode(&entries).unwrap(), text.as_bytes());
         assert!(decode(text.replace(":1,", ":2,").as_bytes()).is_err());

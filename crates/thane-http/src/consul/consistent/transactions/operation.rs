@@ -19,8 +19,15 @@ pub(super) fn decode(body: &[u8]) -> Result<Vec<KeyRequest>, ApiError> {
     let requests: Option<Vec<Request>> = parse_like_go(body, &[])
         .map_err(|error| ApiError::bad_request(format!("Failed to parse body: {error}")))?;
     let on_key = |request| match request {
-        Request { kv: Some(kv), node: None, service: None, check: None } => Ok(kv),
-        _ => Err(ApiError::bad_request("A transaction supports only operations on keys (KV)")),
+        Request {
+            kv: Some(kv),
+            node: None,
+            service: None,
+            check: None,
+        } => Ok(kv),
+        _ => Err(ApiError::bad_request(
+            "A transaction supports only operations on keys (KV)",
+        )),
     };
     requests.into_iter().flatten().map(on_key).collect()
 }
@@ -64,7 +71,16 @@ pub(super) enum Operation {
 
 impl KeyRequest {
     pub(super) fn is_read(&self) -> bool {
-        !["set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"].contains(&&*self.verb)
+        ![
+            "set",
+            "cas",
+            "lock",
+            "unlock",
+            "delete",
+            "delete-cas",
+            "delete-tree",
+        ]
+        .contains(&&*self.verb)
     }
 
     /// Returns the operation, or the reason why it is invalid.
@@ -85,28 +101,64 @@ impl KeyRequest {
         let value = || {
             let value = STANDARD.decode(self.value.as_deref().unwrap_or_default());
             value.map(Bytes::from).map_err(|error| {
-                Error::invalid(format!("the value of {:?} is not base64: {error}", self.key))
+                Error::invalid(format!(
+                    "the value of {:?} is not base64: {error}",
+                    self.key
+                ))
             })
         };
         let session = || {
             let id = self.session.as_deref().unwrap_or_default();
-            id.parse::<SessionId>().map_err(|_malformed| Error::invalid(format!("invalid session {id:?}")))
+            id.parse::<SessionId>()
+                .map_err(|_malformed| Error::invalid(format!("invalid session {id:?}")))
         };
         let flags = self.flags;
         let index = self.index;
         Ok(Operation::Step(match self.verb.as_str() {
-            "set" => Step::Put { key, value: value()?, flags, expects: None },
-            "cas" => Step::Put { key, value: value()?, flags, expects: Some(index) },
-            "lock" => Step::Acquire { key, value: value()?, flags, session: session()? },
-            "unlock" => Step::Release { key, value: value()?, flags, session: session()? },
+            "set" => Step::Put {
+                key,
+                value: value()?,
+                flags,
+                expects: None,
+            },
+            "cas" => Step::Put {
+                key,
+                value: value()?,
+                flags,
+                expects: Some(index),
+            },
+            "lock" => Step::Acquire {
+                key,
+                value: value()?,
+                flags,
+                session: session()?,
+            },
+            "unlock" => Step::Release {
+                key,
+                value: value()?,
+                flags,
+                session: session()?,
+            },
             "get" => Step::Get(key),
             "get-or-empty" => return Ok(Operation::GetOrEmpty(key)),
             "get-tree" => Step::GetTree(key),
-            "check-index" => Step::Check { key, is: Check::Modified(index) },
-            "check-session" => Step::Check { key, is: Check::HeldBy(session()?) },
-            "check-not-exists" => Step::Check { key, is: Check::Missing },
+            "check-index" => Step::Check {
+                key,
+                is: Check::Modified(index),
+            },
+            "check-session" => Step::Check {
+                key,
+                is: Check::HeldBy(session()?),
+            },
+            "check-not-exists" => Step::Check {
+                key,
+                is: Check::Missing,
+            },
             "delete" => Step::Delete { key, expects: None },
-            "delete-cas" => Step::Delete { key, expects: Some(index) },
+            "delete-cas" => Step::Delete {
+                key,
+                expects: Some(index),
+            },
             "delete-tree" => Step::DeleteTree(key),
             verb => return Err(Error::invalid(format!("unknown KV verb {verb:?}"))),
         }))
@@ -117,7 +169,9 @@ impl Operation {
     pub(super) fn need(&self) -> Need<'_> {
         let key = self.key();
         match self {
-            Self::GetOrEmpty(_) | Self::Step(Step::Get(_) | Step::Check { .. }) => Need::read(Kind::Key, key),
+            Self::GetOrEmpty(_) | Self::Step(Step::Get(_) | Step::Check { .. }) => {
+                Need::read(Kind::Key, key)
+            }
             Self::Step(Step::GetTree(_)) => Need::list(Kind::Key, key),
             Self::Step(Step::DeleteTree(_)) => Need::prefix(Kind::Key, key, Level::Write),
             Self::Step(_) => Need::write(Kind::Key, key),
@@ -141,7 +195,10 @@ impl Operation {
     }
 
     /// The pairs of a store that this operation reads.
-    pub(super) fn reads<'a>(&'a self, store: &'a ConsistentStore) -> impl Iterator<Item = &'a Pair> {
+    pub(super) fn reads<'a>(
+        &'a self,
+        store: &'a ConsistentStore,
+    ) -> impl Iterator<Item = &'a Pair> {
         let (pair, tree) = match self {
             Self::GetOrEmpty(key) | Self::Step(Step::Get(key)) => (store.get(key), None),
             Self::Step(Step::GetTree(prefix)) => (None, Some(store.list(prefix, None))),
@@ -153,7 +210,10 @@ impl Operation {
     /// The key of a `check-index` or `check-session`, for which Consul returns the pair without its value.
     pub(super) const fn checked_key(&self) -> Option<&Arc<str>> {
         match self {
-            Self::Step(Step::Check { key, is: Check::Modified(_) | Check::HeldBy(_) }) => Some(key),
+            Self::Step(Step::Check {
+                key,
+                is: Check::Modified(_) | Check::HeldBy(_),
+            }) => Some(key),
             _ => None,
         }
     }
@@ -165,7 +225,9 @@ impl Operation {
         let what = match why {
             Why::Missing => format!("key {key:?} doesn't exist"),
             Why::Exists => format!("key {key:?} exists"),
-            Why::Changed if is_check => format!("failed index check for key {key:?}, it has changed"),
+            Why::Changed if is_check => {
+                format!("failed index check for key {key:?}, it has changed")
+            }
             Why::Changed if matches!(self, Self::Step(Step::Delete { .. })) => {
                 format!("failed to delete key {key:?}, index is stale")
             }
@@ -176,7 +238,9 @@ impl Operation {
                 format!("failed session check for key {key:?}, another session holds it, or none")
             }
             Why::NotHeld => {
-                format!("failed to unlock key {key:?}, lock isn't held, or is held by another session")
+                format!(
+                    "failed to unlock key {key:?}, lock isn't held, or is held by another session"
+                )
             }
             Why::NoSession(id) => format!("failed to lock key {key:?}, invalid session \"{id}\""),
             why => format!("{key:?}: {why}"),
@@ -199,5 +263,8 @@ pub(super) fn empty_pair(key: &Arc<str>) -> Pair {
 }
 
 pub(super) fn without_value(pair: Pair) -> Pair {
-    Pair { value: Bytes::new(), ..pair }
+    Pair {
+        value: Bytes::new(),
+        ..pair
+    }
 }

@@ -48,27 +48,43 @@ impl Effects {
     }
 
     fn exists(&self, store: &ConsistentStore, key: &str) -> bool {
-        let is_deleted =
-            self.deleted.contains(key) || self.deleted_trees.iter().any(|tree| key.starts_with(&**tree));
+        let is_deleted = self.deleted.contains(key)
+            || self
+                .deleted_trees
+                .iter()
+                .any(|tree| key.starts_with(&**tree));
         self.written.contains_key(key) || !is_deleted && store.get(key).is_some()
     }
 }
 
 const fn is_write(step: &Step) -> bool {
-    matches!(step, Step::Put { .. } | Step::Acquire { .. } | Step::Release { .. })
+    matches!(
+        step,
+        Step::Put { .. } | Step::Acquire { .. } | Step::Release { .. }
+    )
 }
 
 fn read_or_miss(key: &Arc<str>, exists: bool) -> Step {
     let key = Arc::clone(key);
-    if exists { Step::Get(key) } else { Step::Check { key, is: Check::Missing } }
+    if exists {
+        Step::Get(key)
+    } else {
+        Step::Check {
+            key,
+            is: Check::Missing,
+        }
+    }
 }
 
 impl<'a> Plan<'a> {
     pub(super) fn new(operations: &'a [Operation], store: &ConsistentStore) -> Self {
         // A check step returns no result, so an additional step must read the checked pair. These extra steps must not
         // turn a small transaction into a large one.
-        let steps_max =
-            if operations.len() > limits::STEPS_MAX { limits::LARGE_STEPS_MAX } else { limits::STEPS_MAX };
+        let steps_max = if operations.len() > limits::STEPS_MAX {
+            limits::LARGE_STEPS_MAX
+        } else {
+            limits::STEPS_MAX
+        };
         let mut spare = steps_max.saturating_sub(operations.len());
         let mut steps = Vec::new();
         let mut effects = Effects::default();
@@ -102,7 +118,9 @@ impl<'a> Plan<'a> {
                 _ => false,
             };
             let read = effects.written.iter().filter(|(key, _)| is_read(key));
-            bytes += read.map(|(key, size)| key.len() + size + limits::PAIR_COST).sum::<usize>();
+            bytes += read
+                .map(|(key, size)| key.len() + size + limits::PAIR_COST)
+                .sum::<usize>();
             effects.record(step);
         }
         bytes
@@ -112,10 +130,16 @@ impl<'a> Plan<'a> {
     pub(super) fn revise(&mut self, refusals: &[Refusal]) -> Vec<Failure> {
         let mut failures = Vec::new();
         for refusal in refusals {
-            let Some((at, step)) = self.steps.get_mut(refusal.step) else { continue };
+            let Some((at, step)) = self.steps.get_mut(refusal.step) else {
+                continue;
+            };
             match &self.operations[*at] {
-                Operation::GetOrEmpty(key) => *step = read_or_miss(key, !matches!(step, Step::Get(_))),
-                operation @ Operation::Step(_) => failures.push(operation.failure(*at, refusal.why)),
+                Operation::GetOrEmpty(key) => {
+                    *step = read_or_miss(key, !matches!(step, Step::Get(_)))
+                }
+                operation @ Operation::Step(_) => {
+                    failures.push(operation.failure(*at, refusal.why))
+                }
             }
         }
         failures.dedup_by_key(|failure| failure.op_index);
@@ -140,8 +164,11 @@ impl<'a> Plan<'a> {
                     let start = results.len();
                     while let Some(pair) = pairs.next_if(|pair| {
                         pair.key.starts_with(&**prefix)
-                            && results[start..].last().is_none_or(|previous: &Pair| previous.key < pair.key)
-                            && (Some(pair.modified) != revision || effects.written.contains_key(&pair.key))
+                            && results[start..]
+                                .last()
+                                .is_none_or(|previous: &Pair| previous.key < pair.key)
+                            && (Some(pair.modified) != revision
+                                || effects.written.contains_key(&pair.key))
                     }) {
                         results.push(pair);
                     }
@@ -164,12 +191,21 @@ mod tests {
     use super::*;
 
     fn put(key: &str) -> Step {
-        Step::Put { key: key.into(), value: Bytes::from_static(b"v"), flags: 0, expects: None }
+        Step::Put {
+            key: key.into(),
+            value: Bytes::from_static(b"v"),
+            flags: 0,
+            expects: None,
+        }
     }
 
     fn store_with(keys: &[&str]) -> ConsistentStore {
         let mut store = ConsistentStore::default();
-        store.apply(1, 0, &Command::Transact(keys.iter().copied().map(put).collect()));
+        store.apply(
+            1,
+            0,
+            &Command::Transact(keys.iter().copied().map(put).collect()),
+        );
         store
     }
 
@@ -180,7 +216,10 @@ mod tests {
     fn any_operation() -> impl Strategy<Value = Operation> {
         (0..6, any_key()).prop_map(|(verb, key)| match verb {
             0 => Operation::Step(put(key)),
-            1 => Operation::Step(Step::Delete { key: key.into(), expects: None }),
+            1 => Operation::Step(Step::Delete {
+                key: key.into(),
+                expects: None,
+            }),
             2 => Operation::Step(Step::DeleteTree(key.into())),
             3 => Operation::Step(Step::GetTree(key[..1].into())),
             _ => Operation::GetOrEmpty(key.into()),
@@ -196,14 +235,20 @@ mod tests {
                     results.push(store.get(key).cloned().unwrap_or_else(|| empty_pair(key)));
                 }
                 Operation::Step(step) => {
-                    match store.apply(revision, 0, &Command::Transact(vec![step.clone()])).outcome {
+                    match store
+                        .apply(revision, 0, &Command::Transact(vec![step.clone()]))
+                        .outcome
+                    {
                         Outcome::Done(pairs) => results.extend(pairs),
                         refused @ Outcome::Refused(_) => panic!("{refused:?}"),
                     }
                 }
             }
         }
-        results.into_iter().map(|pair| (pair.key, pair.value)).collect()
+        results
+            .into_iter()
+            .map(|pair| (pair.key, pair.value))
+            .collect()
     }
 
     proptest! {
@@ -229,10 +274,20 @@ mod tests {
 
     #[test]
     fn the_results_of_checks_never_make_a_transaction_large() {
-        let check = Operation::Step(Step::Check { key: "a".into(), is: Check::Modified(1) });
-        for (operations, steps) in [(2, 4), (40, limits::STEPS_MAX), (100, limits::LARGE_STEPS_MAX)] {
+        let check = Operation::Step(Step::Check {
+            key: "a".into(),
+            is: Check::Modified(1),
+        });
+        for (operations, steps) in [
+            (2, 4),
+            (40, limits::STEPS_MAX),
+            (100, limits::LARGE_STEPS_MAX),
+        ] {
             let operations = vec![check.clone(); operations];
-            assert_eq!(Plan::new(&operations, &store_with(&["a"])).steps().len(), steps);
+            assert_eq!(
+                Plan::new(&operations, &store_with(&["a"])).steps().len(),
+                steps
+            );
         }
     }
 }

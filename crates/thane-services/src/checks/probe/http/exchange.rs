@@ -22,7 +22,9 @@ pub(super) async fn send(
     let (host, port) = request.url.host_and_port()?;
     let stream = connect(host, port, deadline).await?;
     let (stream, is_http2) = if request.url.is_https() {
-        let stream = tls.connect(host, stream, &[http2::ALPN, b"http/1.1"], deadline).await?;
+        let stream = tls
+            .connect(host, stream, &[http2::ALPN, b"http/1.1"], deadline)
+            .await?;
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(http2::ALPN);
         (Box::new(stream) as Stream, is_http2)
     } else {
@@ -31,13 +33,21 @@ pub(super) async fn send(
     let mut received = None;
     let exchange = async {
         if is_http2 {
-            over_http2(stream, request, &mut received).await.map_err(|error| error.to_string())
+            over_http2(stream, request, &mut received)
+                .await
+                .map_err(|error| error.to_string())
         } else {
-            over_http1(stream, request, &mut received).await.map_err(|error| reason(&error))
+            over_http1(stream, request, &mut received)
+                .await
+                .map_err(|error| reason(&error))
         }
     };
-    let error = timeout_at(deadline, exchange).await.ok().and_then(Result::err);
-    let timeout = || "context deadline exceeded (Client.Timeout exceeded while awaiting headers)".to_owned();
+    let error = timeout_at(deadline, exchange)
+        .await
+        .ok()
+        .and_then(Result::err);
+    let timeout =
+        || "context deadline exceeded (Client.Timeout exceeded while awaiting headers)".to_owned();
     received.ok_or_else(|| Problem::Service(error.unwrap_or_else(timeout)))
 }
 
@@ -47,10 +57,23 @@ async fn over_http1(
     request: &Request<'_>,
     received: &mut Option<Response>,
 ) -> std::io::Result<()> {
-    let mut lines = vec![format!("{} {} HTTP/1.1", request.method, request.url.target())];
+    let mut lines = vec![format!(
+        "{} {} HTTP/1.1",
+        request.method,
+        request.url.target()
+    )];
     lines.push(format!("Host: {}", request.host()));
-    lines.extend(request.header_fields().iter().map(|(name, value)| format!("{name}: {value}")));
-    let message = format!("{}\r\nConnection: close\r\n\r\n{}", lines.join("\r\n"), request.body);
+    lines.extend(
+        request
+            .header_fields()
+            .iter()
+            .map(|(name, value)| format!("{name}: {value}")),
+    );
+    let message = format!(
+        "{}\r\nConnection: close\r\n\r\n{}",
+        lines.join("\r\n"),
+        request.body
+    );
 
     // A script behind xinetd or socat responds without reading the request, and may close the connection before the
     // request is written. We therefore read the response concurrently, and ignore write errors.
@@ -77,7 +100,10 @@ async fn over_http2(
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     let uri = format!("https://{}{}", request.host(), request.url.strict_target());
     let head = http::Request::builder().method(&request.method).uri(uri);
-    let head = request.header_fields().into_iter().fold(head, |head, (name, value)| head.header(name, value));
+    let head = request
+        .header_fields()
+        .into_iter()
+        .fold(head, |head, (name, value)| head.header(name, value));
     let head = head.body(())?;
     let (sender, connection) = h2::client::handshake(stream).await?;
     let exchange = async {
@@ -88,7 +114,11 @@ async fn over_http2(
         }
         let (head, mut download) = response.await?.into_parts();
         let response = received.insert(Response::new(head.status.as_u16(), ""));
-        response.set_location(head.headers.get(LOCATION).map_or(&[], http::HeaderValue::as_bytes));
+        response.set_location(
+            head.headers
+                .get(LOCATION)
+                .map_or(&[], http::HeaderValue::as_bytes),
+        );
         // The output is smaller than the initial flow-control window, so no capacity has to be released.
         while response.body.len() < OUTPUT_BYTES_MAX
             && let Some(data) = download.data().await

@@ -31,15 +31,26 @@ pub(super) struct Response {
 impl Response {
     /// An empty `reason` is replaced by the standard one.
     pub(super) fn new(status: u16, reason: &str) -> Self {
-        let standard = StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason());
-        let reason = standard.filter(|_| reason.is_empty()).unwrap_or(reason).to_owned();
-        Self { status, reason, location: None, body: Vec::new() }
+        let standard = StatusCode::from_u16(status)
+            .ok()
+            .and_then(|status| status.canonical_reason());
+        let reason = standard
+            .filter(|_| reason.is_empty())
+            .unwrap_or(reason)
+            .to_owned();
+        Self {
+            status,
+            reason,
+            location: None,
+            body: Vec::new(),
+        }
     }
 
     /// Sets the location from the first header that has one. Servers send paths in any encoding, so bytes outside ASCII are escaped.
     pub(super) fn set_location(&mut self, value: &[u8]) {
         if !value.is_empty() {
-            self.location.get_or_insert_with(|| percent_encode(value, CONTROLS).to_string());
+            self.location
+                .get_or_insert_with(|| percent_encode(value, CONTROLS).to_string());
         }
     }
 }
@@ -62,10 +73,18 @@ pub(super) async fn read(
     let (response, framing) = loop {
         match read_head(&mut reader).await {
             // Informational responses precede the real one.
-            Ok((Response { status: 100 | 102..=199, .. }, _)) => {}
+            Ok((
+                Response {
+                    status: 100 | 102..=199,
+                    ..
+                },
+                _,
+            )) => {}
             Ok(head) => break head,
             Err(_) if reader.limit() == 0 => {
-                return Err(io::Error::other(format!("response headers exceed {RESPONSE_BYTES_MAX} bytes")));
+                return Err(io::Error::other(format!(
+                    "response headers exceed {RESPONSE_BYTES_MAX} bytes"
+                )));
             }
             Err(error) => return Err(error),
         }
@@ -92,14 +111,20 @@ async fn read_head(reader: &mut (impl AsyncBufRead + Unpin)) -> io::Result<(Resp
         if line.is_empty() {
             return Ok((response, framing));
         }
-        let Some(colon) = line.iter().position(|byte| *byte == b':') else { continue };
+        let Some(colon) = line.iter().position(|byte| *byte == b':') else {
+            continue;
+        };
         let name = line[..colon].trim_ascii_end();
         let value = line[colon + 1..].trim_ascii();
         match &name.to_ascii_lowercase()[..] {
             b"location" => response.set_location(value),
-            b"transfer-encoding" if value.eq_ignore_ascii_case(b"chunked") => framing = Framing::Chunked,
+            b"transfer-encoding" if value.eq_ignore_ascii_case(b"chunked") => {
+                framing = Framing::Chunked
+            }
             b"content-length" if framing != Framing::Chunked => {
-                framing = String::from_utf8_lossy(value).parse().map_or(framing, Framing::Length);
+                framing = String::from_utf8_lossy(value)
+                    .parse()
+                    .map_or(framing, Framing::Length);
             }
             _ => {}
         }
@@ -110,7 +135,10 @@ fn parse_status_line(line: &str) -> Option<Response> {
     let (_version, rest) = line.strip_prefix("HTTP/")?.split_once(' ')?;
     let rest = rest.trim();
     let (status, reason) = rest.split_once(' ').unwrap_or((rest, ""));
-    Some(Response::new(status.parse::<StatusCode>().ok()?.as_u16(), reason))
+    Some(Response::new(
+        status.parse::<StatusCode>().ok()?.as_u16(),
+        reason,
+    ))
 }
 
 /// Reads a line that ends in LF or CRLF, and returns it without that ending.
@@ -118,8 +146,17 @@ async fn read_line(reader: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Vec<u
     let mut line = Vec::new();
     while !line.ends_with(b"\n") {
         line.truncate(LINE_BYTES_MAX as usize);
-        if reader.take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? == 0 {
-            return Err(io::Error::other(if line.is_empty() { "EOF" } else { "unexpected EOF" }));
+        if reader
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line)
+            .await?
+            == 0
+        {
+            return Err(io::Error::other(if line.is_empty() {
+                "EOF"
+            } else {
+                "unexpected EOF"
+            }));
         }
     }
     line.pop();
@@ -139,7 +176,10 @@ async fn read_body(
     Ok(())
 }
 
-async fn read_chunks(reader: &mut (impl AsyncBufRead + Unpin), body: &mut Vec<u8>) -> io::Result<()> {
+async fn read_chunks(
+    reader: &mut (impl AsyncBufRead + Unpin),
+    body: &mut Vec<u8>,
+) -> io::Result<()> {
     while body.len() < OUTPUT_BYTES_MAX {
         let line = read_line(reader).await?;
         let line = String::from_utf8_lossy(&line);
@@ -164,10 +204,17 @@ mod tests {
     /// Returns the response as one line, or the error.
     fn parse(bytes: &[u8]) -> String {
         let mut received = None;
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .unwrap();
         let result = runtime.block_on(read(bytes, &Method::GET, &mut received));
         match received {
-            Some(Response { status, reason, body, .. }) => {
+            Some(Response {
+                status,
+                reason,
+                body,
+                ..
+            }) => {
                 assert!(body.len() <= OUTPUT_BYTES_MAX);
                 format!("{status} {reason}: {}", String::from_utf8_lossy(&body))
             }
@@ -187,8 +234,14 @@ mod tests {
             "HTTP/1.1 200 OK\r\nX-Folded: a\r\n b\r\nContent Type: ä\r\nno colon\r\n\r\nfine",
             "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\nHTTP/1.1 200 OK\r\n\r\nfine",
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n1;x\r\nf\r\n3\r\nine\r\n0\r\n\r\n",
-            &format!("HTTP/1.1 200 OK\r\n{}\r\nfine", "X-Many: 1\r\n".repeat(1000)),
-            &format!("HTTP/1.1 200 OK\r\nX-Long: {}\r\n\r\nfine", "x".repeat(200_000)),
+            &format!(
+                "HTTP/1.1 200 OK\r\n{}\r\nfine",
+                "X-Many: 1\r\n".repeat(1000)
+            ),
+            &format!(
+                "HTTP/1.1 200 OK\r\nX-Long: {}\r\n\r\nfine",
+                "x".repeat(200_000)
+            ),
         ] {
             assert_eq!(parse(response.as_bytes()), "200 OK: fine", "{response:?}");
         }
@@ -199,8 +252,14 @@ mod tests {
         for (response, error) in [
             ("", "EOF"),
             ("HTTP/1.1 200 OK\r\nContent-", "unexpected EOF"),
-            ("HTTP/1.1 2000 OK\r\n\r\n", "malformed HTTP response \"HTTP/1.1 2000 OK\""),
-            ("SSH-2.0 200 OK\r\n\r\n", "malformed HTTP response \"SSH-2.0 200 OK\""),
+            (
+                "HTTP/1.1 2000 OK\r\n\r\n",
+                "malformed HTTP response \"HTTP/1.1 2000 OK\"",
+            ),
+            (
+                "SSH-2.0 200 OK\r\n\r\n",
+                "malformed HTTP response \"SSH-2.0 200 OK\"",
+            ),
             (
                 &format!("HTTP/1.1 200 OK\r\nX: {}", "x".repeat(10 << 20)),
                 "response headers exceed 10485760 bytes",

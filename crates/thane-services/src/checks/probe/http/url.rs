@@ -47,7 +47,10 @@ impl Url {
     /// Resolves a redirect target relative to this URL. (RFC 3986, section 5.2.)
     pub(super) fn join(&self, location: &str) -> Result<Self, Problem> {
         let url = Self::resolve(Some(self), &Reference::split(location))?;
-        Ok(Self { path: without_dot_segments(&url.path), ..url })
+        Ok(Self {
+            path: without_dot_segments(&url.path),
+            ..url
+        })
     }
 
     fn resolve(base: Option<&Self>, reference: &Reference<'_>) -> Result<Self, Problem> {
@@ -70,14 +73,31 @@ impl Url {
             }
             (Some(authority), _) if !authority.is_empty() => {
                 let userinfo = reference.userinfo.map(str::to_owned);
-                Ok(Self { is_https, userinfo, authority: authority.to_owned(), path, query })
+                Ok(Self {
+                    is_https,
+                    userinfo,
+                    authority: authority.to_owned(),
+                    path,
+                    query,
+                })
             }
             (None, Some(base)) if reference.scheme.is_none() => Ok(match reference.path {
-                "" => Self { query: query.or_else(|| base.query.clone()), ..base.clone() },
-                absolute if absolute.starts_with('/') => Self { path, query, ..base.clone() },
+                "" => Self {
+                    query: query.or_else(|| base.query.clone()),
+                    ..base.clone()
+                },
+                absolute if absolute.starts_with('/') => Self {
+                    path,
+                    query,
+                    ..base.clone()
+                },
                 relative => {
                     let (directory, _file) = base.path.rsplit_once('/').unwrap_or_default();
-                    Self { path: format!("{directory}/{relative}"), query, ..base.clone() }
+                    Self {
+                        path: format!("{directory}/{relative}"),
+                        query,
+                        ..base.clone()
+                    }
                 }
             }),
             _ => Err(Problem::service("http: no Host in request URL")),
@@ -104,8 +124,10 @@ impl Url {
 
     /// Whether the host equals the host of `parent`, or is a subdomain of it.
     pub(super) fn is_in_domain_of(&self, parent: &Self) -> bool {
-        let domain =
-            |url: &Self| url.host_and_port().map(|(host, _)| format!(".{}", host.to_ascii_lowercase()));
+        let domain = |url: &Self| {
+            url.host_and_port()
+                .map(|(host, _)| format!(".{}", host.to_ascii_lowercase()))
+        };
         matches!((domain(self), domain(parent)), (Ok(own), Ok(parent)) if own.ends_with(&parent))
     }
 
@@ -127,7 +149,14 @@ impl Url {
     }
 
     fn escaped_target(&self, unsafe_in_query: &'static AsciiSet) -> String {
-        let path = utf8_percent_encode(if self.path.is_empty() { "/" } else { &self.path }, UNSAFE_IN_PATH);
+        let path = utf8_percent_encode(
+            if self.path.is_empty() {
+                "/"
+            } else {
+                &self.path
+            },
+            UNSAFE_IN_PATH,
+        );
         match &self.query {
             Some(query) => format!("{path}?{}", utf8_percent_encode(query, unsafe_in_query)),
             None => path.to_string(),
@@ -138,8 +167,17 @@ impl Url {
 /// Omits the credentials.
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let target = if self.path.is_empty() && self.query.is_none() { String::new() } else { self.target() };
-        write!(f, "{}://{}{target}", if self.is_https { "https" } else { "http" }, self.authority)
+        let target = if self.path.is_empty() && self.query.is_none() {
+            String::new()
+        } else {
+            self.target()
+        };
+        write!(
+            f,
+            "{}://{}{target}",
+            if self.is_https { "https" } else { "http" },
+            self.authority
+        )
     }
 }
 
@@ -153,10 +191,17 @@ pub(super) fn redacted(text: &str) -> Cow<'_, str> {
     if let Some(password) = unescaped_password(text) {
         return format!("{}***{}", &text[..password.start], &text[password.end..]).into();
     }
-    match Reference::split(text).userinfo.and_then(|userinfo| userinfo.split_once(':')) {
-        Some((user, password)) => {
-            text.replacen(&format!("//{user}:{password}@"), &format!("//{user}:***@"), 1).into()
-        }
+    match Reference::split(text)
+        .userinfo
+        .and_then(|userinfo| userinfo.split_once(':'))
+    {
+        Some((user, password)) => text
+            .replacen(
+                &format!("//{user}:{password}@"),
+                &format!("//{user}:***@"),
+                1,
+            )
+            .into(),
         None => text.into(),
     }
 }
@@ -170,7 +215,9 @@ fn unescaped_password(text: &str) -> Option<Range<usize>> {
     let at = text.rfind('@')?;
     let authority = Reference::split(text).authority?;
     let after_brackets = authority.rsplit(']').next().unwrap_or(authority);
-    let has_valid_port = after_brackets.split_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_ok());
+    let has_valid_port = after_brackets
+        .split_once(':')
+        .is_none_or(|(_, port)| port.parse::<u16>().is_ok());
     (at > end_of_authority && !has_valid_port).then_some(colon + 1..at)
 }
 
@@ -187,24 +234,41 @@ struct Reference<'a> {
 impl<'a> Reference<'a> {
     fn split(text: &'a str) -> Self {
         let text = text.split_once('#').map_or(text, |(text, _fragment)| text);
-        let (text, query) = text.split_once('?').map_or((text, None), |(text, query)| (text, Some(query)));
+        let (text, query) = text
+            .split_once('?')
+            .map_or((text, None), |(text, query)| (text, Some(query)));
         let (scheme, path) = match text.split_once(':') {
             Some((scheme, rest)) if is_scheme(scheme) => (Some(scheme), rest),
             _ => (None, text),
         };
         let Some(rest) = path.strip_prefix("//") else {
-            return Self { scheme, userinfo: None, authority: None, path, query };
+            return Self {
+                scheme,
+                userinfo: None,
+                authority: None,
+                path,
+                query,
+            };
         };
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        let (userinfo, authority) =
-            authority.rsplit_once('@').map_or((None, authority), |(userinfo, host)| (Some(userinfo), host));
-        Self { scheme, userinfo, authority: Some(authority), path, query }
+        let (userinfo, authority) = authority
+            .rsplit_once('@')
+            .map_or((None, authority), |(userinfo, host)| (Some(userinfo), host));
+        Self {
+            scheme,
+            userinfo,
+            authority: Some(authority),
+            path,
+            query,
+        }
     }
 }
 
 fn is_scheme(text: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_alphabetic())
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'))
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'))
 }
 
 fn without_dot_segments(path: &str) -> String {
@@ -245,17 +309,33 @@ mod tests {
             ("/login?next=http://b/", "http://a/login?next=http://b/"),
             ("HTTPS://b:8443/x/../y", "https://b:8443/y"),
         ] {
-            assert_eq!(base.join(location).unwrap().to_string(), expected, "{location}");
+            assert_eq!(
+                base.join(location).unwrap().to_string(),
+                expected,
+                "{location}"
+            );
         }
-        assert_eq!(base.join("ftp://a/"), Err(Problem::service("unsupported protocol scheme \"ftp\"")));
+        assert_eq!(
+            base.join("ftp://a/"),
+            Err(Problem::service("unsupported protocol scheme \"ftp\""))
+        );
     }
 
     #[test]
     fn a_password_with_unescaped_delimiters_is_never_shown() {
-        for password in ["tanger/ine", "tanger?ine", "tanger#ine", "/tangerine", "tan:ger/ine"] {
+        for password in [
+            "tanger/ine",
+            "tanger?ine",
+            "tanger#ine",
+            "/tangerine",
+            "tan:ger/ine",
+        ] {
             let text = format!("http://me:{password}@a:80/x");
             assert_eq!(redacted(&text), "http://me:***@a:80/x");
-            assert!(!format!("{:?}", Url::parse(&text).unwrap_err()).contains("tan"), "{text}");
+            assert!(
+                !format!("{:?}", Url::parse(&text).unwrap_err()).contains("tan"),
+                "{text}"
+            );
         }
         assert_eq!(redacted("http://a:80/x@y"), "http://a:80/x@y");
     }
@@ -266,10 +346,18 @@ mod tests {
             ("http://a", "a", 80, "/"),
             ("HTTPS://a:?x=1", "a", 443, "/?x=1"),
             ("http://:8080/a/../b#c", "localhost", 8080, "/a/../b"),
-            ("http://[::1]:81/a b/ä/%2F{x}?q={\"a\":1}|", "::1", 81, "/a%20b/%C3%A4/%2F%7Bx%7D?q={\"a\":1}|"),
+            (
+                "http://[::1]:81/a b/ä/%2F{x}?q={\"a\":1}|",
+                "::1",
+                81,
+                "/a%20b/%C3%A4/%2F%7Bx%7D?q={\"a\":1}|",
+            ),
         ] {
             let url = Url::parse(text).unwrap();
-            assert_eq!((url.host_and_port().unwrap(), &*url.target()), ((host, port), target));
+            assert_eq!(
+                (url.host_and_port().unwrap(), &*url.target()),
+                ((host, port), target)
+            );
         }
     }
 
@@ -278,10 +366,16 @@ mod tests {
         let text = "http://me:p%40ss@word@a/x@y";
         let url = Url::parse(text).unwrap();
         assert_eq!(url.credentials().unwrap(), b"me:p@ss@word");
-        assert_eq!((&*redacted(text), &*url.to_string()), ("http://me:***@a/x@y", "http://a/x@y"));
+        assert_eq!(
+            (&*redacted(text), &*url.to_string()),
+            ("http://me:***@a/x@y", "http://a/x@y")
+        );
         assert_eq!(url.join("/z").unwrap().credentials(), url.credentials());
         assert_eq!(url.join("http://b/").unwrap().credentials(), None);
-        assert_eq!(Url::parse("http://me@a").unwrap().credentials().unwrap(), b"me:");
+        assert_eq!(
+            Url::parse("http://me@a").unwrap().credentials().unwrap(),
+            b"me:"
+        );
     }
 
     proptest! {

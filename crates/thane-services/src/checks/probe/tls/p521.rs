@@ -29,7 +29,12 @@ struct Exchange {
 impl ActiveKeyExchange for Exchange {
     fn complete(self: Box<Self>, peer: &[u8]) -> Result<SharedSecret, Error> {
         let peer = UnparsedPublicKey::new(&ECDH_P521, peer);
-        agree(&self.private, peer, PeerMisbehaved::InvalidKeyShare.into(), |secret| Ok(secret.into()))
+        agree(
+            &self.private,
+            peer,
+            PeerMisbehaved::InvalidKeyShare.into(),
+            |secret| Ok(secret.into()),
+        )
     }
 
     fn pub_key(&self) -> &[u8] {
@@ -51,8 +56,14 @@ mod tests {
         let server = P521.start().unwrap();
         let client_key = client.pub_key().to_vec();
         let server_key = server.pub_key().to_vec();
-        let secrets = [client.complete(&server_key).unwrap(), server.complete(&client_key).unwrap()];
+        let secrets = [
+            client.complete(&server_key).unwrap(),
+            server.complete(&client_key).unwrap(),
+        ];
         assert_eq!(secrets[0].secret_bytes(), secrets[1].secret_bytes());
-        assert!(P521.start().unwrap().complete(&[4; 133]).is_err(), "not a point on the curve");
+        assert!(
+            P521.start().unwrap().complete(&[4; 133]).is_err(),
+            "not a point on the curve"
+        );
     }
 }

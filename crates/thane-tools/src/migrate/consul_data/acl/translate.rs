@@ -8,7 +8,9 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{anyhow, bail};
 use jiff::Timestamp;
-use thane::access::{BUILT_IN_POLICIES, Grant, Kind, Rule, Rules, SECRET_CHARS_MIN, Scope, TokenId};
+use thane::access::{
+    BUILT_IN_POLICIES, Grant, Kind, Rule, Rules, SECRET_CHARS_MIN, Scope, TokenId,
+};
 use thane_api::policy_file::{self, PolicyFile};
 
 use super::{ANONYMOUS_SECRET, ConsulAcl, ConsulToken, Identity, MANAGEMENT_POLICY, unix_ms};
@@ -53,15 +55,22 @@ pub(super) struct Translation<'a> {
 
 impl<'a> Translation<'a> {
     pub(super) fn new(acl: &'a ConsulAcl) -> Self {
-        let mut translation =
-            Self { acl, policies: Source::new(), limited: BTreeSet::new(), elsewhere: BTreeSet::new() };
+        let mut translation = Self {
+            acl,
+            policies: Source::new(),
+            limited: BTreeSet::new(),
+            elsewhere: BTreeSet::new(),
+        };
         let mut with_tenancies = Vec::new();
         for policy in acl.policies.values() {
             let name = policy_name(&policy.name);
             if translation.applies(&name, &policy.datacenters) {
                 let file = parse(&policy.rules);
-                with_tenancies
-                    .extend(file.as_ref().is_ok_and(|file| file.has_tenancies).then(|| name.clone()));
+                with_tenancies.extend(
+                    file.as_ref()
+                        .is_ok_and(|file| file.has_tenancies)
+                        .then(|| name.clone()),
+                );
                 translation.policies.add(name, file.map(|file| file.rules));
             }
         }
@@ -74,7 +83,11 @@ impl<'a> Translation<'a> {
 
     /// Returns the policies and the tokens. `root_token` is not copied: the agent already accepts it, and it may be too
     /// short for a Thane token.
-    pub(super) fn finish(mut self, now: SystemTime, root_token: &str) -> (Source<Rules>, Source<Token>) {
+    pub(super) fn finish(
+        mut self,
+        now: SystemTime,
+        root_token: &str,
+    ) -> (Source<Rules>, Source<Token>) {
         let mut tokens = Source::new();
         let mut from_logins = Vec::new();
         for token in &self.acl.tokens {
@@ -85,7 +98,10 @@ impl<'a> Translation<'a> {
             let id = TokenId::of(&token.secret).accessor_id();
             let name = token_name(token);
             match self.token(token, name.clone()) {
-                Ok(Token { expires: Some(expires), .. }) if expires <= now => {}
+                Ok(Token {
+                    expires: Some(expires),
+                    ..
+                }) if expires <= now => {}
                 Ok(translated) => {
                     from_logins.extend((!token.auth_method.is_empty()).then(|| name.clone()));
                     self.limited.extend(token.local.then_some(name));
@@ -97,14 +113,26 @@ impl<'a> Translation<'a> {
                     ));
                 }
                 Err(reason) => {
-                    _ = tokens.unusable.insert(id, Unusable { label: name, reason: reason.to_string() });
+                    _ = tokens.unusable.insert(
+                        id,
+                        Unusable {
+                            label: name,
+                            reason: reason.to_string(),
+                        },
+                    );
                 }
             }
         }
-        let renamed = self.acl.policies.values().filter(|policy| BUILT_IN_POLICIES.contains(&&*policy.name));
+        let renamed = self
+            .acl
+            .policies
+            .values()
+            .filter(|policy| BUILT_IN_POLICIES.contains(&&*policy.name));
         tokens.notes.extend(note_about(
             "These policies are renamed, because Thane has built-in policies with their names",
-            &renamed.map(|policy| policy_name(&policy.name)).collect::<Vec<_>>(),
+            &renamed
+                .map(|policy| policy_name(&policy.name))
+                .collect::<Vec<_>>(),
         ));
         tokens.notes.extend(note_about(
             "Consul limits these policies and tokens to some datacenters, but in Thane they apply in every cell",
@@ -134,13 +162,23 @@ impl<'a> Translation<'a> {
                 token.secret.len()
             );
         }
-        let expires = token.expiration_time.as_deref().map(str::parse::<Timestamp>).transpose();
-        let expires = expires.map_err(|error| anyhow!("its expiration time is invalid: {error}"))?;
+        let expires = token
+            .expiration_time
+            .as_deref()
+            .map(str::parse::<Timestamp>)
+            .transpose();
+        let expires =
+            expires.map_err(|error| anyhow!("its expiration time is invalid: {error}"))?;
         // Some releases write Go's zero time for a token that never expires.
         let expires = expires.filter(|time| *time > Timestamp::UNIX_EPOCH);
-        let expires =
-            expires.map(|time| SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms(time.into())));
-        Ok(Token { name, policies: self.policies_of(token)?, expires, secret: token.secret.clone() })
+        let expires = expires
+            .map(|time| SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms(time.into())));
+        Ok(Token {
+            name,
+            policies: self.policies_of(token)?,
+            expires,
+            secret: token.secret.clone(),
+        })
     }
 
     /// Thane has no anonymous token. A setting of each agent names the policy for requests without a token.
@@ -169,13 +207,26 @@ impl<'a> Translation<'a> {
                     names.extend(self.applies(&name, &policy.datacenters).then_some(name));
                 }
             }
-            for identity in [&grants.service_identities, &grants.node_identities, &grants.templated_policies]
-                .into_iter()
-                .flatten()
+            for identity in [
+                &grants.service_identities,
+                &grants.node_identities,
+                &grants.templated_policies,
+            ]
+            .into_iter()
+            .flatten()
             {
                 let (name, rules) = identity_policy(identity)?;
-                let own = Some(identity.datacenter.clone()).filter(|datacenter| !datacenter.is_empty());
-                if self.applies(&name, &identity.datacenters.iter().cloned().chain(own).collect::<Vec<_>>()) {
+                let own =
+                    Some(identity.datacenter.clone()).filter(|datacenter| !datacenter.is_empty());
+                if self.applies(
+                    &name,
+                    &identity
+                        .datacenters
+                        .iter()
+                        .cloned()
+                        .chain(own)
+                        .collect::<Vec<_>>(),
+                ) {
                     names.insert(self.generate(name, rules));
                 }
             }
@@ -184,7 +235,8 @@ impl<'a> Translation<'a> {
             names.insert(ADMIN.to_owned());
         } else if !token.rules.trim().is_empty() {
             // In the legacy syntax, every name is a prefix.
-            let as_prefix = |rule: &Rule| Rule::new(rule.kind, Scope::Prefix, &rule.name, rule.grant);
+            let as_prefix =
+                |rule: &Rule| Rule::new(rule.kind, Scope::Prefix, &rule.name, rule.grant);
             let rules = parse(&token.rules)?.rules.iter().map(as_prefix).collect();
             names.insert(self.generate(format!("legacy:{}", short_id(token)), rules));
         }
@@ -199,7 +251,10 @@ impl<'a> Translation<'a> {
                         && (rule.scope == Scope::Prefix || !kind.is_named())
                 })
             };
-            for kind in ALLOWED_BY_DEFAULT.into_iter().filter(|kind| !has_default(*kind)) {
+            for kind in ALLOWED_BY_DEFAULT
+                .into_iter()
+                .filter(|kind| !has_default(*kind))
+            {
                 let rules = Rules::default().with(kind, Scope::Prefix, "", Grant::Write);
                 names.insert(self.generate(format!("default-allow:{kind}"), rules));
             }
@@ -232,7 +287,12 @@ impl<'a> Translation<'a> {
             return true;
         }
         let applies = datacenters.contains(&self.acl.datacenter);
-        if applies { &mut self.limited } else { &mut self.elsewhere }.insert(name.to_owned());
+        if applies {
+            &mut self.limited
+        } else {
+            &mut self.elsewhere
+        }
+        .insert(name.to_owned());
         applies
     }
 }
@@ -241,10 +301,16 @@ impl<'a> Translation<'a> {
 /// it got Thane's version of the policy or lost the policy.
 pub(super) fn hold_back(tokens: &mut Source<Token>, missed: &BTreeSet<String>) {
     tokens.items.retain(|id, token| {
-        let Some(policy) = token.policies.intersection(missed).next() else { return true };
-        tokens
-            .unusable
-            .insert(id.clone(), Unusable { label: token.name.clone(), reason: missing_policy(policy) });
+        let Some(policy) = token.policies.intersection(missed).next() else {
+            return true;
+        };
+        tokens.unusable.insert(
+            id.clone(),
+            Unusable {
+                label: token.name.clone(),
+                reason: missing_policy(policy),
+            },
+        );
         false
     });
 }
@@ -258,7 +324,11 @@ fn parse(text: &str) -> anyhow::Result<PolicyFile> {
 }
 
 fn policy_name(name: &str) -> String {
-    if BUILT_IN_POLICIES.contains(&name) { format!("consul:{name}") } else { name.to_owned() }
+    if BUILT_IN_POLICIES.contains(&name) {
+        format!("consul:{name}")
+    } else {
+        name.to_owned()
+    }
 }
 
 /// The start of a token's accessor ID. Before Consul 1.4, tokens had none.
@@ -279,19 +349,40 @@ fn token_name(token: &ConsulToken) -> String {
         .filter(|word| !word.is_empty());
     let mut stem = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
     stem.truncate(DESCRIPTION_MAX);
-    format!("{}-{}", if stem.is_empty() { "consul" } else { stem.trim_end_matches('-') }, short_id(token))
+    format!(
+        "{}-{}",
+        if stem.is_empty() {
+            "consul"
+        } else {
+            stem.trim_end_matches('-')
+        },
+        short_id(token)
+    )
 }
 
 /// Returns the name and the rules of the policy that Consul generates for an identity. (Consul: `agent/structs/acltemplatedpolicy`.)
 fn identity_policy(identity: &Identity) -> anyhow::Result<(String, Rules)> {
     let reads = |kinds: &[Kind]| {
-        kinds.iter().map(|kind| Rule::new(*kind, Scope::Prefix, "", Grant::Read)).collect::<Rules>()
+        kinds
+            .iter()
+            .map(|kind| Rule::new(*kind, Scope::Prefix, "", Grant::Read))
+            .collect::<Rules>()
     };
     let service = |name: &str| {
-        let own = reads(&[Kind::Service, Kind::Node]).with(Kind::Service, Scope::Exact, name, Grant::Write);
+        let own = reads(&[Kind::Service, Kind::Node]).with(
+            Kind::Service,
+            Scope::Exact,
+            name,
+            Grant::Write,
+        );
         (
             format!("service-identity:{name}"),
-            own.with(Kind::Service, Scope::Exact, &format!("{name}-sidecar-proxy"), Grant::Write),
+            own.with(
+                Kind::Service,
+                Scope::Exact,
+                &format!("{name}-sidecar-proxy"),
+                Grant::Write,
+            ),
         )
     };
     let node = |name: &str| {
@@ -310,7 +401,10 @@ fn identity_policy(identity: &Identity) -> anyhow::Result<(String, Rules)> {
         "" => Ok(node(&identity.node_name)),
         "builtin/service" => Ok(service(variable)),
         "builtin/node" => Ok(node(variable)),
-        "builtin/dns" => Ok(("template:dns".to_owned(), reads(&[Kind::Service, Kind::Node, Kind::Query]))),
+        "builtin/dns" => Ok((
+            "template:dns".to_owned(),
+            reads(&[Kind::Service, Kind::Node, Kind::Query]),
+        )),
         other => Err(anyhow!(
             "its templated policy {other:?} has no translation; give it an ordinary policy with the same rules"
         )),

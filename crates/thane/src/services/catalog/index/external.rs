@@ -30,12 +30,17 @@ impl Node {
 impl Index {
     /// All fields with which an external node was registered.
     pub fn external_node(&self, node: &Node) -> Option<&ExternalNode> {
-        node.is_external().then(|| self.external.node(&node.name)).flatten()
+        node.is_external()
+            .then(|| self.external.node(&node.name))
+            .flatten()
     }
 
     /// The [definition](crate::services::external::ExternalCheck::definition) of a check on an external node, if it has one.
     pub fn check_definition(&self, node: &Node, check: &str) -> Option<&str> {
-        let check = node.is_external().then(|| self.external.check(&node.name, check)).flatten()?;
+        let check = node
+            .is_external()
+            .then(|| self.external.check(&node.name, check))
+            .flatten()?;
         Some(check.definition.as_str()).filter(|definition| !definition.is_empty())
     }
 
@@ -50,8 +55,13 @@ impl Index {
             Part::Node => true,
             Part::Service(id) => self.instance(node, id).is_some(),
             Part::Check(id) => {
-                let of_services = self.on_node(node).flat_map(|instance| &instance.service.checks);
-                node.checks.iter().chain(of_services).any(|check| check.id == *id)
+                let of_services = self
+                    .on_node(node)
+                    .flat_map(|instance| &instance.service.checks);
+                node.checks
+                    .iter()
+                    .chain(of_services)
+                    .any(|check| check.id == *id)
             }
         }
     }
@@ -59,10 +69,19 @@ impl Index {
     /// Returns a node's name and one of its parts as they are spelled in the catalog. Case is ignored, as in Consul, but an exact match
     /// takes precedence. A name without a match is returned unchanged.
     pub fn as_registered(&self, name: &str, part: &Part) -> (String, Part) {
-        let node = self.node(name).or_else(|| self.nodes().find(|node| node.name.eq_ignore_ascii_case(name)));
-        let Some(node) = node else { return (name.to_owned(), part.clone()) };
+        let node = self.node(name).or_else(|| {
+            self.nodes()
+                .find(|node| node.name.eq_ignore_ascii_case(name))
+        });
+        let Some(node) = node else {
+            return (name.to_owned(), part.clone());
+        };
         let nodes = || self.nodes_named(&node.name);
-        let services = || nodes().flat_map(|node| self.on_node(node)).map(|instance| &*instance.service);
+        let services = || {
+            nodes()
+                .flat_map(|node| self.on_node(node))
+                .map(|instance| &*instance.service)
+        };
         if nodes().any(|node| self.has_part(node, part)) {
             return (node.name.to_string(), part.clone());
         }
@@ -77,7 +96,10 @@ impl Index {
                 .find(|check| check.id.eq_ignore_ascii_case(id))
                 .map(|check| Part::Check(check.id.clone())),
         };
-        (node.name.to_string(), respelled.unwrap_or_else(|| part.clone()))
+        (
+            node.name.to_string(),
+            respelled.unwrap_or_else(|| part.clone()),
+        )
     }
 
     pub(crate) fn failed_members(&self) -> impl Iterator<Item = &str> {
@@ -115,8 +137,11 @@ impl Index {
             }
             if !self.nodes.contains_key(&key) {
                 // The node's services may have arrived before the node itself.
-                outdated
-                    .extend(self.external.services(&node).map(|service| (node.clone(), service.id.clone())));
+                outdated.extend(
+                    self.external
+                        .services(&node)
+                        .map(|service| (node.clone(), service.id.clone())),
+                );
             }
             match self.external.node(&node).cloned() {
                 Some(ExternalNode { address, meta, .. }) => {
@@ -128,9 +153,16 @@ impl Index {
     }
 
     fn show_external_service(&mut self, key: NodeKey, id: &str, touched: &mut Touched) {
-        match self.external.service(&key.0, id).filter(|_| self.nodes.contains_key(&key)) {
+        match self
+            .external
+            .service(&key.0, id)
+            .filter(|_| self.nodes.contains_key(&key))
+        {
             Some(service) => {
-                let service = Service { checks: self.external_checks(&key.0, id), ..service.clone() };
+                let service = Service {
+                    checks: self.external_checks(&key.0, id),
+                    ..service.clone()
+                };
                 self.set_service(key, service, touched);
             }
             None => self.remove_instance(&(key, id.into()), touched),
@@ -138,7 +170,10 @@ impl Index {
     }
 
     fn external_checks(&self, node: &str, service: &str) -> Vec<Check> {
-        let present = self.external.checks(node, service).map(|external| external.check.clone());
+        let present = self
+            .external
+            .checks(node, service)
+            .map(|external| external.check.clone());
         let missing = self.external.missing_checks(node, service).map(|id| Check {
             id: id.clone(),
             name: id.clone(),
@@ -154,11 +189,14 @@ impl Index {
     /// A hash of the fields that only external nodes have. It is 0 if they are absent, so that indexes stay compatible
     /// with earlier releases.
     pub(super) fn digest_of_details(&self, (name, owner): &NodeKey) -> u64 {
-        let node = (**owner == *CLUSTER).then(|| self.external.node(name)).flatten();
+        let node = (**owner == *CLUSTER)
+            .then(|| self.external.node(name))
+            .flatten();
         let has_details = |node: &&ExternalNode| {
             !(node.id.is_empty() && node.tagged_addresses.is_empty() && node.locality.is_empty())
         };
-        node.filter(has_details).map_or(0, |node| digest(&wire::encode(node)))
+        node.filter(has_details)
+            .map_or(0, |node| digest(&wire::encode(node)))
     }
 
     /// Like [`Index::digest_of_details`], but for the definitions of checks.
@@ -166,10 +204,14 @@ impl Index {
         if **owner != *CLUSTER {
             return 0;
         }
-        let checks = checks.iter().filter_map(|check| self.external.check(name, &check.id));
+        let checks = checks
+            .iter()
+            .filter_map(|check| self.external.check(name, &check.id));
         checks
             .filter(|external| !external.definition.is_empty())
-            .map(|external| digest(format!("{}\0{}", external.check.id, external.definition).as_bytes()))
+            .map(|external| {
+                digest(format!("{}\0{}", external.check.id, external.definition).as_bytes())
+            })
             .fold(0, u64::wrapping_add)
     }
 
@@ -182,7 +224,9 @@ impl Index {
         } else {
             self.failed.remove(&member.name)
         };
-        if has_failed != before.is_some() && self.external.removals_of(&member.name).next().is_some() {
+        if has_failed != before.is_some()
+            && self.external.removals_of(&member.name).next().is_some()
+        {
             touched.to_reread.insert(Arc::clone(&member.name));
         }
         touched.needs_upkeep = true;

@@ -24,7 +24,11 @@ impl Index {
         is_wanted: impl FnMut(&Instance) -> bool,
     ) -> Result<Vec<Cow<'a, Instance>>, Error> {
         let (reachable, last_known) = self.partition(instances, is_wanted);
-        self.conclusive(if reachable.is_empty() { last_known } else { reachable })
+        self.conclusive(if reachable.is_empty() {
+            last_known
+        } else {
+            reachable
+        })
     }
 
     /// Like [`Index::select`], for clients that filter by health themselves. A silent instance is kept unless a reachable instance is at
@@ -37,14 +41,19 @@ impl Index {
         instances: impl Iterator<Item = &'a Instance>,
         is_wanted: impl Fn(&Instance) -> bool,
     ) -> Result<Vec<Cow<'a, Instance>>, Error> {
-        let candidates: Vec<_> = instances.filter(|it| self.is_silent(it) || is_wanted(it)).collect();
+        let candidates: Vec<_> = instances
+            .filter(|it| self.is_silent(it) || is_wanted(it))
+            .collect();
         let best = self.best_health(candidates.iter().copied());
         let listed = candidates.into_iter().filter_map(|instance| {
             if !self.is_silent(instance) {
                 return Some(Cow::Borrowed(instance));
             }
-            let kept = self.kept(instance).filter(|kept| kept.health() < best && is_wanted(kept));
-            kept.map(Cow::Owned).or_else(|| Some(self.unkept(instance)).filter(|it| is_wanted(it)))
+            let kept = self
+                .kept(instance)
+                .filter(|kept| kept.health() < best && is_wanted(kept));
+            kept.map(Cow::Owned)
+                .or_else(|| Some(self.unkept(instance)).filter(|it| is_wanted(it)))
         });
         self.conclusive(listed.collect())
     }
@@ -100,21 +109,38 @@ impl Index {
 
     /// Returns a silent instance with a passing node check.
     fn kept(&self, instance: &Instance) -> Option<Instance> {
-        let node = self.kept_nodes.get(&instance.node.name).filter(|_| instance.node.is_member())?;
-        Some(Instance { node: Arc::clone(node), ..instance.clone() })
+        let node = self
+            .kept_nodes
+            .get(&instance.node.name)
+            .filter(|_| instance.node.is_member())?;
+        Some(Instance {
+            node: Arc::clone(node),
+            ..instance.clone()
+        })
     }
 
     /// Returns an instance with the real state of its node.
     fn unkept<'a>(&self, instance: &'a Instance) -> Cow<'a, Instance> {
-        match self.is_silent(instance).then(|| self.node(&instance.node.name)).flatten() {
-            Some(node) => Cow::Owned(Instance { node: Arc::clone(node), ..instance.clone() }),
+        match self
+            .is_silent(instance)
+            .then(|| self.node(&instance.node.name))
+            .flatten()
+        {
+            Some(node) => Cow::Owned(Instance {
+                node: Arc::clone(node),
+                ..instance.clone()
+            }),
             None => Cow::Borrowed(instance),
         }
     }
 
     /// Returns the health of the healthiest instance that is not silent.
     fn best_health<'a>(&self, instances: impl Iterator<Item = &'a Instance>) -> Health {
-        instances.filter(|it| !self.is_silent(it)).map(Instance::health).min().unwrap_or(Health::Critical)
+        instances
+            .filter(|it| !self.is_silent(it))
+            .map(Instance::health)
+            .min()
+            .unwrap_or(Health::Critical)
     }
 
     /// Records a new version of a node, and returns whether it is or was silent.
@@ -131,7 +157,8 @@ impl Index {
             KEPT_OUTPUT.clone_into(&mut check.output);
         }
         kept.health_digest = digest_of(&kept.checks);
-        self.kept_nodes.insert(Arc::clone(&node.name), Arc::new(kept));
+        self.kept_nodes
+            .insert(Arc::clone(&node.name), Arc::new(kept));
         true
     }
 
@@ -141,12 +168,19 @@ impl Index {
             return;
         }
         for subject in &touched.subjects {
-            let Subject::Service(name) = subject else { continue };
+            let Subject::Service(name) = subject else {
+                continue;
+            };
             let best = self.best_health(self.service(name));
-            let silent = self.service(name).filter(|instance| self.is_silent(instance));
+            let silent = self
+                .service(name)
+                .filter(|instance| self.is_silent(instance));
             let judged = silent.map(|instance| {
                 let kept = self.kept(instance).filter(|kept| kept.health() < best);
-                (instance.key(), kept.unwrap_or_else(|| self.unkept(instance).into_owned()))
+                (
+                    instance.key(),
+                    kept.unwrap_or_else(|| self.unkept(instance).into_owned()),
+                )
             });
             let judged: Vec<_> = judged.collect();
             self.instances.extend(judged);

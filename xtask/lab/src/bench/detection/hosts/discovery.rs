@@ -32,7 +32,10 @@ pub(super) fn flags(lan: Lan) -> Result<Extra> {
     let definition = format!("{DIRECTORY}/web-{}.json", lan.number);
     fs::write(&definition, r#"{"service": {"name": "web", "port": 80}}"#)?;
     Ok(Arc::new(move |agent| {
-        vec![format!("-config-file={definition}"), format!("-http-addr=unix://{}", socket(lan, agent))]
+        vec![
+            format!("-config-file={definition}"),
+            format!("-http-addr=unix://{}", socket(lan, agent)),
+        ]
     }))
 }
 
@@ -57,8 +60,16 @@ impl Discovery {
     /// Waits until every agent returns every instance.
     pub(super) fn wait_until_complete(&self) -> Result<()> {
         let deadline = Instant::now() + PATIENCE;
-        while self.counts.iter().any(|count| count.load(Ordering::Relaxed) < self.counts.len()) {
-            ensure!(Instant::now() < deadline, "instances are missing; the agents return {:?}", self.counts);
+        while self
+            .counts
+            .iter()
+            .any(|count| count.load(Ordering::Relaxed) < self.counts.len())
+        {
+            ensure!(
+                Instant::now() < deadline,
+                "instances are missing; the agents return {:?}",
+                self.counts
+            );
             thread::sleep(RETRY_DELAY);
         }
         Ok(())
@@ -72,10 +83,19 @@ fn follow(lan: Lan, agent: usize, counts: &[AtomicUsize], news: &Sender<News>) {
     loop {
         if let Some((next, body)) = query(&socket(lan, agent), index) {
             let at = Instant::now();
-            let current: BTreeSet<String> =
-                (0..lan.hosts).map(name).filter(|name| body.contains(name)).collect();
+            let current: BTreeSet<String> = (0..lan.hosts)
+                .map(name)
+                .filter(|name| body.contains(name))
+                .collect();
             for member in passing.difference(&current).cloned() {
-                if news.send(News { at, agent, what: What::OutOfDiscovery(member) }).is_err() {
+                if news
+                    .send(News {
+                        at,
+                        agent,
+                        what: What::OutOfDiscovery(member),
+                    })
+                    .is_err()
+                {
                     return;
                 }
             }
@@ -94,13 +114,16 @@ fn follow(lan: Lan, agent: usize, counts: &[AtomicUsize], news: &Sender<News>) {
 /// Sends a blocking query. Returns the new index and the body, or `None` if the agent is not serving.
 fn query(socket: &str, index: u64) -> Option<(u64, String)> {
     let mut stream = UnixStream::connect(socket).ok()?;
-    let request =
-        format!("GET /v1/health/service/web?passing&index={index} HTTP/1.0\r\nHost: localhost\r\n\r\n");
+    let request = format!(
+        "GET /v1/health/service/web?passing&index={index} HTTP/1.0\r\nHost: localhost\r\n\r\n"
+    );
     stream.write_all(request.as_bytes()).ok()?;
     let mut response = String::new();
     stream.read_to_string(&mut response).ok()?;
     let (head, body) = response.split_once("\r\n\r\n")?;
     let head = Some(head.to_lowercase()).filter(|head| head.split(' ').nth(1) == Some("200"))?;
-    let index = head.lines().find_map(|line| line.strip_prefix("x-consul-index: "))?;
+    let index = head
+        .lines()
+        .find_map(|line| line.strip_prefix("x-consul-index: "))?;
     Some((index.parse().ok()?, body.to_owned()))
 }

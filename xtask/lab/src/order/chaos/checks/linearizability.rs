@@ -13,23 +13,42 @@ pub(super) fn first_violation(operations: &[Operation]) -> Option<String> {
     if is_linearizable(known_at(operations, Duration::MAX)) {
         return None;
     }
-    let mut responses: Vec<_> =
-        operations.iter().filter_map(|operation| Some((operation.returned?, operation))).collect();
+    let mut responses: Vec<_> = operations
+        .iter()
+        .filter_map(|operation| Some((operation.returned?, operation)))
+        .collect();
     responses.sort_by_key(|(returned, _)| *returned);
-    let first = responses.partition_point(|(returned, _)| is_linearizable(known_at(operations, *returned)));
-    let (returned, Operation { source, called, action, .. }) = responses[first.min(responses.len() - 1)];
-    Some(format!("no order explains {action:?} at {source}, from {called:.3?} to {returned:.3?}"))
+    let first =
+        responses.partition_point(|(returned, _)| is_linearizable(known_at(operations, *returned)));
+    let (
+        returned,
+        Operation {
+            source,
+            called,
+            action,
+            ..
+        },
+    ) = responses[first.min(responses.len() - 1)];
+    Some(format!(
+        "no order explains {action:?} at {source}, from {called:.3?} to {returned:.3?}"
+    ))
 }
 
 /// The history as it was known at time `now`, in the checker's terms.
 fn known_at(operations: &[Operation], now: Duration) -> Vec<register::Operation> {
-    let begun = operations.iter().filter(|operation| operation.called <= now);
+    let begun = operations
+        .iter()
+        .filter(|operation| operation.called <= now);
     let operations: Vec<_> = begun
-        .map(|operation| Operation { returned: operation.returned.filter(|time| *time <= now), ..*operation })
+        .map(|operation| Operation {
+            returned: operation.returned.filter(|time| *time <= now),
+            ..*operation
+        })
         .collect();
     let mut first_reads = BTreeMap::new();
     for operation in &operations {
-        if let (Action::Read(Some(value)), Some(returned)) = (operation.action, operation.returned) {
+        if let (Action::Read(Some(value)), Some(returned)) = (operation.action, operation.returned)
+        {
             let first = first_reads.entry(value).or_insert(returned);
             *first = returned.min(*first);
         }
@@ -51,18 +70,30 @@ fn known_at(operations: &[Operation], now: Duration) -> Vec<register::Operation>
         let action = match operation.action {
             Action::Read(value) => register::Action::Read(value),
             Action::Put(value) => register::Action::Write(Some(value)),
-            Action::Swap { expected, new } => {
-                register::Action::CompareAndSet { expected, new: Some(new), is_done: Some(true) }
-            }
+            Action::Swap { expected, new } => register::Action::CompareAndSet {
+                expected,
+                new: Some(new),
+                is_done: Some(true),
+            },
             // Consul's API also reports success if the key is already gone, so the response says nothing.
-            Action::Delete { expected } => {
-                register::Action::CompareAndSet { expected: Some(expected), new: None, is_done: None }
-            }
+            Action::Delete { expected } => register::Action::CompareAndSet {
+                expected: Some(expected),
+                new: None,
+                is_done: None,
+            },
             // A removed write may be the reason for a rejection. If the rejected value is read, it appears as never written.
             Action::Rejected => return None,
         };
         let nanos = |time: Duration| time.as_nanos() as u64;
-        Some(register::Operation { called: nanos(operation.called), returned: returned.map(nanos), action })
+        Some(register::Operation {
+            called: nanos(operation.called),
+            returned: returned.map(nanos),
+            action,
+        })
     };
-    operations.iter().enumerate().filter_map(translate).collect()
+    operations
+        .iter()
+        .enumerate()
+        .filter_map(translate)
+        .collect()
 }

@@ -27,23 +27,43 @@ fn consul(token: Value) -> ConsulAcl {
 }
 
 fn translate(acl: &ConsulAcl) -> (Source<Rules>, Source<Token>) {
-    Translation::new(acl).finish(SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000_000), "root")
+    Translation::new(acl).finish(
+        SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000_000),
+        "root",
+    )
 }
 
 fn check(acl: &ConsulAcl, policies: &str, access: &[(Kind, &str, Level, bool)]) {
     let (_, tokens) = translate(acl);
-    let token = tokens.items.values().next().unwrap_or_else(|| panic!("{:?}", tokens.unusable));
-    assert_eq!(token.policies.iter().map(String::as_str).collect::<Vec<_>>().join(" "), policies);
+    let token = tokens
+        .items
+        .values()
+        .next()
+        .unwrap_or_else(|| panic!("{:?}", tokens.unusable));
+    assert_eq!(
+        token
+            .policies
+            .iter()
+            .map(String::as_str)
+            .collect::<Vec<_>>()
+            .join(" "),
+        policies
+    );
     let rules = Translation::new(acl).merged_rules(&acl.tokens[0]).unwrap();
     for (kind, name, level, is_allowed) in access {
-        assert_eq!(rules.allows(*kind, name, *level), *is_allowed, "{kind} {name} {level}");
+        assert_eq!(
+            rules.allows(*kind, name, *level),
+            *is_allowed,
+            "{kind} {name} {level}"
+        );
     }
 }
 
 #[test]
 fn roles_and_identities_become_policies() {
     let identities = json!([{"ServiceName": "web"}, {"ServiceName": "db", "Datacenters": ["dc2"]}]);
-    let templates = json!([{"TemplateName": "builtin/service", "TemplateVariables": {"Name": "api"}}]);
+    let templates =
+        json!([{"TemplateName": "builtin/service", "TemplateVariables": {"Name": "api"}}]);
     check(
         &consul(
             json!({"Roles": [{"ID": "r"}], "ServiceIdentities": identities, "TemplatedPolicies": templates}),
@@ -67,11 +87,19 @@ fn only_global_management_becomes_the_built_in_admin() {
         "admin",
         &[(Kind::Acl, "", Write, true)],
     );
-    check(&consul(json!({"ID": SECRET, "Type": "management"})), "admin", &[]);
+    check(
+        &consul(json!({"ID": SECRET, "Type": "management"})),
+        "admin",
+        &[],
+    );
     check(
         &consul(json!({"Policies": [{"ID": "2"}, {"ID": "3"}]})),
         "consul:admin",
-        &[(Kind::Key, "a", Read, true), (Kind::Key, "a", Write, false), (Kind::Operator, "", Read, false)],
+        &[
+            (Kind::Key, "a", Read, true),
+            (Kind::Key, "a", Write, false),
+            (Kind::Operator, "", Read, false),
+        ],
     );
 }
 
@@ -81,26 +109,49 @@ fn the_names_in_legacy_rules_are_prefixes() {
     check(
         &consul(json!({"AccessorID": "12345678-9", "Rules": rules})),
         "legacy:12345678",
-        &[(Kind::Key, "a", Read, true), (Kind::Key, "secret/a", Read, false)],
+        &[
+            (Kind::Key, "a", Read, true),
+            (Kind::Key, "secret/a", Read, false),
+        ],
     );
 }
 
 #[test]
 fn the_default_policy_allows_only_what_no_rule_matches() {
-    let acl = ConsulAcl { allows_by_default: true, ..consul(json!({"Policies": [{"ID": "2"}]})) };
-    let defaults = ["agent", "event", "keyring", "node", "operator", "query", "service", "session"];
+    let acl = ConsulAcl {
+        allows_by_default: true,
+        ..consul(json!({"Policies": [{"ID": "2"}]}))
+    };
+    let defaults = [
+        "agent", "event", "keyring", "node", "operator", "query", "service", "session",
+    ];
     check(
         &acl,
-        &format!("consul:admin {}", defaults.map(|kind| format!("default-allow:{kind}")).join(" ")),
-        &[(Kind::Key, "a", Write, false), (Kind::Service, "web", Write, true), (Kind::Acl, "", Read, false)],
+        &format!(
+            "consul:admin {}",
+            defaults
+                .map(|kind| format!("default-allow:{kind}"))
+                .join(" ")
+        ),
+        &[
+            (Kind::Key, "a", Write, false),
+            (Kind::Service, "web", Write, true),
+            (Kind::Acl, "", Read, false),
+        ],
     );
 }
 
 #[test]
 fn a_token_that_would_grant_something_else_is_not_copied() {
     for (token, reason) in [
-        (json!({"Policies": [{"ID": "1"}, {"ID": "4"}]}), "its policy \"enterprise\""),
-        (json!({"TemplatedPolicies": [{"TemplateName": "builtin/api-gateway"}]}), "has no translation"),
+        (
+            json!({"Policies": [{"ID": "1"}, {"ID": "4"}]}),
+            "its policy \"enterprise\"",
+        ),
+        (
+            json!({"TemplatedPolicies": [{"TemplateName": "builtin/api-gateway"}]}),
+            "has no translation",
+        ),
         (json!({"SecretID": "short"}), "has 5 characters"),
     ] {
         let (_, tokens) = translate(&consul(token));
@@ -116,27 +167,49 @@ fn a_token_that_would_grant_something_else_is_not_copied() {
 fn a_policy_for_another_datacenter_is_left_out_with_a_note() {
     let (policies, tokens) = translate(&consul(json!({"Policies": [{"ID": "3"}]})));
     assert!(!policies.items.contains_key("elsewhere"));
-    let is_noted =
-        |note: &String| note.contains("only in other datacenters") && note.ends_with(": elsewhere.");
+    let is_noted = |note: &String| {
+        note.contains("only in other datacenters") && note.ends_with(": elsewhere.")
+    };
     assert!(tokens.notes.iter().any(is_noted), "{:?}", tokens.notes);
 }
 
 #[test]
 fn a_token_keeps_its_expiry_and_gets_a_name() {
     let token = |expires| {
-        consul(json!({"AccessorID": "2a1c26f6-2", "Description": "CI (nightly)", "ExpirationTime": expires}))
+        consul(
+            json!({"AccessorID": "2a1c26f6-2", "Description": "CI (nightly)", "ExpirationTime": expires}),
+        )
     };
     let (_, tokens) = translate(&token("2033-05-18T05:33:20.123456789+02:00"));
     let found = tokens.items.values().next().unwrap();
-    assert_eq!((&*found.name, found.expires.map(unix_ms)), ("ci-nightly-2a1c26f6", Some(2_000_000_000_123)));
+    assert_eq!(
+        (&*found.name, found.expires.map(unix_ms)),
+        ("ci-nightly-2a1c26f6", Some(2_000_000_000_123))
+    );
     assert!(translate(&token("2001-01-01T00:00:00Z")).1.items.is_empty());
-    assert_eq!(translate(&token("0001-01-01T00:00:00Z")).1.items.values().next().unwrap().expires, None);
+    assert_eq!(
+        translate(&token("0001-01-01T00:00:00Z"))
+            .1
+            .items
+            .values()
+            .next()
+            .unwrap()
+            .expires,
+        None
+    );
 }
 
 #[test]
 fn the_anonymous_token_becomes_a_policy_and_never_a_secret() {
-    let (policies, tokens) = translate(&consul(json!({"SecretID": "anonymous", "Policies": [{"ID": "1"}]})));
+    let (policies, tokens) = translate(&consul(
+        json!({"SecretID": "anonymous", "Policies": [{"ID": "1"}]}),
+    ));
     assert!(tokens.items.is_empty() && tokens.unusable.is_empty());
     assert!(policies.items[ANONYMOUS_POLICY].allows(Kind::Key, "app/color", Write));
-    assert!(!translate(&consul(json!({"SecretID": "anonymous"}))).0.items.contains_key(ANONYMOUS_POLICY));
+    assert!(
+        !translate(&consul(json!({"SecretID": "anonymous"})))
+            .0
+            .items
+            .contains_key(ANONYMOUS_POLICY)
+    );
 }
