@@ -59,6 +59,8 @@ struct State {
     latest_leader: Option<LeaderId>,
     /// Empty unless the latest leader is this voter.
     followers: BTreeMap<DiskId, FollowerState>,
+    /// The latest leader that has reported on its disk, and the last committed entry that it had synced.
+    synced: Option<(DiskId, LogId)>,
     voters: Reachability,
     /// When this member's own replica of the consistent keys last polled this voter.
     own_replica: Option<Instant>,
@@ -105,6 +107,16 @@ impl LastContact {
             state.latest_leader = Some(leader);
             state.followers.clear();
         }
+    }
+
+    pub(crate) fn set_synced(&self, leader: DiskId, entry: LogId) {
+        self.state().synced = Some((leader, entry));
+    }
+
+    /// An entry that a voter must have, because it reported the entry as synced while it was the leader.
+    pub(crate) fn synced_by(&self, voter: DiskId) -> Option<LogId> {
+        let (leader, entry) = self.state().synced?;
+        (leader == voter).then_some(entry)
     }
 
     pub(crate) fn follower(&self, voter: DiskId) -> FollowerState {

@@ -148,6 +148,12 @@ impl Log {
             .await;
     }
 
+    /// Waits until an entry after this one is committed.
+    pub(crate) async fn commits_past(&self, entry: Option<LogId>) {
+        let mut committed = self.committed.subscribe();
+        _ = committed.wait_for(|committed| *committed > entry).await;
+    }
+
     /// The last entry that this voter knows to be committed.
     pub(crate) fn committed(&self) -> Option<LogId> {
         *self.committed.borrow()

@@ -219,13 +219,11 @@ impl<M: Member> VoterConnection<M> {
                 });
                 Ok(Ok(last))
             }
-            (VoterResponse::AppendEntries(AppendEntriesResponse::Conflict), Some(_))
-                if prev <= follower.acknowledged =>
-            {
-                self.update(vote, |follower| follower.is_reverted = true);
-                Err(unreachable("the voter has lost entries that it had acknowledged").into())
-            }
             (VoterResponse::AppendEntries(AppendEntriesResponse::Conflict), Some(log_id)) => {
+                if prev <= follower.acknowledged || self.has_lost_synced_entry().await {
+                    self.update(vote, |follower| follower.is_reverted = true);
+                    return Err(unreachable("the voter has lost entries that it had synced").into());
+                }
                 Ok(Err(AppendError::Conflict { log_id, hint: None }))
             }
             (VoterResponse::AppendEntries(AppendEntriesResponse::HigherVote(higher)), _)
@@ -235,6 +233,15 @@ impl<M: Member> VoterConnection<M> {
             }
             (other, _) => Err(unexpected(&other).into()),
         }
+    }
+
+    /// Whether the voter is a former leader whose log now ends before an entry that it had synced.
+    async fn has_lost_synced_entry(&self) -> bool {
+        let Some(synced) = self.network.last_contact.synced_by(self.to) else {
+            return false;
+        };
+        let response = self.call(VoterRequest::Progress, REQUEST_TIMEOUT).await;
+        matches!(response, Ok(VoterResponse::Progress { last, .. }) if last < Some(synced))
     }
 
     /// Sends entries. If other voters commit them first, announces that without waiting for this voter's response.

@@ -223,6 +223,7 @@ impl<M: Member> RaftGroup<M> {
         tasks.spawn(Arc::clone(&raft_group).serve_members());
         tasks.spawn(Arc::clone(&raft_group).order(waiting));
         tasks.spawn(Arc::clone(&raft_group).learn_voting_floor());
+        tasks.spawn(Arc::clone(&raft_group).track_leader_disk());
         tasks.spawn(Arc::clone(&raft_group).run_elections());
         tasks.spawn(Arc::clone(&raft_group).step_down_if_unreachable());
         tasks.spawn(Arc::clone(&raft_group).maintain());
@@ -434,10 +435,8 @@ impl<M: Member> RaftGroup<M> {
             VoterRequest::Campaign | VoterRequest::TimeoutNow => self.take_over(by).await?,
             VoterRequest::EndLease { term } => self.end_lease(term).await?,
             VoterRequest::CallBack => self.call_back(by).await,
-            VoterRequest::Progress => VoterResponse::Progress {
-                last: self.log.last(),
-                committed: self.log.committed(),
-            },
+            VoterRequest::Progress => self.progress(),
+            VoterRequest::Synced => self.synced_progress().await?,
             VoterRequest::Retire => self.retire(by).await?,
             VoterRequest::IsSaving if self.shared.has_next_snapshot() => VoterResponse::Yes,
             VoterRequest::IsSaving => VoterResponse::No,

@@ -247,6 +247,8 @@ pub(crate) enum VoterRequest {
     Retire,
     /// Is the receiver saving a large snapshot? Earlier releases reject it.
     IsSaving,
+    /// Like `Progress`, but the receiver responds only once the reported entries are on its disk. Earlier releases reject it.
+    Synced,
     /// A part of a snapshot that is too long for one call. The last part installs it.
     SnapshotPart {
         vote: Vote,
@@ -340,7 +342,8 @@ wire! {
         10 CallBack,
         11 Progress,
         12 Retire,
-        13 IsSaving
+        13 IsSaving,
+        14 Synced
     }
     enum VoterResponse {
         4 Vote(response: RaftForm),

@@ -5,7 +5,8 @@
 //!
 //! * After every start, a voter asks the others how long their logs are, and votes for no candidate that is behind them.
 //! * A leader that sees a follower lose an acknowledged entry makes it give up its disk ID. The follower then rejoins
-//!   like a voter that has lost its disk.
+//!   like a voter that has lost its disk. A former leader has acknowledged nothing to its successor, so followers keep
+//!   track of the entries that their leader has synced.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use crate::member::{Member, PlantedBug};
 use crate::recovery::REVERTED;
 use crate::types::{LogId, VoterRequest, VoterResponse};
 
-/// How often a voter that has not caught up since its start asks the others.
+/// How often a voter that has not caught up since its start asks the others, and how often a follower asks a busy leader.
 const QUERY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long after its start a voter also respects entries that are not known to be committed. Their holder may be unable to
 /// win an election, so this cannot last.
@@ -68,6 +69,44 @@ impl<M: Member> RaftGroup<M> {
             }
             *lock(&self.floor) = Some(VotingFloor { committed, last });
             sleep(QUERY_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn progress(&self) -> VoterResponse {
+        VoterResponse::Progress {
+            last: self.log.last(),
+            committed: self.log.committed(),
+        }
+    }
+
+    pub(super) async fn synced_progress(&self) -> Result<VoterResponse, Error> {
+        let progress = self.progress();
+        // The disk completes writes in order.
+        let barrier = self.disk.write_and_wait(Vec::new());
+        barrier.await.map_err(stopped)?;
+        Ok(progress)
+    }
+
+    /// Records how far the leader's disk has come. The commit index does not show that, because followers alone can
+    /// commit an entry.
+    pub(super) async fn track_leader_disk(self: Arc<Self>) {
+        let mut queried_at = None;
+        loop {
+            self.log.commits_past(queried_at).await;
+            sleep(QUERY_INTERVAL).await;
+            queried_at = self.log.committed();
+            let metrics = self.metrics();
+            let mut others = self.others(&metrics).into_iter();
+            let Some((leader, name)) = others.find(|(id, _)| Some(*id) == self.leader(&metrics)) else {
+                continue;
+            };
+            let request = VoterRequest::Synced;
+            let response = self.network.call(&name, leader, &request, RPC_TIMEOUT).await;
+            if let Ok(VoterResponse::Progress { last, committed }) = response
+                && let Some(entry) = last.min(committed)
+            {
+                self.network.last_contact.set_synced(leader, entry);
+            }
         }
     }
 

@@ -66,6 +66,34 @@ fn a_reverted_follower_rejoins_under_a_new_id() {
     });
 }
 
+#[test]
+fn a_former_leader_gets_a_new_id_only_if_it_was_reverted() {
+    let keeps_its_id = async |is_reverted: bool| {
+        let (world, mut publisher) = three_voters(Bug::None).await;
+        change(&world, Change::Lead("a".to_owned())).await;
+        let image = world.disk("a").backup();
+        let old_id = disk_of(&world, "a").await.unwrap();
+        assert!(publisher.commits("after the image").await);
+        sleep(SECOND).await;
+        world.crash("a");
+        sleep(2 * SECOND).await;
+        if is_reverted {
+            world.disk("a").restore(image);
+        }
+        world.start("a");
+        sleep(PEACE).await;
+
+        assert!(publisher.commits("last").await);
+        let (_, voters) = leader(&world).await.unwrap();
+        assert_eq!(voters.iter().filter(|voter| voter.has_vote).count(), 3);
+        sleep(SECOND).await;
+        assert_eq!(one_order(&publisher.wanted, &world.delivered()), [""; 0]);
+        disk_of(&world, "a").await.unwrap() == old_id
+    };
+    assert!(in_virtual_time(keeps_its_id(false)));
+    assert!(!in_virtual_time(keeps_its_id(true)));
+}
+
 /// No leader remembers what the reverted voter has acknowledged, and the only voter with the entry cannot campaign yet.
 #[test]
 fn two_stale_voters_do_not_elect_each_other_while_a_third_has_more() {
